@@ -45,7 +45,12 @@ fn missing_settings_have_defaults() {
     assert_eq!(settings.raft.heartbeat_interval_ms, 100);
     assert_eq!(
         settings.limits.machine_limits(),
-        snakepit_machine::Limits::default()
+        // Recorded entries contain the defaults of the state machine, so those do not change.
+        snakepit_machine::Limits {
+            ttl_max_ms: 100 * 366 * 24 * 3_600_000,
+            global_programs_max: 1_000_000,
+            ..Default::default()
+        }
     );
     assert_eq!(settings.source("raft.heartbeat_interval_ms"), "default");
     assert!(settings.source("node.id").starts_with("file /"));

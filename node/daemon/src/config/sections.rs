@@ -144,13 +144,13 @@ settings_struct! {
         /// Shortest time to live (TTL) of a session, in milliseconds.
         ttl_min_ms: u64 = 1_000, 1..=YEAR_MS;
         /// Longest TTL of a session, in milliseconds.
-        ttl_max_ms: u64 = YEAR_MS, 1_000..=100 * YEAR_MS;
+        ttl_max_ms: u64 = 100 * YEAR_MS, 1_000..=100 * YEAR_MS;
         /// Maximum number of variables that one variable may depend on, and that may depend on it.
         dependencies_per_variable_max: u64 = 256, 0..=100_000;
         /// Maximum number of programs in one session.
         programs_per_session_max: u64 = 1_000, 0..=1_000_000;
         /// Maximum number of programs that belong to the cluster instead of a session.
-        global_programs_max: u64 = 10_000, 0..=10_000_000;
+        global_programs_max: u64 = 1_000_000, 0..=10_000_000;
         /// Maximum number of tools registered in one session.
         tools_per_session_max: u64 = 1_000, 0..=100_000;
         /// Maximum number of pools that are defined for the whole cluster.

@@ -68,7 +68,7 @@ fn spec(registration: ToolRegistration) -> ToolSpec {
         parameters: registration.parameters,
         metadata: registration.metadata,
         supports_streaming: registration.supports_streaming,
-        required_variables: Vec::new(),
+        ..ToolSpec::default()
     }
 }
 

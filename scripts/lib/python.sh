@@ -22,15 +22,16 @@ venv_key() {
     } | digest
 }
 
-# need_venv PYTHON: create or update the environment if necessary.
+# need_venv PYTHON [dev]: create or update the environment if necessary. With `dev`, it also gets the packages of tests
+# and lints, which are much larger than those of the demo.
 need_venv() {
-    local stamp=.venv/snakepit.stamp key
+    local stamp=.venv/snakepit.stamp extras=demo${2:+,dev} key
     key=$(venv_key "$1")
-    if [ "$(cat "$stamp" 2>/dev/null)" = "$key" ]; then return; fi
+    case $(cat "$stamp" 2>/dev/null) in "$key $extras" | "$key demo,dev") return ;; esac
     say 'installing the Python package into .venv'
     local options=()
     [ "$(.venv/bin/python --version 2>/dev/null)" = "$("$1" --version)" ] || options=(--clear)
     "$1" -m venv "${options[@]}" .venv
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check -e './python[demo,dev]'
-    echo "$key" >"$stamp"
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check -e "./python[$extras]"
+    echo "$key $extras" >"$stamp"
 }

@@ -1,4 +1,4 @@
-//! Random numbers that can be repeated with a seed.
+//! Random numbers that can be repeated with a seed, and the length of random tests.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -21,4 +21,11 @@ pub fn choose() -> u64 {
 /// A random number generator. Each `stream` of a seed gives different numbers.
 pub fn random(seed: u64, stream: u64) -> StdRng {
     StdRng::seed_from_u64(seed ^ stream.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+/// Number of rounds of a long test: `SNAKEPIT_ROUNDS`, or the number for its short form.
+pub fn rounds(short: usize) -> usize {
+    std::env::var("SNAKEPIT_ROUNDS").map_or(short, |rounds| {
+        rounds.parse().expect("SNAKEPIT_ROUNDS is a number")
+    })
 }

@@ -11,14 +11,6 @@ use snakepit_cluster_tests::{Cluster, Load, Spec, seed};
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
 
-/// How often all nodes are killed: `SNAKEPIT_ROUNDS`, or twice.
-fn rounds() -> u32 {
-    let variable = std::env::var("SNAKEPIT_ROUNDS").ok();
-    variable.map_or(2, |rounds| {
-        rounds.parse().expect("SNAKEPIT_ROUNDS is a number")
-    })
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_killed() {
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
@@ -90,7 +82,7 @@ async fn all_are_killed() {
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
     let load = Load::begin(&cluster).await;
     let all = cluster.ids();
-    for round in 0..rounds() {
+    for round in 0..snakepit_cluster_tests::seed::rounds(2) {
         load.progress(WRITES).await;
         println!("round {round}");
         cluster.kill(&all);

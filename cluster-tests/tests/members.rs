@@ -8,7 +8,7 @@ use snakepit_client::Member;
 use snakepit_cluster_tests::cluster::own_address;
 use snakepit_cluster_tests::programs;
 use snakepit_cluster_tests::settings::Addresses;
-use snakepit_cluster_tests::{Cluster, Load, Spec, eventually};
+use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed};
 
 use crate::command_line::Sandbox;
 
@@ -130,14 +130,18 @@ fn another_machine_joins_and_leaves() {
     succeed(&sandbox, &["cluster", "down"]);
 }
 
+/// Each round replaces the oldest node, and kills the leader during this change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_are_replaced_under_load() {
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let old = cluster.ids();
     // The clients know the new nodes from the beginning.
-    let new: Vec<u64> = old.iter().map(|_| cluster.add()).collect();
+    for _ in 0..seed::rounds(3) {
+        cluster.add();
+    }
+    let ids = cluster.ids();
     let load = Load::begin(&cluster).await;
-    for (old, new) in old.into_iter().zip(&new) {
+    for (&old, new) in ids.iter().zip(&ids[3..]) {
+        let leader = cluster.leader().await;
         load.progress(WRITES).await;
         cluster.node(*new).start();
         let member = Member {
@@ -147,11 +151,16 @@ async fn all_nodes_are_replaced_under_load() {
         let client = cluster.client();
         let changed = client.change_nodes(vec![member], vec![old]);
         changed.await.unwrap();
+        if leader != old {
+            cluster.kill(&[leader]);
+            cluster.node(leader).start();
+        }
         // It stops by itself as soon as its vote is not needed any more.
         let status = cluster.node(old).join();
         assert!(status.success(), "node {old}: {status}");
     }
     load.progress(WRITES).await;
+    let new = &ids[ids.len() - 3..];
     eventually("the old nodes are no members", || async {
         let status = cluster.try_status(new[0]).await?;
         let members = status.members.iter().map(|member| member.node_id);

@@ -143,9 +143,7 @@ fn check(ended: &EndedCall, runs: usize) -> Result<(), &'static str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_ends_once_and_truthfully_while_workers_change() {
     let seed = seed::choose();
-    let rounds = std::env::var("SNAKEPIT_ROUNDS").map_or(ROUNDS, |rounds| {
-        rounds.parse().expect("SNAKEPIT_ROUNDS is a number")
-    });
+    let rounds = seed::rounds(ROUNDS);
     let cluster = Cluster::start(Spec::nodes(1)).await;
     for (pool, slots) in POOLS {
         let settings = settings(slots, pool, 2, 0);

@@ -51,6 +51,11 @@ impl Checks {
         self.observations().violation.get_or_insert(violation);
     }
 
+    /// A restored cluster may use terms again that its first node had not seen.
+    pub fn forget_leaders(&self) {
+        self.observations().leaders.clear();
+    }
+
     pub fn operations(&self) -> u64 {
         self.observations().operations
     }

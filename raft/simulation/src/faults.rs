@@ -7,8 +7,8 @@ use snakepit_raft::Instant;
 use snakepit_raft::simulation::sleep;
 
 use crate::clients::{self, Clients};
-use crate::members;
 use crate::world::World;
+use crate::{members, restore};
 
 const FAULTS_MIN: u64 = 10;
 /// Maximum number of faults. If the clients have not finished by then, they are stuck.
@@ -47,6 +47,7 @@ pub async fn run(world: &World, clients: Clients) -> Result<u64, String> {
                 lost += 1;
                 members::lose_disk(world).await?;
             }
+            _ if world.random(4) == 0 => restore::lose_majority(world).await?,
             _ => transfer_leadership(world).await,
         }
         faults += 1;
@@ -99,9 +100,9 @@ async fn replace_state_of_leader(world: &World) -> Result<(), String> {
     let Some(old) = world.leader() else {
         return Ok(());
     };
-    let others = world.running_ids().into_iter().filter(|id| *id != old);
-    let links = others.flat_map(|id| [(old, id), (id, old)]);
-    world.network.cut(links);
+    let mut others = world.running_ids();
+    others.retain(|id| *id != old);
+    world.network.separate(&[old], &others);
     let began = Instant::now();
     while world.leader() == Some(old) && began.elapsed() < 2 * FAULT_DURATION_MAX {
         sleep(Duration::from_millis(1)).await;

@@ -13,6 +13,7 @@ mod clients;
 mod faults;
 mod members;
 mod network;
+mod restore;
 mod transfers;
 mod world;
 
@@ -34,14 +35,14 @@ struct Options {
     bugs: bool,
 }
 
-// `AnyDirectory` is not here, because 300 seeds do not find it.
-const BUGS: [Bug; 17] = [
+const BUGS: [Bug; 18] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
     Bug::DenyUnknown,
     Bug::RestoreLeader,
     Bug::TrustWallClock,
+    Bug::AnyDirectory,
     Bug::AcknowledgeEarly,
     Bug::ForgetVote,
     Bug::LoseSynced,

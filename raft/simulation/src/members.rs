@@ -36,20 +36,24 @@ pub async fn change(world: &World) -> Result<(), String> {
             (replaced.clone(), replaced)
         }
     };
-    let mut put = BTreeMap::new();
-    for like in added {
-        let id = world.new_id(like);
-        world.add(id);
-        world.start(id).await?;
-        put.insert(id, world.address(id).to_row(true));
-    }
-    let mut expected: BTreeSet<u64> = present.into_iter().chain(put.keys().copied()).collect();
-    expected.retain(|id| !removed.contains(id));
-    let change = ChangeNodes {
-        put,
+    let removal = ChangeNodes {
         remove: removed.into_iter().collect(),
         ..ChangeNodes::default()
     };
+    change_to(world, &added, removal).await
+}
+
+/// Add machines of the same kinds as `added` together with a change, and wait until the cluster has made it.
+pub async fn change_to(world: &World, added: &[u64], mut change: ChangeNodes) -> Result<(), String> {
+    let mut expected: BTreeSet<u64> = world.running_ids().into_iter().collect();
+    for like in added {
+        let id = world.new_id(*like);
+        world.add(id);
+        world.start(id).await?;
+        change.put.insert(id, world.address(id).to_row(true));
+        expected.insert(id);
+    }
+    expected.retain(|id| !change.remove.contains(id));
     propose(world, &change).await?;
     for _ in 0..world.random(LEADERS_MAX) {
         world.pause(STEP_MAX).await;
@@ -164,11 +168,7 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
         return Ok(());
     };
     if world.random(2) == 0 {
-        // The machine restarts with an empty disk. Then it has no vote until it is replaced.
-        world.remove(lost);
-        world.add(lost);
-        world.start(lost).await?;
-        world.pause(SILENCE).await;
+        restart_empty(world, lost).await?;
     }
     world.remove(lost);
     remove_too_many(world).await;
@@ -204,6 +204,25 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
         "node {lost} was not replaced in time; {}",
         world.describe()
     ))
+}
+
+/// Restart a machine with an empty disk. It has no vote until it is replaced. With its vote, some machines that lack the
+/// latest writes could elect a leader.
+async fn restart_empty(world: &World, lost: u64) -> Result<(), String> {
+    let mut others = world.running_ids();
+    others.retain(|id| *id != lost);
+    let (behind, rest) = others.split_at(others.len() / 2);
+    let (behind, rest) = (behind.to_vec(), rest.to_vec());
+    let with_lost = |ids: &[u64]| [ids, &[lost]].concat();
+    world.network.separate(&behind, &with_lost(&rest));
+    sleep(SILENCE).await;
+    world.remove(lost);
+    world.network.separate(&with_lost(&behind), &rest);
+    world.add(lost);
+    world.start(lost).await?;
+    sleep(SILENCE).await;
+    world.network.cut([]);
+    Ok(())
 }
 
 /// An operator's mistake: after the loss of a machine, remove all others except one. They would be no majority, so the

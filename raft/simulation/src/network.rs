@@ -76,6 +76,14 @@ impl Network {
         self.shared().cut = links.into_iter().collect();
     }
 
+    /// Cut exactly the links between two groups of machines.
+    pub fn separate(&self, some: &[u64], others: &[u64]) {
+        let pairs = some
+            .iter()
+            .flat_map(|one| others.iter().map(|other| (*one, *other)));
+        self.cut(pairs.flat_map(|(one, other)| [(one, other), (other, one)]));
+    }
+
     /// Wait until a message arrives. Fails if the connection breaks.
     async fn deliver(&self, from: u64, to: u64) -> Result<(), Status> {
         let micros = self.shared().random.random_range(50..800);

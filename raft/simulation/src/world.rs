@@ -82,14 +82,14 @@ pub struct Machine {
     address: String,
     /// Whether its node has stopped because it was removed from the cluster.
     has_left: Arc<AtomicBool>,
-    identity: Identity,
+    pub identity: Identity,
     pub log: Arc<MemoryLogStore>,
     pub state: Arc<MemoryStateStore>,
     pub running: Option<(Process, Group)>,
 }
 
 impl Machine {
-    fn node_address(&self) -> NodeAddress {
+    pub fn node_address(&self) -> NodeAddress {
         NodeAddress {
             incarnation: self.identity.incarnation.clone(),
             peer: self.address.clone(),

@@ -4,19 +4,17 @@
 //! Until the last step, no node can start with the directory, and the next restore removes what an interrupted one has
 //! left.
 
+mod founding;
 mod later_removals;
 mod source;
 mod stopped_nodes;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc;
 
-use snakepit_machine::{
-    Body, Command, EraseSubject, Limits, Origin, Proposal, RemovePool, RemoveUser, RestoreCluster,
-    RowsExt as _,
-};
+use snakepit_machine::{Body, EraseSubject, RemovePool, RemoveUser, RestoreCluster, RowsExt as _};
 
+pub use self::founding::{Founding, Step, restores_before};
 pub use self::source::{Moment, Source};
 pub use self::stopped_nodes::StoppedNodes;
 
@@ -24,22 +22,12 @@ use self::later_removals::LaterRemovals;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity};
 use crate::log_store::LogStore;
-use crate::records::{
-    ApplyEntry, EntryId, EntryPayload, MembershipRecord, NodeAddress, VoteRecord,
-};
+use crate::records::NodeAddress;
 use crate::state_store::StateStore;
-use crate::traits::{Flushed, LogStorage as _, StateStorage as _};
+use crate::traits::StateStorage as _;
 
 /// Number of events that are written at once.
 const BATCH_EVENTS: usize = 1_024;
-/// The log of the new cluster begins at a multiple of this number. So clients that watch the old one notice that their
-/// positions do not exist any more.
-const INDEX_STEP: u64 = 1_000_000_000_000;
-
-/// How often the cluster was restored before a log index.
-pub fn restores_before(index: u64) -> u64 {
-    index / INDEX_STEP
-}
 
 /// The node with which the restored cluster begins.
 #[derive(Clone, Debug)]
@@ -63,23 +51,6 @@ pub struct RestoreOptions {
     pub until: Option<Moment>,
     /// Remove the pools of the cluster, so that no worker of it starts here.
     pub without_pools: bool,
-}
-
-/// A completed step of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// The empty state is open.
-    Opened,
-    /// Events up to this position are in the state. There are several of these steps.
-    Loaded(u64),
-    /// The entries of the Raft log that the old nodes had not applied are applied.
-    LogApplied,
-    /// The new node is the only member.
-    Founded,
-    /// The log says that the cluster was restored, and later removals are repeated.
-    Recorded,
-    /// The Raft log is ready.
-    Voted,
 }
 
 /// Called after each step. It can stop the restore with an error.
@@ -144,20 +115,17 @@ pub fn restore(
         may_lack_writes,
         unread_log: None,
     };
-    let old = head.applied.unwrap_or_default();
-    let id = |number: u64| EntryId {
-        term: old.term,
-        index: (restores_before(old.index) + 1) * INDEX_STEP + number,
+    let founding = Founding {
+        id: node.id,
+        address: NodeAddress {
+            incarnation: identity.incarnation,
+            ..node.address.clone()
+        },
+        machine_version: node.machine_version,
+        commands: first_commands(source, options, &state, &mut restored)?,
     };
-    apply(&state, id(0), membership(node, &identity))?;
-    on_step(Step::Founded, &state)?;
-    let commands = first_commands(source, options, &state, &mut restored)?;
-    apply(&state, id(1), proposal(node, restored.time_ms, commands))?;
-    on_step(Step::Recorded, &state)?;
-    // No log can replace events that a power cut destroys. And new nodes need a snapshot.
-    state.build_snapshot()?;
-    begin_log(node, id(1))?;
-    on_step(Step::Voted, &state)?;
+    let log = LogStore::open(&node.dir)?;
+    founding.write(&state, &log, |step| on_step(step, &state))?;
     Identity::finish_restore(&node.dir)?;
     Ok(restored)
 }
@@ -189,27 +157,6 @@ fn load(source: &Source, last: u64, state: &StateStore, on_step: OnStep<'_>) -> 
     Ok(())
 }
 
-/// Apply an entry that must not be refused.
-fn apply(state: &StateStore, id: EntryId, payload: EntryPayload) -> io::Result<()> {
-    let outcomes = state.apply(vec![ApplyEntry { id, payload }])?;
-    for outcome in outcomes.into_iter().flatten() {
-        outcome.map_err(io::Error::other)?;
-    }
-    Ok(())
-}
-
-/// The membership with only the new node.
-fn membership(node: &FirstNode, identity: &Identity) -> EntryPayload {
-    let address = NodeAddress {
-        incarnation: identity.incarnation.clone(),
-        ..node.address.clone()
-    };
-    EntryPayload::Membership(MembershipRecord {
-        configs: vec![[node.id].into()],
-        nodes: [(node.id, address)].into(),
-    })
-}
-
 /// The first commands of the restored cluster: say that it was restored, repeat later removals, and remove pools.
 fn first_commands(
     source: &Source,
@@ -238,44 +185,4 @@ fn first_commands(
         commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
     }
     Ok(commands)
-}
-
-/// The entry with the first commands. It has the time of the restored moment: when the node starts, the cluster notices
-/// the outage since then, and sessions get their whole time to live again.
-fn proposal(node: &FirstNode, time_ms: u64, commands: Vec<Body>) -> EntryPayload {
-    let command = |body| Command {
-        origin: Origin {
-            node: node.id,
-            ..Origin::default()
-        },
-        body,
-    };
-    EntryPayload::Proposal(Proposal {
-        time_ms,
-        version: node.machine_version,
-        limits: Limits::default(),
-        commands: commands.into_iter().map(command).collect(),
-    })
-}
-
-/// Create a Raft log that ends with the last applied entry. Without a vote in its term, a later leader could write
-/// entries with an earlier one.
-fn begin_log(node: &FirstNode, last: EntryId) -> io::Result<()> {
-    let log = LogStore::open(&node.dir)?;
-    let vote = VoteRecord {
-        term: last.term,
-        node_id: node.id,
-        committed: false,
-    };
-    wait(|flushed| log.save_vote(vote, flushed))?;
-    wait(|flushed| log.purge(last, flushed))
-}
-
-/// Start a write to the log, and wait until it is on disk.
-fn wait(start: impl FnOnce(Flushed) -> io::Result<()>) -> io::Result<()> {
-    let (sender, receiver) = mpsc::sync_channel(1);
-    start(Box::new(move |result| {
-        let _ = sender.send(result);
-    }))?;
-    receiver.recv().map_err(io::Error::other)?
 }

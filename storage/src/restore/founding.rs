@@ -1,0 +1,129 @@
+//! The last steps of a restore: a state with the events of an old cluster becomes that of the only node of a new one.
+
+use std::io;
+use std::sync::mpsc;
+
+use snakepit_machine::{Body, Command, Limits, Origin, Proposal};
+
+use crate::records::{
+    ApplyEntry, EntryId, EntryPayload, MembershipRecord, NodeAddress, VoteRecord,
+};
+use crate::traits::{Flushed, LogStorage, StateStorage};
+
+/// The log of the new cluster begins at a multiple of this number. So clients that watch the old one notice that their
+/// positions do not exist any more.
+const INDEX_STEP: u64 = 1_000_000_000_000;
+
+/// How often the cluster was restored before a log index.
+pub fn restores_before(index: u64) -> u64 {
+    index / INDEX_STEP
+}
+
+/// A completed step of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The empty state is open.
+    Opened,
+    /// Events up to this position are in the state. There are several of these steps.
+    Loaded(u64),
+    /// The entries of the Raft log that the old nodes had not applied are applied.
+    LogApplied,
+    /// The new node is the only member.
+    Founded,
+    /// The log says that the cluster was restored, and later removals are repeated.
+    Recorded,
+    /// The Raft log is ready.
+    Voted,
+}
+
+/// How a restored cluster begins.
+#[derive(Clone, Debug)]
+pub struct Founding {
+    /// Id of its only node.
+    pub id: u64,
+    /// The addresses and the incarnation of this node.
+    pub address: NodeAddress,
+    /// The version of the state machine that decides the commands.
+    pub machine_version: u32,
+    /// The first commands.
+    pub commands: Vec<Body>,
+}
+
+impl Founding {
+    /// Make the node the only member, apply the commands, and begin its Raft log, which must be empty.
+    ///
+    /// # Errors
+    ///
+    /// A store cannot write, a command is refused, or `on_step` fails.
+    pub fn write(
+        self,
+        state: &impl StateStorage,
+        log: &impl LogStorage,
+        mut on_step: impl FnMut(Step) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let old = state.applied()?.last.unwrap_or_default();
+        let id = |number: u64| EntryId {
+            term: old.term,
+            index: (restores_before(old.index) + 1) * INDEX_STEP + number,
+        };
+        let node_id = self.id;
+        apply(state, id(0), self.membership())?;
+        on_step(Step::Founded)?;
+        apply(state, id(1), self.proposal(state.time_ms()))?;
+        on_step(Step::Recorded)?;
+        // No log can replace events that a power cut destroys. And new nodes need a snapshot.
+        state.build_snapshot()?;
+        // Without a vote in the last term, a later leader could write entries with an earlier one.
+        let vote = VoteRecord {
+            term: old.term,
+            node_id,
+            committed: false,
+        };
+        wait(|flushed| log.save_vote(vote, flushed))?;
+        wait(|flushed| log.purge(id(1), flushed))?;
+        on_step(Step::Voted)
+    }
+
+    fn membership(&self) -> EntryPayload {
+        EntryPayload::Membership(MembershipRecord {
+            configs: vec![[self.id].into()],
+            nodes: [(self.id, self.address.clone())].into(),
+        })
+    }
+
+    /// The entry with the first commands. It has the time of the restored moment: when the node starts, the cluster
+    /// notices the outage since then, and sessions get their whole time to live again.
+    fn proposal(self, time_ms: u64) -> EntryPayload {
+        let command = |body| Command {
+            origin: Origin {
+                node: self.id,
+                ..Origin::default()
+            },
+            body,
+        };
+        EntryPayload::Proposal(Proposal {
+            time_ms,
+            version: self.machine_version,
+            limits: Limits::default(),
+            commands: self.commands.into_iter().map(command).collect(),
+        })
+    }
+}
+
+/// Apply an entry that must not be refused.
+fn apply(state: &impl StateStorage, id: EntryId, payload: EntryPayload) -> io::Result<()> {
+    let outcomes = state.apply(vec![ApplyEntry { id, payload }])?;
+    for outcome in outcomes.into_iter().flatten() {
+        outcome.map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Start a write to the log, and wait until it is on disk.
+fn wait(start: impl FnOnce(Flushed) -> io::Result<()>) -> io::Result<()> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    start(Box::new(move |result| {
+        let _ = sender.send(result);
+    }))?;
+    receiver.recv().map_err(io::Error::other)?
+}

@@ -10,7 +10,8 @@ from pydantic import Field, PositiveInt
 
 from snakepit import _values, tool
 from snakepit._annotations import parameter_readers
-from snakepit._tool import metadata_of, tool_spec
+from snakepit._tool import metadata_of
+from snakepit._tool_spec import tool_spec
 from snakepit.errors import Invalid
 from snakepit.worker._interface import convert
 

@@ -26,10 +26,12 @@ if TYPE_CHECKING:
     from snakepit._change import Cause, Update, Version
     from snakepit._chunks import StreamChunk
     from snakepit._client import Client, connect
+    from snakepit._content import Content
     from snakepit._document import read_document, write_document
     from snakepit._local._cluster import LocalCluster, Node
     from snakepit._local._script import run_as_script
     from snakepit._ops.batches import Versions
+    from snakepit._ops.catalog import ToolInfo
     from snakepit._ops.log import LogEvent
     from snakepit._ops.pools import Pool, WorkerInfo
     from snakepit._ops.programs import Program
@@ -62,6 +64,7 @@ __all__ = [
     "CallResult",
     "Cause",
     "Client",
+    "Content",
     "Dependency",
     "Erasure",
     "LocalCluster",
@@ -82,6 +85,7 @@ __all__ = [
     "Subject",
     "ToolChunk",
     "ToolError",
+    "ToolInfo",
     "ToolStream",
     "Transaction",
     "Update",
@@ -118,6 +122,7 @@ _MODULES = {
     "CallResult": "_ops.tools",
     "Cause": "_change",
     "Client": "_client",
+    "Content": "_content",
     "Dependency": "_variable",
     "LocalCluster": "_local._cluster",
     "Lock": "_variable",
@@ -138,6 +143,7 @@ _MODULES = {
     "StreamChunk": "_chunks",
     "ToolChunk": "_ops.tools",
     "ToolError": "errors",
+    "ToolInfo": "_ops.catalog",
     "ToolStream": "_tool_stream",
     "Transaction": "_transaction",
     "Update": "_change",

@@ -11,7 +11,8 @@ from typing import Any, Self, Unpack
 from snakepit._codec import Codec
 from snakepit._document import Document
 from snakepit._endpoints import Endpoints
-from snakepit._ops import exchange, pools, sessions, subjects, tools
+from snakepit._ops import catalog, exchange, pools, sessions, subjects, tools
+from snakepit._ops.catalog import ToolInfo
 from snakepit._ops.log import LogQuery, LogState
 from snakepit._ops.pools import Action, Pool, WorkerInfo
 from snakepit._ops.sessions import SessionInfo
@@ -137,6 +138,10 @@ class Client:
         options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
         call = tools.stream(tool, arguments, _id_of(session), options)
         return ToolStream(self._endpoints, call, options)
+
+    def tools(self) -> list[ToolInfo]:
+        """The tools of all pools of the cluster, sorted by name, with the JSON Schemas of their arguments."""
+        return self._sender.send(catalog.list_tools())
 
     def ping(self, message: str = "") -> str:
         """Send a message to a node and return its response."""

@@ -163,6 +163,7 @@ STATUS: Final = Method("Status", cluster.StatusRequest, cluster.StatusResponse, 
 LIST_SESSIONS: Final = Method(
     "ListSessions", cluster.ListSessionsRequest, cluster.ListSessionsResponse, service=CLUSTER
 )
+LIST_TOOLS: Final = Method("ListTools", cluster.ListToolsRequest, cluster.ListToolsResponse, service=CLUSTER)
 LIST_POOLS: Final = Method("ListPools", cluster.ListPoolsRequest, cluster.ListPoolsResponse, service=CLUSTER)
 PUT_POOL: Final = Method("PutPool", cluster.PutPoolRequest, cluster.PutPoolResponse, service=CLUSTER)
 REMOVE_POOL: Final = Method(

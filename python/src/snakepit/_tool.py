@@ -1,10 +1,9 @@
-"""The `tool` decorator, and the tool description that is derived from a function's signature."""
+"""The `tool` decorator, and what the annotations of a tool say about it."""
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-import inspect
 import sys
 import types
 import typing
@@ -17,9 +16,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, overload
 from uuid import UUID
 
-from snakepit import _fields, _values
 from snakepit._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
-from snakepit._proto.snakepit_bridge_pb2 import ParameterSpec, ToolSpec
 from snakepit.errors import Invalid
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -30,7 +27,6 @@ _LEGACY_ATTRIBUTE: Final = "_tool_metadata"
 # Names of the parameter that receives the caller's session.
 SESSION_PARAMETERS: Final = ("session", "ctx")
 _SESSION_NAMES: Final = ("Session", "AsyncSession", "Transaction", "AsyncTransaction")
-_NOT_ARGUMENTS: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +74,9 @@ def tool(
     """Mark a function, method or other callable as a tool. The function itself is not changed.
 
     The default name is that of the function, or of its variable if the function has none. The default
-    description is the first line of its docstring. Generators and iterators support streaming by default.
-    Other keywords become the tool's metadata, as text. Raises Invalid if a parameter is positional-only,
-    because callers pass arguments by name.
+    description is its docstring. A section such as `Args:` there describes the parameters. Generators and
+    iterators support streaming by default. Other keywords become the tool's metadata, as text. Raises Invalid
+    if a parameter is positional-only, because callers pass arguments by name.
     """
 
     def mark(function: F) -> F:
@@ -90,7 +86,7 @@ def tool(
         _refuse_positional_only(callable_function)
         marked = ToolMetadata(
             name=name or name_of(function),
-            description=text or doc_of(callable_function).partition("\n")[0],
+            description=text or doc_of(callable_function),
             supports_streaming=(
                 is_stream(callable_function) if supports_streaming is None else supports_streaming
             ),
@@ -217,63 +213,7 @@ def _session_types() -> tuple[type, ...]:
 
 def list_parameters(function: Callable[..., Any]) -> frozenset[str]:
     """The names of the parameters that are annotated as lists, tuples or sequences."""
-    return frozenset(name for name, hint in hints_of(function).items() if _type_name(hint) == "list")
-
-
-def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> ToolSpec:
-    """The description of a tool for the node."""
-    metadata = dict(marked.metadata)
-    if marked.thread_sensitive:
-        metadata["thread_sensitive"] = "true"
-    # An atomic tool runs again after a conflict anyway.
-    if marked.idempotent or is_atomic(function):
-        metadata["idempotent"] = "true"
-    session_name = session_parameter(function)
-    if session_name or _reads_own_session(function):
-        metadata["uses_session"] = "true"
-    if is_stream(function):
-        metadata["returns_stream"] = "true"
-    hints = hints_of(function, extras=True)
-    parameters = [
-        _parameter_spec(parameter, _fields.annotated(parameter, hints.get(name)))
-        for name, parameter in parameters_of(function).items()
-        if name not in (session_name, *BOUND) and parameter.kind not in _NOT_ARGUMENTS
-    ]
-    return ToolSpec(
-        name=marked.name,
-        description=marked.description,
-        parameters=parameters,
-        metadata=metadata,
-        supports_streaming=marked.supports_streaming,
-        required_variables=marked.required_variables,
-    )
-
-
-def _reads_own_session(function: Callable[..., Any]) -> bool:
-    """Whether a method of an adapter probably uses `self.session`."""
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    return code is not None and code.co_varnames[:1] == ("self",) and "session" in code.co_names
-
-
-def _parameter_spec(parameter: inspect.Parameter, hint: object) -> ParameterSpec:
-    field = _fields.field_with_default(parameter, hint)
-    required = field.is_required() if field else parameter.default is inspect.Parameter.empty
-    spec = ParameterSpec(
-        name=parameter.name,
-        type=_type_name(hint),
-        description=_fields.description_of(hint),
-        required=required,
-    )
-    if not required:
-        try:
-            default = field.get_default(call_default_factory=True) if field else parameter.default
-            value, payload = _values.encode(default)
-            if payload is None:
-                spec.default_value.CopyFrom(value)
-                spec.validation_json = _values.encode_json({"default": default}).decode()
-        except Invalid:
-            pass  # The default cannot be sent, but the parameter remains optional.
-    return spec
+    return frozenset(name for name, hint in hints_of(function).items() if type_name(hint) == "list")
 
 
 _TYPE_NAMES: Final[dict[object, str]] = {
@@ -296,14 +236,14 @@ _TYPE_NAMES: Final[dict[object, str]] = {
 }
 
 
-def _type_name(hint: object) -> str:
+def type_name(hint: object) -> str:
     """The type name of an annotation; `any` if it allows several types."""
     origin = typing.get_origin(hint) or hint
     if origin is typing.Annotated:
-        return _type_name(typing.get_args(hint)[0])
+        return type_name(typing.get_args(hint)[0])
     if origin in (typing.Union, types.UnionType):
         members = [kind for kind in typing.get_args(hint) if kind is not type(None)]
-        return _type_name(members[0]) if len(members) == 1 else "any"
+        return type_name(members[0]) if len(members) == 1 else "any"
     if dataclasses.is_dataclass(origin) or hasattr(origin, "model_validate"):
         return "map"
     return _TYPE_NAMES.get(origin, "any") if isinstance(origin, typing.Hashable) else "any"

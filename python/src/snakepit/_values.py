@@ -8,7 +8,7 @@ JSON has no NaN, infinities or bytes. A top-level float is then the JSON string 
 ``"-Infinity"``, as in Snakepit. Inside a map or list, where a string would be ambiguous, it is
 ``{"__snakepit_float__": "NaN"}``, and bytes are ``{"__snakepit_bytes__": "<base64>"}``. If a key of the user
 equals one of these two keys or begins with ``__snakepit_=``, an ``=`` is inserted after ``__snakepit_``, and
-removed when the value is read.
+removed when the value is read. ``{"__snakepit_content__": [blocks]}`` is read as a `Content`.
 
 Integers can have up to INTEGER_DIGITS_MAX digits. Tuples become lists. Map keys become strings, as in JSON;
 two keys with the same string are an error. Other objects are converted by `_forms`. numpy's arrays and
@@ -32,7 +32,7 @@ from google.protobuf.json_format import MessageToJson
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.struct_pb2 import Value as StructValue
 
-from snakepit import _arrays
+from snakepit import _arrays, _content
 from snakepit._forms import MisfitError, form, name_of
 from snakepit.errors import Invalid
 
@@ -416,6 +416,8 @@ def _untagged(decoded: dict[str, Value]) -> Value:
                 return base64.b64decode(content, validate=True)
             except binascii.Error:
                 return decoded
+        if key == _content.TAG and isinstance(content, list) and all(map(_content.is_block, content)):
+            return _content.Content(*content)
     if any(key.startswith(_ESCAPED_PREFIX) for key in decoded):
         return {
             _PREFIX + k[len(_ESCAPED_PREFIX) :] if k.startswith(_ESCAPED_PREFIX) else k: v

@@ -124,6 +124,17 @@ class LocalCluster:
         return list(self._running.endpoints)
 
     @property
+    def mcp_urls(self) -> list[str]:
+        """The URL for MCP clients of each node. Raises Refused if a node has none."""
+        addresses = {node["node"]: node.get("web") for node in self.status()}
+        if missing := [str(node) for node, address in addresses.items() if not address]:
+            raise Refused(
+                f"there is no MCP endpoint on node {', '.join(missing)}",
+                hint="its port may be in use; see the log of the node, or choose another base_port",
+            )
+        return [f"http://{address}/mcp" for address in addresses.values()]
+
+    @property
     def dir(self) -> Path:
         """The folder of its data and logs."""
         return Path(self._running.dir)

@@ -9,8 +9,8 @@ from typing import Final
 
 from snakepit.errors import Exhausted
 
-# Offsets of the ports for clients, peers and HTTP; see `snakepit cluster up --help`.
-OFFSETS: Final = (0, 100, 200)
+# Offsets of the ports for clients, peers, HTTP and MCP; see `snakepit cluster up --help`.
+OFFSETS: Final = (0, 100, 200, 300)
 # Below the range that Linux uses for outgoing connections.
 _PORTS: Final = range(11_000, 31_000, 10)
 

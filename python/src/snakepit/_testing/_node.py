@@ -14,6 +14,7 @@ from snakepit._aio_session import AsyncSession
 from snakepit._endpoints import Endpoints, Stream
 from snakepit._methods import A, Metadata, Method, Q
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
 from snakepit._session import Session
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
@@ -40,6 +41,11 @@ class Node:
 
     def answer(self, method: Method[Q, A], request: Q, job: Job | None = None) -> Any:
         """The response to a request of a client, or of a tool."""
+        if isinstance(request, ListToolsRequest):
+            specs = sorted(self._worker.specs, key=lambda spec: spec.name)
+            return ListToolsResponse(
+                tools=[ListToolsResponse.Tool(spec=spec, nodes=[NODE_ID]) for spec in specs]
+            )
         cause = pb.ChangeCause(principal=self._caller(method), node=NODE_ID)
         if job is not None:
             call = job.call

@@ -32,6 +32,7 @@ class Worker:
     def __init__(self, source: Source, node: Any) -> None:
         self._node = node
         self._host = create_host(source, slots=1)
+        self.specs = self._host.specs
         self._loop = ToolLoop()
         outbox: Any = self
         self._runner = Runner(self._host, node, outbox, self._loop, MESSAGE_BYTES_MAX, one_slot=True)

@@ -22,8 +22,8 @@ from snakepit._tool import (
     metadata_of,
     session_parameter,
     session_type,
-    tool_spec,
 )
+from snakepit._tool_spec import tool_spec
 from snakepit._transaction import TRANSACTIONS
 from snakepit.errors import Invalid
 

@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, Final
 
+from snakepit._adapter import Adapter
 from snakepit._importing import importing
+from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._constructor import refuse_arguments
 from snakepit.worker._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source
@@ -49,6 +51,11 @@ class Host:
         lifetime = instance or getattr(source, "instance", "request") if self.is_class else "worker"
         self.per_worker = lifetime == "worker"
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
+        if self.expects_context or (isinstance(source, type) and issubclass(source, Adapter)):
+            # Each of their methods can reach the session, so a signature does not show which tools use it.
+            for spec in self.specs:
+                if spec.session != SESSION_USE_REQUIRED:
+                    spec.session = SESSION_USE_OPTIONAL
         if self.per_worker and slots > 1 and self.is_class and hasattr(source, "set_session_context"):
             raise Invalid(
                 f"{name_of_source(source)} stores the session in the instance (set_session_context), so one "

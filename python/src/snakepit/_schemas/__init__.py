@@ -1,0 +1,1 @@
+"""JSON Schemas of the arguments of tools. They describe what `_annotations` accepts."""

@@ -99,13 +99,13 @@ impl Drop for Sandbox {
     }
 }
 
-/// The first of three free ports whose ports 100 and 200 above are free, too. They are below the range from which the
+/// The first of three free ports whose ports 100, 200 and 300 above are free, too. They are below the range from which the
 /// kernel takes ports for outgoing connections.
 fn free_ports() -> u16 {
     let first = 10_000 + u16::try_from(std::process::id() % 1_000).unwrap() * 20;
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let all = |base: &u16| {
-        [0, 100, 200]
+        [0, 100, 200, 300]
             .iter()
             .all(|offset| (0..3).all(|node| free(base + offset + node)))
     };

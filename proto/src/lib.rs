@@ -47,6 +47,7 @@ pub mod codec;
 pub mod events;
 pub mod headers;
 pub mod times;
+pub mod tools;
 #[cfg(feature = "grpc")]
 pub mod transport;
 pub mod values;

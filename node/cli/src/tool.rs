@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Tool, any_to_json};
-use snakepit_proto::bridge::{ParameterSpec, ToolSpec};
+use snakepit_proto::bridge::{ParameterSpec, SessionUse, ToolSpec};
+use snakepit_proto::tools::MARKS;
 
-use crate::call::tool::{MARKS, only_streams, uses_session};
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
 use crate::pool::overlaps::{REMEDY, overlaps, pools_by_tool};
 use crate::{Context, Result, failed, note, pool};
@@ -48,13 +48,12 @@ const COLUMNS: &[Column<Offered>] = &[
         let pools: Vec<_> = t.pools.iter().map(String::as_str).collect();
         Cell::text(pools.join(" ")).with_json(json!(t.pools))
     }),
-    ("session", "", |t| {
-        let needs_one = uses_session(&t.tool.spec);
-        Cell::text(if needs_one {
-            "needed: name one with --session"
-        } else {
-            ""
-        })
+    ("session", "session", |t| match t.tool.spec.session_use() {
+        SessionUse::Required => Cell::text("needed: name one with --session").with_json("required"),
+        SessionUse::Optional => {
+            Cell::text("optional: name one with --session").with_json("optional")
+        }
+        SessionUse::None | SessionUse::Unspecified => Cell::text("").with_json("none"),
     }),
     ("metadata", "metadata", |t| {
         let mut shown = t.tool.spec.metadata.clone();
@@ -67,6 +66,9 @@ const COLUMNS: &[Column<Offered>] = &[
     }),
     ("", "parameters", |t| {
         Cell::json(objects(PARAMETERS, &t.tool.spec.parameters))
+    }),
+    ("", "input_schema", |t| {
+        Cell::json(t.tool.spec.input_schema().1)
     }),
     ("example", "example", |t| Cell::text(example(&t.tool.spec))),
 ];
@@ -120,7 +122,41 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         return Ok(());
     }
     line("")?;
-    context.table(PARAMETERS, parameters)
+    let (_, schema) = tool.tool.spec.input_schema();
+    let with_limits = |parameter: &ParameterSpec| {
+        let limits = limits(&schema["properties"][&parameter.name]);
+        ParameterSpec {
+            r#type: [parameter.r#type.clone()]
+                .into_iter()
+                .chain(limits)
+                .collect::<Vec<_>>()
+                .join(", "),
+            ..parameter.clone()
+        }
+    };
+    let parameters: Vec<_> = parameters.iter().map(with_limits).collect();
+    context.table(PARAMETERS, &parameters)
+}
+
+/// What the schema of a parameter allows, such as `at least 1`.
+fn limits(schema: &Json) -> Vec<String> {
+    const WORDS: [(&str, &str); 11] = [
+        ("enum", "one of"),
+        ("format", "format"),
+        ("minimum", "at least"),
+        ("exclusiveMinimum", "above"),
+        ("maximum", "at most"),
+        ("exclusiveMaximum", "below"),
+        ("minLength", "length at least"),
+        ("maxLength", "length at most"),
+        ("minItems", "length at least"),
+        ("maxItems", "length at most"),
+        ("pattern", "matches"),
+    ];
+    // An optional parameter has two schemas, and the second one allows null.
+    let schema = schema["anyOf"].get(0).unwrap_or(schema);
+    let limit = |(keyword, words): &(&str, &str)| Some(format!("{words} {}", schema.get(keyword)?));
+    WORDS.iter().filter_map(limit).collect()
 }
 
 /// The name and parameters of a tool, such as `name(a, b?)`. `?` marks optional parameters.
@@ -141,12 +177,15 @@ fn default(parameter: &ParameterSpec) -> Option<Json> {
 /// An example command that calls the tool, with a valid value for each required parameter. If the tool uses a session, the
 /// command also creates one. That changes nothing if the session exists.
 fn example(spec: &ToolSpec) -> String {
-    let create = match uses_session(spec) {
+    let create = match spec.uses_session() {
         true => "snakepit session create demo && ",
         false => "",
     };
     let mut command = format!("{create}snakepit call {}", spec.name);
+    let (_, schema) = spec.input_schema();
     for parameter in spec.parameters.iter().filter(|p| p.required) {
+        let choice = schema["properties"][&parameter.name]["enum"][0].as_str();
+        let is_word = |text: &&str| text.chars().all(char::is_alphabetic);
         let value = match parameter.r#type.as_str() {
             "int" | "integer" => "1",
             "float" => "1.5",
@@ -154,14 +193,14 @@ fn example(spec: &ToolSpec) -> String {
             "null" => "null",
             "list" => "'[1, 2]'",
             "map" | "dict" => "'{\"a\": 1}'",
-            _ => "text",
+            _ => choice.filter(is_word).unwrap_or("text"),
         };
         command += &format!(" {}={value}", parameter.name);
     }
-    if spec.supports_streaming && !only_streams(spec) {
+    if spec.supports_streaming && !spec.only_streams() {
         command += " --stream";
     }
-    if uses_session(spec) {
+    if spec.uses_session() {
         command += " --session demo";
     }
     command
@@ -170,6 +209,18 @@ fn example(spec: &ToolSpec) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limits_are_taken_from_the_schema() {
+        let optional =
+            json!({"anyOf": [{"type": "integer", "minimum": 1, "maximum": 9}, {"type": "null"}]});
+        assert_eq!(limits(&optional), ["at least 1", "at most 9"]);
+        assert_eq!(
+            limits(&json!({"enum": ["a", "b"]})),
+            [r#"one of ["a","b"]"#]
+        );
+        assert!(limits(&Json::Null).is_empty());
+    }
 
     #[test]
     fn an_example_has_all_required_parameters() {

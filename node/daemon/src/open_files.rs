@@ -3,13 +3,15 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::LimitSettings;
+use crate::config::Settings;
 
 /// Files that a node needs itself: tables and logs of RocksDB, archived events, workers, and connections to other nodes.
 /// If the limit is low, the node keeps half of the files.
 const OWN_FILES: usize = 2_048;
 /// The HTTP listener gets this part of the files for connections.
 const HTTP_DIVISOR: usize = 8;
+/// The same for the listener of MCP clients and browsers.
+const WEB_DIVISOR: usize = 3;
 
 /// Raise the soft limit of this process to its hard limit, and return it. Most shells start programs with a soft limit
 /// of 1024, and a much higher hard limit.
@@ -27,11 +29,17 @@ pub(crate) fn raise_limit() -> usize {
 }
 
 /// Accept only as many connections as fit into the limit of open files.
-pub(crate) fn limit_connections(limits: &mut LimitSettings, files_max: usize) {
+pub(crate) fn limit_connections(settings: &mut Settings, files_max: usize) {
+    let limits = &mut settings.limits;
     let available = files_max - OWN_FILES.min(files_max / 2);
     let http = limits.http_connections_max.min(available / HTTP_DIVISOR);
+    limits.web_connections_max = limits.web_connections_max.min(available / WEB_DIVISOR);
+    let web = settings
+        .listen
+        .web()
+        .map_or(0, |_| limits.web_connections_max);
     // Clients and other nodes have separate listeners with the same maximum.
-    let each = limits.connections_max.min((available - http) / 2);
+    let each = limits.connections_max.min((available - http - web) / 2);
     if each < limits.connections_max || http < limits.http_connections_max {
         tracing::warn!(
             open_files_max = files_max,
@@ -51,14 +59,18 @@ mod tests {
     #[test]
     fn connections_leave_files_for_the_node() {
         for files_max in (64..20_000).chain([usize::MAX]) {
-            let mut limits = LimitSettings::default();
-            limit_connections(&mut limits, files_max);
-            let connections = 2 * limits.connections_max + limits.http_connections_max;
+            let mut settings = Settings::default();
+            settings.listen.web = "127.0.0.1:7301".into();
+            limit_connections(&mut settings, files_max);
+            let limits = settings.limits;
+            let connections = 2 * limits.connections_max
+                + limits.http_connections_max
+                + limits.web_connections_max;
             let own = files_max - connections;
             assert!(own >= OWN_FILES.min(files_max / 2), "{files_max}: {own}");
             assert!(limits.connections_max > 0 && limits.http_connections_max > 0);
-            if files_max > 11_000 {
-                assert_eq!(limits, LimitSettings::default());
+            if files_max > 12_000 {
+                assert_eq!(limits, Settings::default().limits);
             }
         }
     }

@@ -28,7 +28,7 @@ use crate::replica::{DiskSpace, Replica, Stored, too_full};
 use crate::router::{Router, wanted_pools};
 use crate::servers::{serve_clients, serve_peers, serve_workers};
 use crate::services::{Node, ProcessChecks, Progress, Readiness};
-use crate::{founding, hardware, http, open_files, signals, telemetry};
+use crate::{founding, hardware, http, open_files, signals, telemetry, web};
 
 /// Maximum time for each part of the node to stop, after the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub async fn node(flags: Flags) -> anyhow::Result<()> {
     }
     let stop = CancellationToken::new();
     tokio::spawn(signals::handle(stop.clone()));
-    open_files::limit_connections(&mut settings.limits, open_files::raise_limit());
+    open_files::limit_connections(&mut settings, open_files::raise_limit());
     match run(settings, stop).await? {
         StopReason::Requested => Ok(()),
         StopReason::NeedsHealing => match heal::restart_process()? {},
@@ -95,6 +95,10 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     // Bind the addresses first, so that the node has changed nothing if a port is in use.
     let certificates = Certificates::load(&settings)?;
     let listeners = Listeners::bind(&settings, certificates.as_ref()).await?;
+    if let Some(web) = &listeners.web {
+        // The system may have selected the port.
+        settings.listen.web = web.address()?.to_string();
+    }
     tokio::spawn(
         stop.clone()
             .run_until_cancelled_owned(metrics.clone().upkeep()),
@@ -169,6 +173,14 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()));
     let users = Users::start(replica.clone(), stop.clone());
     page_gate.accept_tokens(users.clone());
+    if let Some(listener) = listeners.web {
+        servers.spawn(web::serve(
+            node.clone(),
+            users.clone(),
+            listener,
+            stop.clone(),
+        ));
+    }
     let clients = serve_clients(node.clone(), users, listeners.client, stop.clone());
     servers.spawn(clients);
     tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));

@@ -9,9 +9,6 @@ use snakepit_proto::worker;
 
 use crate::reads::Reads;
 
-/// The name that stands for all tools of an adapter. Snakepit's adapters dispatch calls themselves.
-pub const ANY_TOOL: &str = "execute_tool";
-
 /// A tool call, from the node that accepts it to the pool that runs it.
 #[derive(Clone, Debug, Default)]
 pub struct ToolCall {

@@ -51,7 +51,7 @@ mod supervisor;
 mod throttle;
 mod watchdog;
 
-pub use call::{ANY_TOOL, CallContext, CallOutcome, CallResult, PoolReadiness, ToolCall};
+pub use call::{CallContext, CallOutcome, CallResult, PoolReadiness, ToolCall};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
 pub use pools::Pools;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::call::{ANY_TOOL, ToolCall};
+use snakepit_proto::tools::ANY_TOOL;
+
+use crate::call::ToolCall;
 use crate::error::CallError;
 use crate::pool::Pool;
 use crate::pools::{EARLY_CALLS_MAX, Pools};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::{cluster, peer};
 
-use crate::call::{ANY_TOOL, PoolReadiness};
+use crate::call::PoolReadiness;
 use crate::child::{Child, IdleState};
 use crate::pool::Pool;
 use crate::pools::Pools;
@@ -28,6 +29,14 @@ impl Pools {
         let mut pools = self.all().to_vec();
         pools.retain(|pool| pool.ready() > 0);
         tools(&pools).into_values().collect()
+    }
+
+    /// The description of a tool, also while its pool has no ready worker.
+    pub fn spec(&self, tool: &str) -> Option<ToolSpec> {
+        let pools = self.all();
+        pools
+            .iter()
+            .find_map(|pool| pool.state().spec(tool).cloned())
     }
 
     /// The values of a key in a tool's metadata, in the pool called `name`; empty: in all pools.

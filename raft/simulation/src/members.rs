@@ -44,7 +44,11 @@ pub async fn change(world: &World) -> Result<(), String> {
 }
 
 /// Add machines of the same kinds as `added` together with a change, and wait until the cluster has made it.
-pub async fn change_to(world: &World, added: &[u64], mut change: ChangeNodes) -> Result<(), String> {
+pub async fn change_to(
+    world: &World,
+    added: &[u64],
+    mut change: ChangeNodes,
+) -> Result<(), String> {
     let mut expected: BTreeSet<u64> = world.running_ids().into_iter().collect();
     for like in added {
         let id = world.new_id(*like);

@@ -123,7 +123,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let tool = tool::find(&limited, args.tool.as_deref().unwrap_or_default()).await?;
     let is_stream = match &tool {
         _ if args.resume.is_some() => true,
-        Some(tool) => tool::only_streams(tool) || (asks_for_stream && tool.supports_streaming),
+        Some(tool) => tool.only_streams() || (asks_for_stream && tool.supports_streaming),
         None => asks_for_stream,
     };
     let mut request = request(args, tool.as_ref())?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError, Pool, Tool};
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::tools::ANY_TOOL;
 use tokio::time::{Instant, sleep};
 
 use crate::Result;
@@ -13,24 +14,6 @@ use crate::arguments::json_or_text;
 /// Maximum time to wait for the tool of a pool that is starting. A call would wait there, too.
 const START_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The tool that stands for all others of an adapter that dispatches its calls.
-const ANY_TOOL: &str = "execute_tool";
-/// The metadata of a tool that can only be called as a stream.
-const RETURNS_STREAM: &str = "returns_stream";
-/// The metadata of a tool that gets the session of its caller.
-const USES_SESSION: &str = "uses_session";
-/// Metadata that commands show in another way.
-pub(crate) const MARKS: [&str; 2] = [RETURNS_STREAM, USES_SESSION];
-
-/// Whether the tool returns a stream, and never a single value.
-pub(crate) fn only_streams(spec: &ToolSpec) -> bool {
-    spec.supports_streaming && spec.metadata.contains_key(RETURNS_STREAM)
-}
-
-/// Whether the tool gets the session of its caller.
-pub(crate) fn uses_session(spec: &ToolSpec) -> bool {
-    spec.metadata.contains_key(USES_SESSION)
-}
 
 /// The description of a tool. `None` if the cluster does not know it, for example because a session or an adapter
 /// dispatches its calls.

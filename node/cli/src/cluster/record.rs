@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,8 @@ const FORMAT: u32 = 1;
 const PEER_OFFSET: u16 = 100;
 /// Difference between a node's ports for HTTP and for clients.
 const HTTP_OFFSET: u16 = 200;
+/// Difference between a node's ports for MCP clients and browsers, and for other clients.
+const WEB_OFFSET: u16 = 300;
 
 /// A local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +101,13 @@ impl NodeRecord {
             process: None,
             replaces: None,
         }
+    }
+
+    /// The node's address for MCP clients and browsers.
+    pub fn web(&self) -> Option<SocketAddr> {
+        let client: SocketAddr = self.client.parse().ok()?;
+        let port = client.port().checked_add(WEB_OFFSET)?;
+        Some((Ipv4Addr::LOCALHOST, port).into())
     }
 
     /// The node's process, if it runs.

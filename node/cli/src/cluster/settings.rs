@@ -44,6 +44,15 @@ pub(crate) fn follow_directory(layout: &Layout, id: u64) -> Result {
     }
 }
 
+/// Whether the settings file of a node sets `listen.web`.
+pub(crate) fn has_web(layout: &Layout, id: u64) -> bool {
+    let text = fs::read_to_string(layout.settings(id)).unwrap_or_default();
+    let settings: toml::Table = text.parse().unwrap_or_default();
+    settings
+        .get("listen")
+        .is_some_and(|listen| listen.get("web").is_some())
+}
+
 /// The settings with the paths of this directory. `None` if they cannot be parsed; the node reports the error. The
 /// signing key is in the directory for which the settings were written. Paths outside of it stay as they are.
 fn with_new_paths(text: &str, layout: &Layout, id: u64) -> Option<String> {

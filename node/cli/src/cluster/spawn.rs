@@ -24,6 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 /// Number of log lines to print if a node fails to start.
 const LOG_LINES: usize = 12;
+const WEB_VARIABLE: &str = "SNAKEPIT_LISTEN__WEB";
 
 /// A node that this process started.
 #[derive(Debug)]
@@ -79,6 +80,7 @@ pub(crate) fn start(layout: &Layout, node: &NodeRecord) -> Result<Started> {
         .arg("node")
         .arg("--config")
         .arg(layout.settings(node.id))
+        .envs(web_address(layout, node).map(|address| (WEB_VARIABLE, address)))
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)
@@ -100,6 +102,23 @@ pub(crate) fn start(layout: &Layout, node: &NodeRecord) -> Result<Started> {
     });
     recorded.inspect_err(|_| started.kill())?;
     Ok(started)
+}
+
+/// The address for MCP clients and browsers that a node gets, unless the user has chosen one. It is not in the settings
+/// file, so that clusters of earlier releases get it too, and these releases can still read the file.
+fn web_address(layout: &Layout, node: &NodeRecord) -> Option<String> {
+    if std::env::var_os(WEB_VARIABLE).is_some() || settings::has_web(layout, node.id) {
+        return None;
+    }
+    let address = node.web()?;
+    if let Err(error) = TcpListener::bind(address) {
+        let id = node.id;
+        note!(
+            "warning: node {id} serves no MCP clients and no console, because it cannot use {address}: {error}"
+        );
+        return None;
+    }
+    Some(address.to_string())
 }
 
 impl Started {

@@ -55,6 +55,12 @@ impl NodeStatus {
         status.is_some_and(|status| status.members.is_empty())
     }
 
+    /// The address for MCP clients and browsers, if the node answers and has one.
+    pub fn web(&self) -> Option<&str> {
+        let own = self.status.as_ref()?.own.as_ref()?;
+        Some(own.web_address.as_str()).filter(|web| !web.is_empty())
+    }
+
     /// A value of the status; a dash if the node does not answer.
     fn cell(&self, value: fn(&StatusResponse) -> Cell) -> Cell {
         self.status.as_ref().map_or_else(Cell::none, value)
@@ -116,6 +122,11 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("http", "http", |n| match n.http.as_str() {
         "" => Cell::text(""),
         http => Cell::text(format!("http://{http}")).with_json(http),
+    }),
+    ("web", "web", |n| {
+        n.web().map_or_else(Cell::none, |web| {
+            Cell::text(format!("http://{web}")).with_json(web)
+        })
     }),
     ("uptime", "uptime_ms", |n| {
         n.cell(|s| Cell::duration(s.uptime_ms))

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=99), value_name = "N")]
     nodes: Option<u16>,
     /// Client port of the first node; the next nodes use the next ports. Ports between nodes are 100 higher, HTTP ports
-    /// 200 higher [default: 7001]
+    /// 200 higher, and ports for MCP clients and browsers 300 higher [default: 7001]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: Option<u16>,
     #[command(flatten)]
@@ -329,6 +329,13 @@ async fn print(
         context.table_of(&TITLES, status::COLUMNS, &nodes)?;
     }
     note!("\nto connect clients: export SNAKEPIT_ENDPOINTS={endpoints}");
+    if let Some(web) = nodes.iter().find_map(status::NodeStatus::web) {
+        let server = json!({"type": "http", "url": format!("http://{web}/mcp")});
+        note!(
+            "for MCP clients:    {}",
+            json!({"mcpServers": {"snakepit": server}})
+        );
+    }
     if record.address.is_some() {
         note!("to add other machines: snakepit cluster invite");
     }

@@ -63,6 +63,7 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
             for overlap in overlaps(&pools, None) {
                 checks.warn("tools", overlap, REMEDY);
             }
+            super::tools::check(&mut checks, &client).await;
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }

@@ -6,6 +6,7 @@ mod disk;
 mod machine;
 mod ports;
 pub(super) mod python;
+mod tools;
 
 use std::time::Duration;
 

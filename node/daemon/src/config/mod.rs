@@ -124,6 +124,20 @@ impl Settings {
         }
     }
 
+    /// The address at which MCP clients and browsers reach this node; empty if there is none.
+    pub fn web_address(&self) -> String {
+        let Some(web) = self.listen.web() else {
+            return String::new();
+        };
+        if !self.advertise.web.is_empty() {
+            return self.advertise.web.clone();
+        }
+        match self.address("").client.rsplit_once(':') {
+            Some((host, _)) if web.ip().is_unspecified() => format!("{host}:{}", web.port()),
+            _ => web.to_string(),
+        }
+    }
+
     /// The settings as a settings file, with the source of each value in a comment. It includes the environment
     /// variables of pools, which may contain secrets.
     ///

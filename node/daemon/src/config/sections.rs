@@ -51,6 +51,8 @@ settings_struct! {
         peer: SocketAddr = local(7101);
         /// Address for health checks and metrics (HTTP).
         http: SocketAddr = local(7201);
+        /// Address for MCP clients and browsers (HTTP), as IP:port. Empty for none.
+        web: String = String::new();
         /// File with the node's own certificate, for clients that do not know the node key; may be empty.
         certificate: PathBuf = PathBuf::new();
         /// File with the private key of this certificate.
@@ -69,6 +71,15 @@ settings_struct! {
         peer: String = String::new();
         /// Address for HTTP.
         http: String = String::new();
+        /// Address for MCP clients and browsers.
+        web: String = String::new();
+    }
+}
+
+impl ListenSettings {
+    /// The address for MCP clients and browsers, if there is a valid one.
+    pub fn web(&self) -> Option<SocketAddr> {
+        self.web.parse().ok()
     }
 }
 
@@ -179,6 +190,8 @@ settings_struct! {
         received_bytes_max: usize = 1 << 30, 64 << 20..=64 << 30;
         /// Maximum number of connections to the HTTP listener. A further connection closes the oldest one.
         http_connections_max: usize = 256, 1..=65_536;
+        /// Maximum number of connections of MCP clients and browsers. Further connections are closed.
+        web_connections_max: usize = 1_024, 16..=1_000_000;
         /// Free space on the disk of the data directory below which the node counts as full, in bytes.
         disk_reserve_bytes: u64 = GIB, 0..=1 << 50;
     }

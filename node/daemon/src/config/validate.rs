@@ -71,11 +71,19 @@ impl Settings {
         let (node, listen, advertise) = (&self.node, &self.listen, &self.advertise);
         let has_key = !node.key.as_os_str().is_empty();
         let mut listeners = BTreeMap::<SocketAddr, &str>::new();
-        for (name, address, advertised) in [
+        if !listen.web.is_empty() && listen.web().is_none() {
+            problems.push(format!(
+                "listen.web is {:?}, it must be IP:port or empty; hint: write an address like 127.0.0.1:7301",
+                listen.web
+            ));
+        }
+        let web = listen.web().map(|web| ("web", web, &advertise.web));
+        let always = [
             ("client", listen.client, &advertise.client),
             ("peer", listen.peer, &advertise.peer),
             ("http", listen.http, &advertise.http),
-        ] {
+        ];
+        for (name, address, advertised) in always.into_iter().chain(web) {
             let is_loopback = address.ip().to_canonical().is_loopback();
             if !is_loopback && !has_key && !node.insecure {
                 problems.push(format!(
@@ -102,7 +110,7 @@ impl Settings {
             }
             let limit = if !advertised.is_empty() && !is_address(advertised) {
                 "host:port with a port from 1 to 65535".to_owned()
-            } else if advertised.is_empty() && address.ip().is_unspecified() {
+            } else if advertised.is_empty() && address.ip().is_unspecified() && name != "web" {
                 format!("an address of this machine while listen.{name} is {address}")
             } else {
                 continue;

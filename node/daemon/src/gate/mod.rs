@@ -3,6 +3,7 @@
 //!
 //! A request with a token has the rights of the token's user, whoever has opened the connection.
 
+mod foreign_pages;
 mod pages;
 mod permissions;
 mod receive_limit;
@@ -11,6 +12,7 @@ mod refusals;
 mod tests;
 mod token_end;
 mod users;
+mod web;
 
 use std::future::{Ready, ready};
 use std::pin::Pin;
@@ -27,6 +29,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tower::Layer;
 
+pub(crate) use self::foreign_pages::is_local_host;
 pub(crate) use self::pages::PageGate;
 pub(crate) use self::permissions::{INVITATION, role_names};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
@@ -35,6 +38,7 @@ use self::refusals::Refusals;
 use self::token_end::until_end;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
+pub(crate) use self::web::{Admission, Visitor, WebGate};
 use crate::config::Settings;
 use crate::error_kind::ErrorKind;
 use crate::failure::marked_status;

@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 
 /// Ends together with a token, with the error for its requests.
-pub(super) type TokenEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
+pub(crate) type TokenEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 /// A response body that ends with an error when the token ends.
 pub(super) fn until_end(body: Body, end: TokenEnd) -> Body {

@@ -11,6 +11,7 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::middleware;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,9 @@ pub use health::{Check, ReadyChecks, Verdict, is_ready};
 use crate::gate::PageGate;
 use crate::listen::{Listener, serve_http};
 use crate::telemetry::Metrics;
+
+/// Time that running requests have to finish after `stop`.
+const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Serve HTTP until `stop`.
 ///
@@ -38,5 +42,5 @@ pub(crate) async fn serve(
     if listener.address()?.ip().is_loopback() {
         router = router.layer(middleware::from_fn(host::check));
     }
-    serve_http(listener, router, stop).await
+    serve_http(listener, router, stop, STOP_GRACE).await
 }

@@ -81,7 +81,7 @@ impl Certificates {
         let configs = self.configs.borrow();
         let config = match port {
             Port::Client => configs.client.clone(),
-            Port::Http => configs.http.clone(),
+            Port::Http | Port::Web => configs.http.clone(),
             Port::Peer => configs.peer.clone()?,
         };
         let keys = self.keys.as_ref().map(|keys| keys.borrow().clone());

@@ -15,10 +15,8 @@ use super::listener::Listener;
 
 /// A connection without traffic is closed after this time.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Time that running requests have to finish after `stop`.
-const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Serve HTTP until `stop`, then wait up to two seconds for running requests. A connection without traffic is closed
+/// Serve HTTP until `stop`, then wait up to `grace` for running requests. A connection without traffic is closed
 /// after 30 s. The extensions of each request contain a [`Remote`](super::Remote).
 ///
 /// # Errors
@@ -28,6 +26,7 @@ pub(crate) async fn serve_http(
     mut listener: Listener,
     router: Router,
     stop: CancellationToken,
+    grace: Duration,
 ) -> io::Result<()> {
     let address = listener.address()?;
     tracing::info!(%address, "serving HTTP");
@@ -41,7 +40,7 @@ pub(crate) async fn serve_http(
         tokio::spawn(graceful.watch(connection));
     }
     drop(listener);
-    if tokio::time::timeout(STOP_GRACE, graceful.shutdown())
+    if tokio::time::timeout(grace, graceful.shutdown())
         .await
         .is_err()
     {

@@ -35,6 +35,8 @@ pub(crate) struct Listeners {
     pub(crate) peer: Listener,
     /// For health checks and metrics.
     pub(crate) http: Listener,
+    /// For MCP clients and browsers, if the settings name an address.
+    pub(crate) web: Option<Listener>,
 }
 
 /// What a listener is for.
@@ -43,6 +45,7 @@ pub(super) enum Port {
     Client,
     Peer,
     Http,
+    Web,
 }
 
 impl Port {
@@ -52,6 +55,7 @@ impl Port {
             Self::Client => "client",
             Self::Peer => "peer",
             Self::Http => "http",
+            Self::Web => "web",
         }
     }
 }
@@ -62,11 +66,16 @@ impl Listeners {
         settings: &Settings,
         certificates: Option<&Arc<Certificates>>,
     ) -> anyhow::Result<Self> {
-        let bind = |port| Listener::bind(port, settings, certificates.cloned());
+        let bind = |port, address| Listener::bind(port, address, settings, certificates.cloned());
+        let listen = &settings.listen;
         Ok(Self {
-            client: bind(Port::Client).await?,
-            peer: bind(Port::Peer).await?,
-            http: bind(Port::Http).await?,
+            client: bind(Port::Client, listen.client).await?,
+            peer: bind(Port::Peer, listen.peer).await?,
+            http: bind(Port::Http, listen.http).await?,
+            web: match listen.web() {
+                Some(address) => Some(bind(Port::Web, address).await?),
+                None => None,
+            },
         })
     }
 }
@@ -96,21 +105,21 @@ pub(crate) struct Listener {
 impl Listener {
     async fn bind(
         port: Port,
+        address: SocketAddr,
         settings: &Settings,
         certificates: Option<Arc<Certificates>>,
     ) -> anyhow::Result<Self> {
         let (listen, limits) = (&settings.listen, &settings.limits);
-        let (address, connections_max) = match port {
-            Port::Client => (listen.client, limits.connections_max),
-            Port::Peer => (listen.peer, limits.connections_max),
-            Port::Http => (listen.http, limits.http_connections_max),
+        let (connections_max, is_grpc) = match port {
+            Port::Client | Port::Peer => (limits.connections_max, true),
+            Port::Http => (limits.http_connections_max, false),
+            Port::Web => (limits.web_connections_max, false),
         };
-        let is_http = port == Port::Http;
         let rules = Rules {
             port,
-            trust: Trust::of(&settings.node, is_http),
+            trust: Trust::of(&settings.node, port == Port::Http),
             certificates,
-            batch_responses: listen.batch_responses && !is_http,
+            batch_responses: listen.batch_responses && is_grpc,
         };
         Ok(Self {
             socket: bind(port, address).await?,
@@ -229,13 +238,12 @@ impl Rules {
         };
         counter!(CONNECTIONS, "listener" => self.port.name(), "security" => security).increment(1);
         let caller = self.trust.caller(proof, socket, peer);
-        let is_http = self.port == Port::Http;
-        if is_http {
+        if matches!(self.port, Port::Http | Port::Web) {
             // Close the connection if the client does not read its response.
             let _ = rustix::net::sockopt::set_tcp_user_timeout(socket, IDLE_MAX.as_millis() as u32);
         }
         // A further HTTP connection always closes the oldest one, so that idle ones never block a health check.
-        let keeps_place = !is_http && !matches!(caller, Caller::Stranger(_));
+        let keeps_place = self.port != Port::Http && !matches!(caller, Caller::Stranger(_));
         let stream = BatchedWrites::new(stream, self.batch_responses);
         Connection::new(stream, caller, place, keeps_place)
     }

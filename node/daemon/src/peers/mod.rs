@@ -1,13 +1,14 @@
 //! The other nodes: the tools and the load of their workers, and calls that run there.
 
 mod keys;
+pub(crate) mod known_tools;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use snakepit_pool::{ANY_TOOL, Affinity, Journal, Load};
+use snakepit_pool::{Affinity, Journal, Load};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
@@ -15,6 +16,7 @@ use snakepit_proto::peer::keys_client::KeysClient;
 use snakepit_proto::peer::{
     CallStateRequest, CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, WorkerCapacity,
 };
+use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::transport::{WholeRequests, never_begun};
 use snakepit_raft::{Group, MemberStatus, PeerChannel};
 use snakepit_storage::NodeAddress;
@@ -232,6 +234,18 @@ impl Peers {
         })
     }
 
+    /// The description of a tool, from the first node that offers it.
+    pub fn spec(&self, tool: &str) -> Option<ToolSpec> {
+        self.find_pool(|_, _, pool| pool.tools.iter().find(|spec| spec.name == tool).cloned())
+    }
+
+    /// The address of a node for MCP clients and browsers; `None` if the node does not respond.
+    pub fn web_address(&self, node: u64) -> Option<String> {
+        let peer = self.peer(node).ok()?;
+        let load = peer.load();
+        Some(load.report.as_ref()?.web_address.clone())
+    }
+
     /// The load of the other nodes' pools that offer a tool: their last reports, plus all calls that were sent to them
     /// since then.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
@@ -387,14 +401,21 @@ impl Peers {
 async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     while let Some(peer) = peer.upgrade() {
         let mut client = peer.client.clone();
-        let request = client.capacity(CapacityRequest {});
+        let known = peer.load().report.as_ref().map(|last| last.tools_digest);
+        let request = client.capacity(CapacityRequest {
+            tools_digest: known.unwrap_or(0),
+        });
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
         {
             let mut load = peer.load();
             load.polls += 1;
             load.new_calls = 0;
             let response = response.ok().and_then(Result::ok);
+            let previous = load.report.take().unwrap_or_default();
             load.report = response.map(tonic::Response::into_inner);
+            if let Some(report) = &mut load.report {
+                known_tools::put_back(report, previous);
+            }
         }
         polled.notify_one();
         drop(peer);

@@ -10,7 +10,7 @@ use super::Replica;
 use crate::failure::{Failure, invalid_data};
 
 /// Begins the message of [`Rejection::no_session`].
-const MISSING: &str = "Session not found: ";
+pub(crate) const MISSING_SESSION: &str = "Session not found: ";
 
 /// The end of a session that has expired.
 struct Expiry {
@@ -32,7 +32,7 @@ impl Replica {
         };
         let (expired, before) = (time(expiry.deadline_ms), expiry.position - 1);
         let message = format!(
-            "{MISSING}{session_id}; it expired at {expired}; hint: `snakepit session fork ID --at {before} --as ID` brings it back"
+            "{MISSING_SESSION}{session_id}; it expired at {expired}; hint: `snakepit session fork ID --at {before} --as ID` brings it back"
         );
         Rejection::new(RejectionKind::NotFound, message).into()
     }
@@ -43,7 +43,7 @@ fn missing_session(failure: &Failure) -> Option<String> {
         Failure::Rejected(Rejection {
             kind: RejectionKind::NotFound,
             message,
-        }) => message.strip_prefix(MISSING).map(str::to_owned),
+        }) => message.strip_prefix(MISSING_SESSION).map(str::to_owned),
         _ => None,
     }
 }

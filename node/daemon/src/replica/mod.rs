@@ -53,6 +53,7 @@ use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 
 pub use self::disk_space::{DiskSpace, too_full};
+pub(crate) use self::expired::MISSING_SESSION;
 pub use self::integrity::{Integrity, Standing};
 pub(crate) use self::options::RequestOptions;
 pub use self::options::VerifiedUser;

@@ -74,12 +74,11 @@ impl Router {
         mut call: ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let tool = call.tool();
-        let tools = self.pools.tools();
-        let can_stream = tools
-            .iter()
-            .find(|spec| spec.name == tool)
-            .is_none_or(|spec| spec.supports_streaming);
-        if !can_stream {
+        if self
+            .pools
+            .spec(tool)
+            .is_some_and(|spec| !spec.supports_streaming)
+        {
             return Err(Failure::Remote(Status::unimplemented(format!(
                 "Streaming execution is not enabled for tool {tool}; hint: call it without a stream (ExecuteTool). In Python, generators and tools with @tool(supports_streaming=True) can stream"
             ))));

@@ -8,6 +8,7 @@ use snakepit_proto::peer::*;
 use super::serve::service;
 use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::peers::known_tools;
 use crate::router::{from_peer, send_reads, send_stream_reads};
 use crate::services::{Node, Reply, Scope};
 
@@ -41,9 +42,14 @@ async fn execute_stream(scope: Scope, request: RoutedCall) -> Reply<ResponseStre
     Ok((0, send_stream_reads(reads, chunks)))
 }
 
-async fn capacity(scope: Scope, _: CapacityRequest) -> Reply<CapacityResponse> {
-    let pools = scope.node.router.pools.capacities();
-    Ok((0, CapacityResponse { pools }))
+async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityResponse> {
+    let mut report = CapacityResponse {
+        pools: scope.node.router.pools.capacities(),
+        web_address: scope.node.replica.settings.web_address(),
+        tools_digest: 0,
+    };
+    known_tools::leave_out(&mut report, request.tools_digest);
+    Ok((0, report))
 }
 
 async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateResponse> {

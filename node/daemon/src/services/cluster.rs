@@ -55,7 +55,12 @@ pub(crate) async fn status(scope: Scope, _: StatusRequest) -> Reply<StatusRespon
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
     let leader_address = leader.map(|address| address.client.clone());
+    let own_web = node.replica.settings.web_address();
     let members = status.members.iter().map(|member| Member {
+        web_address: match member.id == node.replica.id() {
+            true => own_web.clone(),
+            false => node.router.peers.web_address(member.id).unwrap_or_default(),
+        },
         voter: member.voter,
         matched_index: member.matched,
         change: member.change.to_owned(),
@@ -87,6 +92,7 @@ pub(crate) async fn status(scope: Scope, _: StatusRequest) -> Reply<StatusRespon
         workers_ready: count(workers.iter().map(|pool| pool.ready)),
         labels: node.replica.settings.node.labels.clone(),
         own: Some(Member {
+            web_address: own_web,
             machine_version: u32::try_from(version_max).unwrap_or(u32::MAX),
             ..members::message(node.replica.id(), own_address)
         }),
@@ -167,7 +173,11 @@ fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64)
 }
 
 pub(crate) async fn list_tools(scope: Scope, _: ListToolsRequest) -> Reply<ListToolsResponse> {
-    let tools = scope.node.tools_by_name().into_values().collect();
+    let mut tools: Vec<_> = scope.node.tools_by_name().into_values().collect();
+    for spec in tools.iter_mut().filter_map(|tool| tool.spec.as_mut()) {
+        spec.input_schema_json = spec.input_schema().0.into_owned();
+        spec.set_session(spec.session_use());
+    }
     Ok((0, ListToolsResponse { tools }))
 }
 
@@ -240,10 +250,17 @@ impl Node {
         tools
     }
 
-    /// The tools of all pools of the cluster, sorted by name.
+    /// The tools of all pools of the cluster, sorted by name. Each new session gets them, so they have no schemas.
     pub(super) fn cluster_tools(&self) -> Vec<ToolSpec> {
-        let tools = self.tools_by_name().into_values();
-        tools.filter_map(|tool| tool.spec).collect()
+        let specs = self
+            .tools_by_name()
+            .into_values()
+            .filter_map(|tool| tool.spec);
+        let without_schema = |spec| ToolSpec {
+            input_schema_json: String::new(),
+            ..spec
+        };
+        specs.map(without_schema).collect()
     }
 
     /// The tools that are registered in a session, by name.

@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
-use crate::call::ANY_TOOL;
 use crate::reasons::KillReason;
 use crate::state::{CallKey, Ticket};
 use crate::stream::connection::{Connection, WorkerKey};

@@ -1,0 +1,104 @@
+//! Recognises requests of foreign web pages. A browser runs as the same Unix user as the node, so each page in it would
+//! have the rights of this user.
+//!
+//! The owner of a page can also make the page's host name resolve to this machine (DNS rebinding). For the browser, the
+//! node then has the same origin as the page. But the header `Host` contains the page's host name.
+
+use std::net::IpAddr;
+
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
+use hyper::{Method, header};
+
+/// Whether a host is `localhost` or an IP address. DNS rebinding cannot use these.
+pub(crate) fn is_local_host(host: &str) -> bool {
+    let name = name_of(host).unwrap_or_default();
+    let address = name.trim_start_matches('[').trim_end_matches(']');
+    name == "localhost" || address.parse::<IpAddr>().is_ok()
+}
+
+/// A host without its port, in lower case.
+fn name_of(host: &str) -> Option<String> {
+    Some(host.parse::<Authority>().ok()?.host().to_ascii_lowercase())
+}
+
+/// Why a request may come from a foreign page, if it may. `own_address` is the address at which others reach the node.
+pub(super) fn sign(request: &Parts, own_address: &str) -> Option<&'static str> {
+    let text = |name| Some(request.headers.get(name)?.to_str().unwrap_or("?"));
+    let host = text(header::HOST.as_str());
+    let is_own = |host| name_of(host).is_some_and(|name| Some(name) == name_of(own_address));
+    if host.is_some_and(|host| !is_local_host(host) && !is_own(host)) {
+        return Some(
+            "without a token, this address accepts only requests for localhost, IP addresses and the name in advertise.web; hint: use one of them in the URL, or send a token",
+        );
+    }
+    // A page can link to the node. It cannot read what the link opens, and this changes nothing.
+    let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
+    let is_foreign = match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
+        (Some(site), _) if !matches!(site, "same-origin" | "none") => !is_link,
+        (_, Some(origin)) => origin
+            .split_once("://")
+            .is_none_or(|(_, origin)| Some(origin) != host),
+        (_, None) => false,
+    };
+    is_foreign.then_some(
+        "this request comes from a web page of another origin; hint: such pages cannot use a node",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::Request;
+
+    use super::*;
+
+    #[test]
+    fn only_localhost_and_addresses_are_local() {
+        for local in [
+            "localhost",
+            "LocalHost:7201",
+            "127.0.0.1:7201",
+            "[::1]:7201",
+            "10.0.0.1",
+        ] {
+            assert!(is_local_host(local), "{local}");
+        }
+        for other in [
+            "evil.example",
+            "evil.example:7201",
+            "localhost.evil.example",
+            "127.0.0.1.nip.io",
+            "",
+            ":",
+        ] {
+            assert!(!is_local_host(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn foreign_pages_can_only_link_to_a_node() {
+        #[rustfmt::skip]
+        let requests = [
+            ("POST", "host=localhost:1", true),
+            ("POST", "host=Node.Example:1", true),
+            ("POST", "host=evil.example:1", false),
+            ("POST", "host=localhost:1 origin=http://localhost:1 sec-fetch-site=same-origin", true),
+            ("POST", "host=localhost:1 origin=http://localhost:2", false),
+            ("POST", "host=localhost:1 origin=null", false),
+            ("POST", "host=localhost:1 sec-fetch-site=same-site sec-fetch-dest=document", false),
+            ("GET", "host=localhost:1 sec-fetch-site=cross-site sec-fetch-dest=document", true),
+            ("GET", "host=localhost:1 sec-fetch-site=cross-site sec-fetch-dest=iframe", false),
+            ("GET", "host=localhost:1 sec-fetch-site=same-site sec-fetch-dest=empty", false),
+            ("GET", "host=evil.example sec-fetch-site=none sec-fetch-dest=document", false),
+        ];
+        for (method, headers, is_allowed) in requests {
+            let mut request = Request::builder().method(method);
+            for (name, value) in headers.split(' ').filter_map(|pair| pair.split_once('=')) {
+                request = request.header(name, value);
+            }
+            let (request, ()) = request.body(()).unwrap().into_parts();
+            let sign = sign(&request, "node.example:7301");
+            assert_eq!(sign.is_none(), is_allowed, "{method} {headers}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Decides what MCP clients and browsers may do. They have the same rights as over gRPC, but foreign web pages have none.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use hyper::http::request::Parts;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::permissions::{Permission, required_permission};
+use super::receive_limit::ReceiveLimit;
+use super::refusals::Refusals;
+use super::token_end::TokenEnd;
+use super::users::{TokenHash, Users};
+use super::{NODE_KEY_USER, denied, foreign_pages, take_token};
+use crate::config::Settings;
+use crate::listen::{Caller, Remote, Stranger};
+use crate::replica::VerifiedUser;
+
+/// The place of refusals in the node's output. The path of a request can be any text.
+const PLACE: &str = "listen.web";
+
+/// The gate of the web port; cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct WebGate {
+    /// `None` if the server ignores tokens.
+    users: Option<Arc<Users>>,
+    /// The address at which others reach the server.
+    address: Arc<str>,
+    receive_limit: Arc<ReceiveLimit>,
+    refusals: Arc<Refusals>,
+}
+
+/// The sender of a request that has passed the gate.
+#[derive(Clone, Debug)]
+pub(crate) struct Visitor(Proof);
+
+#[derive(Clone, Debug)]
+enum Proof {
+    /// The connection says that the sender may do everything.
+    Connection(Option<Arc<VerifiedUser>>),
+    Token(Arc<Users>, TokenHash),
+}
+
+/// The permission to use a method.
+pub(crate) struct Admission {
+    /// Who uses it, if the node has verified a user.
+    pub(crate) user: Option<Arc<VerifiedUser>>,
+    /// Ends when the user loses the permission.
+    pub(crate) end: TokenEnd,
+}
+
+impl WebGate {
+    pub(crate) fn new(settings: &Settings, users: Option<Arc<Users>>) -> Self {
+        Self {
+            users,
+            address: settings.web_address().into(),
+            receive_limit: ReceiveLimit::new(settings.limits.received_bytes_max),
+            refusals: Arc::default(),
+        }
+    }
+
+    /// Find out who sends a request, and take the token from its headers.
+    ///
+    /// # Errors
+    ///
+    /// The status says why the sender may do nothing, and what to do.
+    pub(crate) async fn check(&self, request: &mut Parts) -> Result<Visitor, Status> {
+        let result = self.decide(request).await;
+        result.inspect_err(|status| self.refusals.report(PLACE, status))
+    }
+
+    async fn decide(&self, request: &mut Parts) -> Result<Visitor, Status> {
+        let token = take_token(&mut request.headers);
+        let remote = request.extensions.get::<Remote>();
+        let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
+        let may_send_token = !matches!(caller, Caller::Stranger(who) if !who.may_send_token());
+        if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
+            // A foreign page has no token. And behind a proxy, the host can have any name.
+            let user = users.find(token, Permission::Nothing).await?;
+            if let Some(remote) = remote {
+                remote.keep_connection(users.end(token, Permission::Nothing, user));
+            }
+            return Ok(Visitor(Proof::Token(users.clone(), token)));
+        }
+        if let Some(reason) = foreign_pages::sign(request, &self.address) {
+            return Err(denied(Code::PermissionDenied, reason));
+        }
+        let reason = match caller {
+            Caller::Node => return Ok(Visitor(Proof::Connection(Some(NODE_KEY_USER.clone())))),
+            Caller::LocalUser | Caller::Anybody => return Ok(Visitor(Proof::Connection(None))),
+            Caller::Stranger(Stranger::Unnamed | Stranger::PlainText) => {
+                "this node does not know who sends this request; hint: send the token of a user in the header `authorization: Bearer TOKEN`, from other machines with https"
+            }
+            Caller::Stranger(stranger) => stranger.refusal(),
+        };
+        Err(denied(Code::Unauthenticated, reason))
+    }
+
+    /// Count a body as being received, until it is dropped.
+    pub(crate) fn count(&self, body: axum::body::Body) -> axum::body::Body {
+        axum::body::Body::new(self.receive_limit.count(Body::new(body)))
+    }
+}
+
+impl Visitor {
+    /// Whether the sender may do everything without a token.
+    pub(crate) fn is_trusted(&self) -> bool {
+        matches!(self.0, Proof::Connection(_))
+    }
+
+    /// Check that the sender may use a method of a gRPC service.
+    ///
+    /// # Errors
+    ///
+    /// The status says why not.
+    pub(crate) async fn admit(&self, service: &str, method: &str) -> Result<Admission, Status> {
+        let (users, token) = match &self.0 {
+            Proof::Connection(user) => {
+                let (user, end) = (user.clone(), Box::pin(pending()));
+                return Ok(Admission { user, end });
+            }
+            Proof::Token(users, token) => (users, *token),
+        };
+        let path = format!("/{service}/{method}");
+        let permission = required_permission(&path);
+        let permission = permission.ok_or_else(|| Status::unimplemented(path))?;
+        let user = users.find(token, permission).await?;
+        Ok(Admission {
+            end: users.end(token, permission, user.clone()),
+            user: Some(user),
+        })
+    }
+}

@@ -1,0 +1,59 @@
+//! The running calls of legacy clients. These cancel a call with a notification, and may leave its connection open.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::http::HeaderValue;
+use serde_json::value::RawValue;
+use tokio_util::sync::CancellationToken;
+
+/// The id that `initialize` has given to a client, and the id of its request.
+type Key = (HeaderValue, String);
+
+/// Has at most one call for each connection; cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RunningCalls(Arc<Mutex<HashMap<Key, CancellationToken>>>);
+
+/// A call that its client can cancel, until this is dropped.
+#[derive(Debug)]
+pub(super) struct RunningCall {
+    calls: RunningCalls,
+    key: Option<Key>,
+    pub(super) cancelled: CancellationToken,
+}
+
+impl RunningCalls {
+    /// A client without a session header can cancel only by closing its connection.
+    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &RawValue) -> RunningCall {
+        let cancelled = CancellationToken::new();
+        let key = session.map(|session| (session.clone(), id.get().to_owned()));
+        if let Some(key) = &key {
+            self.calls().insert(key.clone(), cancelled.clone());
+        }
+        let calls = self.clone();
+        RunningCall {
+            calls,
+            key,
+            cancelled,
+        }
+    }
+
+    /// Cancel a call. It may have ended, or run on another node.
+    pub(super) fn cancel(&self, session: &HeaderValue, id: &RawValue) {
+        if let Some(call) = self.calls().get(&(session.clone(), id.get().to_owned())) {
+            call.cancel();
+        }
+    }
+
+    fn calls(&self) -> MutexGuard<'_, HashMap<Key, CancellationToken>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for RunningCall {
+    fn drop(&mut self) {
+        if let Some(key) = &self.key {
+            self.calls.calls().remove(key);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Nodes ask each other for their load several times a second. Descriptions of tools are large and rarely change, so they
+//! are sent only after a change.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use prost::Message as _;
+use snakepit_proto::peer::CapacityResponse;
+
+/// Set the digest of the tools in a report. Leave them out if the other node knows this digest.
+pub(crate) fn leave_out(report: &mut CapacityResponse, known_digest: u64) {
+    let mut hasher = DefaultHasher::new();
+    for pool in &report.pools {
+        (&pool.name, pool.tools.len()).hash(&mut hasher);
+        for spec in &pool.tools {
+            spec.encode_to_vec().hash(&mut hasher);
+        }
+    }
+    // Nodes of earlier releases send 0.
+    report.tools_digest = hasher.finish().max(1);
+    if report.tools_digest == known_digest {
+        report.pools.iter_mut().for_each(|pool| pool.tools.clear());
+    }
+}
+
+/// Take the tools from the previous report if the new one has left them out.
+pub(super) fn put_back(report: &mut CapacityResponse, previous: CapacityResponse) {
+    if report.tools_digest != 0 && report.tools_digest == previous.tools_digest {
+        for (pool, previous) in report.pools.iter_mut().zip(previous.pools) {
+            pool.tools = previous.tools;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_proto::bridge::ToolSpec;
+    use snakepit_proto::peer::PoolCapacity;
+
+    use super::*;
+
+    fn report(description: &str, known_digest: u64) -> CapacityResponse {
+        let tools = vec![ToolSpec {
+            description: description.into(),
+            ..ToolSpec::default()
+        }];
+        let mut report = CapacityResponse {
+            pools: vec![PoolCapacity {
+                tools,
+                ..PoolCapacity::default()
+            }],
+            ..CapacityResponse::default()
+        };
+        leave_out(&mut report, known_digest);
+        report
+    }
+
+    #[test]
+    fn tools_are_sent_only_after_a_change() {
+        let first = report("old", 0);
+        let mut second = report("old", first.tools_digest);
+        assert!(second.pools[0].tools.is_empty());
+        put_back(&mut second, first.clone());
+        assert_eq!(second, first);
+        let mut third = report("new", second.tools_digest);
+        put_back(&mut third, second);
+        assert_eq!(third.pools[0].tools[0].description, "new");
+    }
+}

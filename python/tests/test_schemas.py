@@ -331,6 +331,19 @@ def test_use_of_the_session() -> None:
     ]
 
 
+def test_optional_session_is_none_if_the_caller_gives_none() -> None:
+    def plain(session: Session | None) -> bool:
+        return session is None
+
+    def atomic(session: Transaction = None) -> bool:  # type: ignore[assignment]
+        return session is None
+
+    with testing.connect([plain, atomic]) as client:
+        for name in ("plain", "atomic"):
+            assert client.call(name).value
+            assert not client.call(name, client.create_session("s")).value
+
+
 class Own(Adapter):
     @tool
     def add(self, amount: int) -> None: ...

@@ -188,6 +188,14 @@ def session_type(function: Callable[..., Any]) -> type | None:
     return next((kind for kind in _session_types() if kind in members), None)
 
 
+def accepts_no_session(function: Callable[..., Any]) -> bool:
+    """Whether the parameter for the session allows None, by its annotation or its default."""
+    name = session_parameter(function)
+    if name is None:
+        return False
+    return parameters_of(function)[name].default is None or type(None) in _members(hints_of(function)[name])
+
+
 def is_atomic(function: Callable[..., Any]) -> bool:
     """Whether the node writes the changes of the session together with the end of the call."""
     from snakepit._transaction import TRANSACTIONS

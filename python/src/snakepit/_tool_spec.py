@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import json
-import typing
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -13,7 +12,7 @@ from snakepit._callables import BOUND, doc_of, is_stream, parameters_of
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._schemas import members
 from snakepit._schemas.builder import schema_of_arguments
-from snakepit._tool import ToolMetadata, hints_of, is_atomic, session_parameter, type_name
+from snakepit._tool import ToolMetadata, accepts_no_session, hints_of, is_atomic, session_parameter, type_name
 from snakepit.errors import Invalid
 
 _NOT_ARGUMENTS: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
@@ -65,8 +64,7 @@ def _session_use(
         may_use = _reads_own_session(function) or marked.required_variables
         return pb.SESSION_USE_OPTIONAL if may_use else pb.SESSION_USE_NONE
     has_default = parameters_of(function)[name].default is not inspect.Parameter.empty
-    allows_none = type(None) in typing.get_args(hints_of(function)[name])
-    return pb.SESSION_USE_OPTIONAL if has_default or allows_none else pb.SESSION_USE_REQUIRED
+    return pb.SESSION_USE_OPTIONAL if has_default or accepts_no_session(function) else pb.SESSION_USE_REQUIRED
 
 
 def _reads_own_session(function: Callable[..., Any]) -> bool:

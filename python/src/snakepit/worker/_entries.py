@@ -16,6 +16,7 @@ from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._returns import misfit_of
 from snakepit._tool import (
     ToolMetadata,
+    accepts_no_session,
     hints_of,
     is_atomic,
     list_parameters,
@@ -54,6 +55,8 @@ class Entry:
     misfit: MisfitError | None = None
     # Receives tool_name, arguments and context instead of the arguments themselves.
     dispatches: bool = False
+    # Gets None as its session if the caller gives none.
+    accepts_no_session: bool = False
 
     @property
     def is_atomic(self) -> bool:
@@ -184,6 +187,7 @@ def _entry(marked: _Marked) -> Entry:
         readers=parameter_readers(function),
         places=places_of(function),
         misfit=misfit_of(function),
+        accepts_no_session=accepts_no_session(function),
     )
 
 

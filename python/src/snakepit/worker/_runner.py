@@ -304,6 +304,8 @@ class Runner:
 
 def _session_of(job: Job) -> Any:
     """What the tool gets as its parameter for the session."""
+    if job.entry.accepts_no_session and not job.call.session_id:
+        return None
     if job.entry.is_atomic:
         return _atomic.begin(job)
     return job.session if job.entry.session_type is Session else job.async_session

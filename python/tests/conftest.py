@@ -15,6 +15,7 @@ import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
 from tests.fake_bridge import FakeBridge
 from tests.fake_node import FakeNode, Link
+from tests.mcp_node import snakepit
 
 # Tests must not fail on a slow machine, and a failure must print how to repeat it.
 settings.register_profile(
@@ -29,6 +30,19 @@ def cluster() -> Iterator[LocalCluster]:
     if not os.environ.get("SNAKEPIT_BIN"):
         pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     with LocalCluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def mcp_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """One real node with the tools of `tests.mcp_tools`. It has a node key, so that it can have users."""
+    if not os.environ.get("SNAKEPIT_BIN"):
+        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
+    key = str(tmp_path_factory.mktemp("mcp") / "node.key")
+    snakepit("cluster", "keygen", key)
+    with LocalCluster(
+        adapter="tests.mcp_tools", workers=2, environment={"SNAKEPIT_NODE__KEY": key}
+    ) as cluster:
         yield cluster
 
 

@@ -1,0 +1,1 @@
+"""Real MCP clients for the tests, and what they need."""

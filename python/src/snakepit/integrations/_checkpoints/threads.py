@@ -1,0 +1,126 @@
+"""Finds the lists of a thread, and repeats an operation if the thread was rewritten or deleted meanwhile."""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
+
+from snakepit._ops import commits, sessions
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._scope import Pause, Scope, Steps
+from snakepit.errors import Conflict, SessionNotFoundError
+from snakepit.integrations._checkpoints.lists import SIDE, Lists
+from snakepit.integrations._storage import (
+    Commit,
+    create_session,
+    find_sessions,
+    find_variable,
+    name_for,
+    seen,
+)
+
+T = TypeVar("T")
+
+# The number of threads whose index stays in memory. Others are read again.
+_CACHED_MAX: Final = 256
+
+
+class Threads:
+    """The threads with one prefix."""
+
+    def __init__(self, prefix: str, ttl_s: int | None) -> None:
+        self._prefix = f"{prefix}langgraph/"
+        self._ttl_s = ttl_s
+        self._cached: OrderedDict[str, Lists] = OrderedDict()
+        self._lock = threading.Lock()
+
+    def ids(self) -> Steps[list[str]]:
+        """The ids of all threads."""
+        found = yield from find_sessions(f"{self._prefix}*", "thread_id")
+        # The pattern also matches the threads of a checkpointer whose prefix is longer.
+        return [thread_id for name, (thread_id,) in found if name == self._scope(thread_id).id]
+
+    def delete(self, thread_id: str) -> Steps[None]:
+        """Delete a thread, if it exists."""
+        yield sessions.close(self._scope(thread_id), force=False)
+        self._forget(thread_id)
+
+    def write(self, thread_id: str, operation: Callable[[Lists], Steps[None]]) -> Steps[None]:
+        """Run an operation that ends with a write. Creates the thread if it does not exist."""
+        yield from self._repeat(thread_id, operation, creates=True)
+
+    def read(self, thread_id: str, operation: Callable[[Lists], Steps[T]]) -> Steps[T | None]:
+        """Run an operation on the lists that are in use at its end. Returns None if there is no thread."""
+        return self._repeat(thread_id, lambda lists: while_in_use(lists, operation(lists)), creates=False)
+
+    def change(self, thread_id: str, operation: Callable[[Lists], Steps[None]]) -> Steps[None]:
+        """Run an operation that may rewrite the thread. Does nothing if there is no thread."""
+        # With old lists, the operation could find nothing to do, and so never notice that they are old.
+        self._forget(thread_id)
+        yield from self._repeat(thread_id, operation, creates=False)
+        self._forget(thread_id)
+
+    def _repeat(
+        self, thread_id: str, operation: Callable[[Lists], Steps[T]], *, creates: bool
+    ) -> Steps[T | None]:
+        attempts = commits.Attempts()
+        is_first = True
+        while True:
+            attempts.begin()
+            try:
+                lists = yield from self._open(thread_id, creates=creates)
+                return None if lists is None else (yield from operation(lists))
+            except (Conflict, SessionNotFoundError) as error:
+                self._forget(thread_id)
+                conflict = error if isinstance(error, Conflict) else Conflict(error.message)
+            # The first conflict usually shows only that the cache was old, so it does not count.
+            if not is_first:
+                yield Pause(attempts.pause_s(conflict))
+            is_first = False
+
+    def _open(self, thread_id: str, *, creates: bool) -> Steps[Lists | None]:
+        with self._lock:
+            if thread_id in self._cached:
+                self._cached.move_to_end(thread_id)
+                return self._cached[thread_id]
+        scope = self._scope(thread_id)
+        side = yield from find_variable(scope, SIDE)
+        if side is not None:
+            lists = Lists(scope, side.value, (seen(SIDE, side),))
+        elif creates:
+            yield from create_session(scope, self._ttl_s, {"thread_id": thread_id})
+            changed: Mapping[str, pb.Changed] = yield Commit(scope, seen(SIDE, None)).set(SIDE, "a").call()
+            lists = Lists(scope, "a", (seen(SIDE, changed[SIDE]),))
+        else:
+            return None
+        with self._lock:
+            lists = self._cached.setdefault(thread_id, lists)
+            if len(self._cached) > _CACHED_MAX:
+                self._cached.popitem(last=False)
+        return lists
+
+    def _forget(self, thread_id: str) -> None:
+        with self._lock:
+            self._cached.pop(thread_id, None)
+
+    def _scope(self, thread_id: str) -> Scope:
+        return Scope(self._prefix + name_for(thread_id))
+
+
+def while_in_use(lists: Lists, read: Steps[T]) -> Steps[T]:
+    """The result of a read. Raises Conflict if the thread was rewritten or deleted since it was opened."""
+    try:
+        result = yield from read
+    except (LookupError, ValueError):
+        # Old positions lead to the wrong items, which cannot be deserialized.
+        yield from _require_in_use(lists)
+        raise
+    yield from _require_in_use(lists)
+    return result
+
+
+def _require_in_use(lists: Lists) -> Steps[None]:
+    if seen(SIDE, (yield from find_variable(lists.scope, SIDE))) != lists.conditions[0]:
+        raise Conflict(f"session {lists.scope.id} was pruned or deleted while it was read", hint="read again")

@@ -72,6 +72,15 @@ class Upload(pydantic.BaseModel, arbitrary_types_allowed=True):
     lock: threading.Event | None = None
 
 
+class Cat(pydantic.BaseModel):
+    kind: Literal["cat"]
+    weight: float = Field(default=math.inf, le=math.inf)
+
+
+class Dog(pydantic.BaseModel):
+    kind: Literal["dog"]
+
+
 class Event(msgspec.Struct, rename="camel"):
     user_id: Annotated[int, msgspec.Meta(ge=1)]
 
@@ -191,6 +200,16 @@ CASES: list[tuple[Any, dict[str, Any], Any]] = [
         [1],
     ),
     (Upload, record(_UPLOAD, "Title"), {"Title": "a", "color": "blue"}),
+    (
+        Annotated[Cat | Dog, Field(discriminator="kind")],
+        {
+            "anyOf": [
+                record({"kind": {**TEXT, "const": "cat"}, "weight": NUMBER}, "kind"),
+                record({"kind": {**TEXT, "const": "dog"}}, "kind"),
+            ]
+        },
+        {"kind": "dog"},
+    ),
     (Event, record({"userId": {**INTEGER, "minimum": 1}}, "userId"), {"userId": 1}),
     (Annotated[int, "How many"], {**INTEGER, "description": "How many"}, 1),
     (Annotated[int, Field(ge=1, description="Few")], {**INTEGER, "minimum": 1, "description": "Few"}, 1),

@@ -100,7 +100,7 @@ class _Builder:
         self._open, self._inserted = set(), 0
         try:
             schema = self._member(member)
-            # The schema of a library can contain anything, such as a default of NaN.
+            # The schema of a library can contain anything, such as an example with NaN.
             json.dumps([schema, self.definitions], allow_nan=False, ensure_ascii=False).encode()
         except Exception:
             # Annotations can run any code, and the tool works without a schema.

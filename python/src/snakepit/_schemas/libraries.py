@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import functools
 import importlib
+import math
 import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from snakepit._schemas.keywords import Schema, as_base64
+from snakepit._schemas.keywords import Schema, as_base64, with_default
 
 # Keywords whose values are a schema, a list of schemas, and a map of schemas.
 _ONE: Final = ("items", "additionalProperties", "propertyNames", "contains", "not", "contentSchema")
@@ -49,7 +50,10 @@ def rewrite(schema: Any, resolve: Callable[[str], Schema]) -> Any:
             result[keyword] = [rewrite(member, resolve) for member in value]
         elif keyword in _MAPS:
             result[keyword] = {name: rewrite(member, resolve) for name, member in value.items()}
-        elif keyword not in _DROPPED:
+        elif keyword == "default":
+            result = with_default(result, value)
+        # JSON cannot express an infinite limit.
+        elif keyword not in _DROPPED and not (isinstance(value, float) and math.isinf(value)):
             result[keyword] = value
     return as_base64(result) if schema.get("format") == "binary" else result
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import math
+import os
 import random
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -37,15 +38,31 @@ def request_headers(method: Method[Any, Any], *parts: Metadata, request_id: str 
     Later parts override earlier ones, and the method overrides all parts, because nodes read only the first
     header of a name.
     """
-    identity = (_methods.REQUEST_ID, request_id or str(uuid.uuid4()))
-    shared = (pair for metadata in parts for pair in metadata)
-    return _methods.to_headers(tuple(dict((*RAW_ARRAYS, *shared, *method.metadata, identity)).items()))
+    constant = _constant_headers(*parts, method.metadata)
+    if request_id:
+        return constant + _methods.to_headers(((_methods.REQUEST_ID, request_id),))
+    return (*constant, (_methods.REQUEST_ID, _random_uuid()))
+
+
+@functools.lru_cache(maxsize=256)
+def _constant_headers(*parts: Metadata) -> Headers:
+    merged = dict(pair for metadata in (RAW_ARRAYS, *parts) for pair in metadata)
+    merged.pop(_methods.REQUEST_ID, None)
+    return _methods.to_headers(tuple(merged.items()))
+
+
+def _random_uuid() -> str:
+    """A UUID of version 4. The module `uuid` takes three times as long."""
+    digits = os.urandom(16).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
 
 
 def budget_s(method: Method[Any, Any], *limits_s: float | None) -> float:
     """The time limit of a request: the first one that is set, or the default, which is infinite for tools."""
-    default_s = math.inf if method.runs_tool else TIMEOUT_S
-    return next((limit_s for limit_s in limits_s if limit_s is not None), default_s)
+    for limit_s in limits_s:
+        if limit_s is not None:
+            return limit_s
+    return math.inf if method.runs_tool else TIMEOUT_S
 
 
 def backoff_s(attempt: int, targets: int) -> float:

@@ -369,7 +369,7 @@ class Session(SharedChanges, Views):
     # --- mapping methods ---
 
     def __getitem__(self, name: str) -> Any:
-        return self.variable(name).value
+        return self._sender.send(variables.value_of(self._scope, name))
 
     def __setitem__(self, name: str, value: Any) -> None:
         self.put(name, value)

@@ -29,19 +29,29 @@ def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Call[Var
     )
 
 
+def value_of(scope: Scope, name: str) -> Call[Any]:
+    """Read a variable, and decode only its value. Its properties would take much longer."""
+    request = pb.GetVariableRequest(session_id=scope.id, variable_identifier=name)
+
+    def read(response: pb.GetVariableResponse) -> Any:
+        found = response.variable
+        return scope.decode(found.value, found.binary_value)
+
+    return scope.call(_methods.GET_VARIABLE, request, read)
+
+
 def get(scope: Scope, name: str, default: Any) -> Steps[Any]:
     """The value, or the default if the variable does not exist."""
     try:
-        current: Variable = yield variable(scope, name)
+        return (yield value_of(scope, name))
     except VariableNotFoundError:
         return default
-    return current.value
 
 
 def exists(scope: Scope, name: str) -> Steps[bool]:
     """Whether the variable exists."""
     try:
-        yield variable(scope, name)
+        yield value_of(scope, name)
     except VariableNotFoundError:
         return False
     return True

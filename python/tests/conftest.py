@@ -57,6 +57,13 @@ def wheels() -> list[Path]:
     return paths
 
 
+@pytest.fixture(params=["http2", "grpcio"])
+def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Runs a test with each transport. It applies to the clients that are created afterwards."""
+    monkeypatch.setenv("SNAKEPIT_TRANSPORT", request.param)
+    return str(request.param)
+
+
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
     node = FakeNode()

@@ -17,6 +17,7 @@ from tests.fake_node import FakeNode
 from tests.http2_server import Http2Server
 
 Connect = Callable[[Http2Server], Any]
+pytestmark = pytest.mark.usefixtures("transport")
 
 
 @pytest.fixture(params=["sync", "async"])
@@ -55,8 +56,8 @@ def test_slow_link_needs_one_connection(connect: Connect) -> None:
 def test_frozen_node_is_noticed_before_the_time_limit(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_channels, "_KEEPALIVE_MS", 100)
-    monkeypatch.setattr(_channels, "_KEEPALIVE_TIMEOUT_MS", 100)
+    monkeypatch.setattr(_channels, "KEEPALIVE_MS", 100)
+    monkeypatch.setattr(_channels, "KEEPALIVE_TIMEOUT_MS", 100)
     # After its time limit, the call would raise Unknown.
     for timeout_s in (20, math.inf):
         with pytest.raises(errors.Unavailable) as caught:

@@ -21,6 +21,7 @@ from tests.fake_node import FakeNode
 
 TOKEN = "sp_ann_4K2NczG6e1G"
 BEARER = f"Bearer {TOKEN}"
+pytestmark = pytest.mark.usefixtures("transport")
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +47,7 @@ def proxy(authority: Authority) -> Iterator[FakeNode]:
     node.close()
 
 
-@pytest.fixture(scope="module", params=["sync", "async"])
+@pytest.fixture(params=["sync", "async"])
 def client(request: pytest.FixtureRequest, node: FakeNode, authority: Authority) -> Iterator[Any]:
     string = f"snakepit://{TOKEN}@127.0.0.1:{node.port}/?key={authority.key}"
     yield from surfaces.connect(request.param, string, timeout_s=20)
@@ -61,6 +62,13 @@ def test_all_requests_have_the_token(client: Any, node: FakeNode) -> None:
     methods = {method for method, _ in node.bridge.metadata}
     assert {"InitializeSession", "WatchVariables"} <= methods
     assert {headers["authorization"] for _, headers in node.bridge.metadata} == {BEARER}
+
+
+def test_large_message(client: Any) -> None:
+    text = "0123456789abcdefg" * 200_000
+    # pytest would need very long to show a difference.
+    is_equal = client.ping(text) == text
+    assert is_equal
 
 
 def test_client_refuses_a_node_with_another_key(node: FakeNode) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, Self
 
 import grpc
@@ -14,20 +14,23 @@ import grpc.aio
 from snakepit import _attempts, _methods, _status
 from snakepit._absence import absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, Attempts
-from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_async_channel, token_header
+from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_async_channel, token_header, wants_grpcio
 from snakepit._endpoints import NO_ENDPOINTS, log_index
-from snakepit._methods import A, Metadata, Method, Q
+from snakepit._http2.aio_channel import AsyncChannel
+from snakepit._http2.dialer import can_dial
+from snakepit._methods import A, Headers, Metadata, Method, Q
 from snakepit._nodes import ASK_TIMEOUT_S, Nodes, may_follow
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit.errors import Invalid, SnakepitError
 
 
 class _Channels:
-    """The channels of one event loop, and their methods. gRPC binds a channel to the loop that opened it."""
+    """The channels of one event loop, and their methods. A channel belongs to the loop that opened it."""
 
-    __slots__ = ("callables", "opened")
+    __slots__ = ("callables", "http2", "opened")
 
     def __init__(self) -> None:
+        self.http2: dict[str, AsyncChannel] = {}
         self.opened: dict[str, grpc.aio.Channel] = {}
         self.callables: dict[tuple[str, str], Callable[..., Any]] = {}
 
@@ -55,6 +58,7 @@ class AsyncEndpoints:
         self._timeout_s = timeout_s
         self._message_bytes_max = message_bytes_max
         self._spread = spread
+        self._wants_grpcio = wants_grpcio()
         self._channels: dict[asyncio.AbstractEventLoop, _Channels] = {}
         self._first = 0
         self._closed = False
@@ -87,8 +91,8 @@ class AsyncEndpoints:
         )
         while True:
             try:
-                response: A = await self._callable(attempts.target, method)(
-                    request, timeout=attempts.timeout_s(), metadata=attempts.metadata(headers)
+                response = await self._send(
+                    attempts.target, method, request, attempts.timeout_s(), attempts.metadata(headers)
                 )
             except grpc.RpcError as error:
                 await asyncio.sleep(attempts.delay_after(error))
@@ -126,10 +130,9 @@ class AsyncEndpoints:
         headers = _attempts.request_headers(method, self._metadata)
         responses: list[A | SnakepitError] = []
         for target in self._nodes.configured:
-            call = self._callable(target, method)
             try:
                 responses.append(
-                    await call(request, timeout=self.budget_s(method, timeout_s), metadata=headers)
+                    await self._send(target, method, request, self.budget_s(method, timeout_s), headers)
                 )
             except grpc.RpcError as error:
                 responses.append(_status.from_rpc_error(error))
@@ -148,18 +151,21 @@ class AsyncEndpoints:
         """Close all channels. Pending calls of the running loop fail with Unknown."""
         self._closed = True
         own = self._channels.pop(asyncio.get_running_loop(), _Channels())
-        # Only its own loop can close a channel. gRPC closes the others when nothing uses them any more.
+        # Only its own loop can close a channel. The others close when nothing uses them any more.
         self._channels.clear()
+        for http2 in own.http2.values():
+            http2.close()
         for channel in own.opened.values():
             await channel.close()
 
     async def _ask(self, target: str) -> None:
         """Ask a node for the addresses of the others."""
-        call = self._callable(target, _methods.STATUS)
         headers = _attempts.request_headers(_methods.STATUS, self._metadata)
         # The client needs them only after the next failure.
         with contextlib.suppress(grpc.RpcError):
-            status = await call(cluster.StatusRequest(), timeout=ASK_TIMEOUT_S, metadata=headers)
+            status = await self._send(
+                target, _methods.STATUS, cluster.StatusRequest(), ASK_TIMEOUT_S, headers
+            )
             self._nodes.learn(status)
 
     def _may_wait(self, timeout_s: float | None) -> bool:
@@ -176,6 +182,19 @@ class AsyncEndpoints:
             self._nodes.add_named()
         if self._first == index and not self._spread:
             self._first = (index + 1) % len(self._targets)
+
+    def _send(
+        self, target: str, method: Method[Q, A], request: Q, timeout_s: float | None, headers: Headers
+    ) -> Awaitable[A]:
+        """One attempt. Raises grpc.RpcError."""
+        channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
+        channel = channels.http2.get(target)
+        if channel is None and not self._wants_grpcio and can_dial(target):
+            channel = channels.http2[target] = AsyncChannel(target, self._tls, self._message_bytes_max)
+        if channel is not None:
+            return channel.call(method, request, timeout_s, headers)
+        call: Awaitable[A] = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+        return call
 
     def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -9,14 +10,15 @@ import grpc
 import grpc.aio
 
 from snakepit._methods import Metadata
+from snakepit.errors import Invalid
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 # The time limit for connecting to a node. It is shorter than an attempt, so that the client knows that it has
 # sent nothing. It allows for slow links and one lost packet.
-_CONNECT_TIMEOUT_S: Final = 3.0
+CONNECT_TIMEOUT_S: Final = 3.0
 # If a node does not answer keepalive pings while calls are pending, its connection is closed.
-_KEEPALIVE_MS: Final = 10_000
-_KEEPALIVE_TIMEOUT_MS: Final = 5_000
+KEEPALIVE_MS: Final = 10_000
+KEEPALIVE_TIMEOUT_MS: Final = 5_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,11 +37,20 @@ def token_header(tls: Tls | None) -> Metadata:
     return (("authorization", f"Bearer {tls.token}"),) if tls is not None and tls.token else ()
 
 
+def wants_grpcio() -> bool:
+    """Whether SNAKEPIT_TRANSPORT asks for grpcio instead of `_http2`. Raises Invalid if it is wrong."""
+    name = os.environ.get("SNAKEPIT_TRANSPORT") or "http2"
+    if name not in ("http2", "grpcio"):
+        hint = "set it to http2 or grpcio"
+        raise Invalid(f"SNAKEPIT_TRANSPORT is {name!r}, which is not a transport; {hint}", hint=hint)
+    return name == "grpcio"
+
+
 def open_channel(
     target: str, tls: Tls | None = None, *, message_bytes_max: int = MESSAGE_BYTES_MAX
 ) -> grpc.Channel:
     """A channel to a node, in plain text without `tls`."""
-    options = _options(tls, message_bytes_max, _CONNECT_TIMEOUT_S)
+    options = _options(tls, message_bytes_max, CONNECT_TIMEOUT_S)
     if tls is None:
         return grpc.insecure_channel(target, options=options)
     return grpc.secure_channel(target, grpc.ssl_channel_credentials(tls.roots), options=options)
@@ -50,7 +61,7 @@ def open_async_channel(
     tls: Tls | None = None,
     *,
     message_bytes_max: int = MESSAGE_BYTES_MAX,
-    connect_timeout_s: float = _CONNECT_TIMEOUT_S,
+    connect_timeout_s: float = CONNECT_TIMEOUT_S,
 ) -> grpc.aio.Channel:
     """`open_channel` for the running event loop."""
     options = _options(tls, message_bytes_max, connect_timeout_s)
@@ -71,10 +82,10 @@ def _options(tls: Tls | None, message_bytes_max: int, connect_timeout_s: float) 
         # A name can get a new address. By default, gRPC looks names up at most every 30 s.
         ("grpc.dns_min_time_between_resolutions_ms", 1000),
         ("grpc.use_local_subchannel_pool", 1),
-        ("grpc.keepalive_time_ms", _KEEPALIVE_MS),
-        ("grpc.keepalive_timeout_ms", _KEEPALIVE_TIMEOUT_MS),
+        ("grpc.keepalive_time_ms", KEEPALIVE_MS),
+        ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
         # The keepalive timeout has no effect if it is shorter than this one, whose default is 60 s.
-        ("grpc.http2.ping_timeout_ms", _KEEPALIVE_TIMEOUT_MS),
+        ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_MS),
         # A watch may be idle for hours.
         ("grpc.http2.max_pings_without_data", 0),
     ]

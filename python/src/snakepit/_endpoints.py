@@ -14,8 +14,10 @@ import grpc
 from snakepit import _attempts, _methods, _status
 from snakepit._absence import absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, TIMEOUT_S, Attempts
-from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_channel, token_header
-from snakepit._methods import A, Metadata, Method, Q
+from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_channel, token_header, wants_grpcio
+from snakepit._http2.channel import Channel
+from snakepit._http2.dialer import can_dial
+from snakepit._methods import A, Headers, Metadata, Method, Q
 from snakepit._nodes import ASK_TIMEOUT_S, Nodes, may_follow
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._status import from_rpc_error
@@ -30,7 +32,8 @@ class Endpoints:
     """Channels to nodes, opened at first use and closed by `close`. Safe to share between threads.
 
     A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
-    successive calls begin at successive nodes, otherwise at the node that answered last.
+    successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
+    response use `_http2`, and streams use grpcio.
     """
 
     def __init__(
@@ -54,6 +57,8 @@ class Endpoints:
         self._message_bytes_max = message_bytes_max
         self._spread = spread
         self._lock = threading.Lock()
+        self._wants_grpcio = wants_grpcio()
+        self._http2: dict[str, Channel] = {}
         self._channels: dict[str, grpc.Channel] = {}
         self._callables: dict[tuple[str, str], Callable[..., Any]] = {}
         self._first = 0
@@ -87,8 +92,8 @@ class Endpoints:
         )
         while True:
             try:
-                response: A = self._callable(attempts.target, method)(
-                    request, timeout=attempts.timeout_s(), metadata=attempts.metadata(headers)
+                response = self._send(
+                    attempts.target, method, request, attempts.timeout_s(), attempts.metadata(headers)
                 )
             except grpc.RpcError as error:
                 time.sleep(attempts.delay_after(error))
@@ -130,9 +135,10 @@ class Endpoints:
         headers = _attempts.request_headers(method, self._metadata)
         responses: list[A | SnakepitError] = []
         for target in self._nodes.configured:
-            call = self._callable(target, method)
             try:
-                responses.append(call(request, timeout=self.budget_s(method, timeout_s), metadata=headers))
+                responses.append(
+                    self._send(target, method, request, self.budget_s(method, timeout_s), headers)
+                )
             except grpc.RpcError as error:
                 responses.append(_status.from_rpc_error(error))
         return responses
@@ -150,7 +156,8 @@ class Endpoints:
         """Close all channels. Pending calls fail with Unknown."""
         with self._lock:
             self._closed = True
-            channels = list(self._channels.values())
+            channels: list[Channel | grpc.Channel] = [*self._http2.values(), *self._channels.values()]
+            self._http2.clear()
             self._channels.clear()
             self._callables.clear()
         for channel in channels:
@@ -158,11 +165,10 @@ class Endpoints:
 
     def _ask(self, target: str) -> None:
         """Ask a node for the addresses of the others."""
-        call = self._callable(target, _methods.STATUS)
         headers = _attempts.request_headers(_methods.STATUS, self._metadata)
         # The client needs them only after the next failure.
         with contextlib.suppress(grpc.RpcError):
-            status = call(cluster.StatusRequest(), timeout=ASK_TIMEOUT_S, metadata=headers)
+            status = self._send(target, _methods.STATUS, cluster.StatusRequest(), ASK_TIMEOUT_S, headers)
             self._nodes.learn(status)
 
     def _may_wait(self, timeout_s: float | None) -> bool:
@@ -182,6 +188,25 @@ class Endpoints:
                 self._nodes.add_named()
             if self._first == index and not self._spread:
                 self._first = (index + 1) % len(self._targets)
+
+    def _send(
+        self, target: str, method: Method[Q, A], request: Q, timeout_s: float | None, headers: Headers
+    ) -> A:
+        """One attempt. Raises grpc.RpcError."""
+        channel = self._http2.get(target) or self._open_http2(target)
+        # grpcio can send the calls of any number of threads on one connection.
+        if channel is not None and not channel.is_full:
+            return channel.call(method, request, timeout_s, headers)
+        response: A = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+        return response
+
+    def _open_http2(self, target: str) -> Channel | None:
+        if self._wants_grpcio or not can_dial(target):
+            return None
+        with self._lock:
+            if self._closed:
+                raise Invalid("the client is closed")
+            return self._http2.setdefault(target, Channel(target, self._tls, self._message_bytes_max))
 
     def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
         cached = self._callables.get((target, method.path))

@@ -1,0 +1,122 @@
+"""One gRPC call: the bytes of its request, and the meaning of its response. No IO."""
+
+from __future__ import annotations
+
+import struct
+import time
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from google.protobuf.message import DecodeError, Message
+from grpc import StatusCode
+
+from snakepit._http2 import headers
+from snakepit._http2.failure import Failure, too_late
+from snakepit._http2.frames import ProtocolError
+from snakepit._methods import A, Metadata
+
+if TYPE_CHECKING:
+    import asyncio
+
+# How often a request is sent if connections end before they take it. After that, `_attempts` decides.
+SENDS_MAX: Final = 3
+
+# Before each message: whether it is compressed, and its size.
+_PREFIX: Final = struct.Struct(">BI")
+_SUCCESS: Final = ("grpc-status", "0")
+_CODES: Final = {str(code.value[0]): code for code in StatusCode}
+# The codes that gRPC defines for responses of proxies.
+_HTTP_CODES: Final = {
+    "400": StatusCode.INTERNAL,
+    "401": StatusCode.UNAUTHENTICATED,
+    "403": StatusCode.PERMISSION_DENIED,
+    "404": StatusCode.UNIMPLEMENTED,
+    **dict.fromkeys(("429", "502", "503", "504"), StatusCode.UNAVAILABLE),
+}
+
+
+def encode_message(request: Message, bytes_max: int) -> bytes:
+    """The body of a request. Raises Failure if it is too large."""
+    message = request.SerializeToString()
+    if len(message) > bytes_max:
+        raise _too_large("Sent", len(message), bytes_max)
+    return _PREFIX.pack(0, len(message)) + message
+
+
+class Call:
+    """A request on one connection, and what has arrived of its response. `deadline` may be infinite."""
+
+    __slots__ = (
+        "block",
+        "body",
+        "deadline",
+        "failure",
+        "headers",
+        "is_done",
+        "parts",
+        "received_bytes",
+        "sent_bytes",
+        "stream",
+        "trailers",
+        "waiter",
+        "window",
+    )
+
+    waiter: asyncio.Future[None]
+
+    def __init__(self, block: bytes, body: bytes, deadline: float) -> None:
+        self.block = block
+        self.body = body
+        self.deadline = deadline
+        # 0 until the first byte of the request goes to the socket.
+        self.stream = 0
+        self.window = 0
+        self.sent_bytes = 0
+        self.headers = b""
+        self.parts: list[bytes] = []
+        self.received_bytes = 0
+        self.trailers = b""
+        self.failure: Failure | None = None
+        self.is_done = False
+
+    def response(self, kind: type[A]) -> A:
+        """The response of a call that is done. Raises Failure."""
+        if self.failure is not None:
+            raise self.failure
+        try:
+            trailers = headers.decode(self.trailers)
+            if _SUCCESS not in trailers:
+                raise self._status(trailers)
+            body = b"".join(self.parts)
+            if len(body) < _PREFIX.size or _PREFIX.unpack_from(body) != (0, len(body) - _PREFIX.size):
+                raise ProtocolError("it is not one complete message without compression")
+            return kind.FromString(body[_PREFIX.size :])
+        except (ProtocolError, DecodeError) as error:
+            raise Failure(StatusCode.INTERNAL, f"the response is not valid: {error}") from None
+
+    def check_size(self, bytes_max: int) -> Failure | None:
+        """The error if more than one message of the largest size has arrived."""
+        size = self.received_bytes - _PREFIX.size
+        if size <= bytes_max:
+            return None
+        start = b"".join(self.parts[: _PREFIX.size])
+        return _too_large("Received", max(size, int.from_bytes(start[1 : _PREFIX.size])), bytes_max)
+
+    def _status(self, trailers: Metadata) -> Failure:
+        values = dict(trailers)
+        if "grpc-status" not in values:
+            status = dict(headers.decode(self.headers or self.trailers)).get(":status", "none")
+            text = f"the response has the HTTP status {status} and no gRPC status; a proxy may have sent it"
+            return Failure(_HTTP_CODES.get(status, StatusCode.UNKNOWN), text)
+        code = _CODES.get(values["grpc-status"], StatusCode.UNKNOWN)
+        if code is StatusCode.CANCELLED and time.monotonic() >= self.deadline:
+            # The node has noticed the time limit before the client.
+            return too_late()
+        return Failure(code, unquote(values.get("grpc-message", "")), trailers)
+
+
+def _too_large(verb: str, size: int, limit: int) -> Failure:
+    # `_status` recognises this form, which grpcio uses too.
+    return Failure(
+        StatusCode.RESOURCE_EXHAUSTED, f"CLIENT: {verb} message larger than max ({size} vs. {limit})"
+    )

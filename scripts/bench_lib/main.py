@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench_lib import celery, etcd, machine, options, snakepit
+from bench_lib import celery, etcd, machine, options, python_clients, redis, snakepit
 from bench_lib.celery import Celery
 from bench_lib.cells import Cell, state_cells
 from bench_lib.etcd import Etcd
@@ -46,12 +46,14 @@ def main(description: str) -> int:
             _rounds(stores, state_cells(flags), flags, results)
         if flags.tools:
             _rounds(callers, [Cell("call", clients) for clients in flags.call_clients], flags, results)
+        if flags.python:
+            python_clients.measure(binary, flags, results)
         _extras(binary, stores, flags, results)
     except KeyboardInterrupt:
         say("stopped; these are the results so far")
         return 130
     finally:
-        text = report(results, flags)
+        text = report(results, flags, python_clients.table(results, flags) if flags.python else [])
         (folder / "table.md").write_text(text)
         print(text)
         say(f"results: {folder}")
@@ -120,5 +122,7 @@ def _versions(binary: Path, flags: argparse.Namespace) -> dict[str, str]:
     if {"ray", "ray-get"} & set(flags.against):
         versions["ray"] = RAY
     if "celery" in flags.against:
-        versions |= {"celery": f"{celery.CELERY}, {celery.CLIENT}", "redis": celery.redis_version()}
+        versions |= {"celery": f"{celery.CELERY}, {redis.CLIENT}", "redis": redis.version()}
+    if "redis" in flags.against:
+        versions |= {"redis-py": redis.CLIENT, "redis": redis.version()}
     return versions

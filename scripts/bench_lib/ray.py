@@ -28,7 +28,11 @@ class Ray(Driven):
         """Start Ray in a temporary home: its sockets need a short path, and its files must not remain."""
         self.driver = None
         self.home = Path(tempfile.mkdtemp(prefix="sp-ray-"))
+        # Without this file, Ray asks the metadata services of clouds where it runs, even without statistics.
+        (self.home / "ray_bootstrap_config.yaml").write_text("{}\n")
         env = {"HOME": str(self.home), "RAY_USAGE_STATS_ENABLED": "0"}
+        # In spite of its name, this keeps Ray on loopback on all systems.
+        env["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
         log = folder / "log"
         self.driver = Driver(self.python, "ray_calls", self.home, self.wait_mode, log=log, env=env)
         self.driver.wait_ready()

@@ -43,10 +43,10 @@ class Results:
         return [run for run in self.runs if run.items() >= expected.items()]
 
 
-def report(results: Results, flags: argparse.Namespace) -> str:
-    """Write the medians: a table for state, a table for calls, and a line for each extra measurement."""
-    lines = _state(results, flags) if flags.state and flags.ops else []
-    if any(run["op"] == "call" for run in results.runs):
+def report(results: Results, flags: argparse.Namespace, python_table: list[str]) -> str:
+    """Write the medians: tables for state, calls or Python clients, and a line for each extra measurement."""
+    lines = _state(results, flags) if flags.state and flags.ops else list(python_table)
+    if not flags.python and any(run["op"] == "call" for run in results.runs):
         lines += _calls(results)
     for run in results.runs:
         if run["op"] == "failover":

@@ -31,9 +31,10 @@ class Driver:
         """Wait for the first line, which says that the driver is ready."""
         self._response(READY_S)
 
-    def measure(self, clients: int, flags: argparse.Namespace) -> dict[str, Any]:
+    def measure(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
         """Measure one cell of the table."""
-        request = {"clients": clients, "warmup": flags.warmup, "duration": flags.duration}
+        request = {"op": cell.op, "value_bytes": flags.value_bytes, "clients": cell.clients}
+        request |= {"warmup": flags.warmup, "duration": flags.duration}
         self.child.pipes[0].write(json.dumps(request).encode() + b"\n")
         return self._response(flags.warmup + flags.duration + EXTRA_TIMEOUT_S)
 
@@ -53,7 +54,6 @@ class Driven:
     driver: Driver | None = None
 
     def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
-        """Measure calls; other operations are not supported."""
-        assert cell.op == "call"
+        """Let the driver measure a cell."""
         assert self.driver is not None
-        return self.driver.measure(cell.clients, flags)
+        return self.driver.measure(cell, flags)

@@ -1,29 +1,60 @@
 """The main loop of all drivers: report readiness, then run one measurement for each line of standard input.
 
-A line is ``{"clients": 64, "warmup": 2, "duration": 10}``, in seconds. The response is a line of JSON with
-the keys of ``snakepit bench -o json``. This module needs only the standard library, because the environments
-of the drivers have different packages.
+A line is ``{"op": "set", "value_bytes": 256, "clients": 64, "warmup": 2, "duration": 10}``, in seconds. The
+response is a line of JSON with the keys of ``snakepit bench -o json``. This module needs only the standard
+library, because the environments of the drivers have different packages.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import secrets
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 
 class Window:
-    """The time and the results of one measurement. Calls that start during the warm-up are not counted."""
+    """The time and the results of one measurement. Calls that end during the warm-up are not counted."""
 
-    def __init__(self, warmup_s: float, duration_s: float) -> None:
-        self.begin = time.perf_counter() + warmup_s
-        self.end = self.begin + duration_s
+    def __init__(self, op: str, value_bytes: int, warmup_s: float, duration_s: float) -> None:
+        self.op = op
+        self.value = secrets.token_urlsafe(value_bytes)[:value_bytes]
+        self.warmup_s = warmup_s
         self.duration_s = duration_s
         self.count = 0
         self.latencies_s: list[float] = []
+        # The processor time of all threads when the measured time begins, and when it ends.
+        self.first_cpu_s = self.last_cpu_s = 0.0
+        self.start()
+
+    def start(self) -> None:
+        """Begin the warm-up now."""
+        self.begin = time.perf_counter() + self.warmup_s
+        self.end = self.begin + self.duration_s
+
+    def repeat(self, operation: Callable[[], object]) -> None:
+        """Measure one caller."""
+        self.start()
+        while not self.over():
+            started = time.perf_counter()
+            operation()
+            self.done(started)
+
+    async def repeat_in_tasks(self, operations: list[Callable[[], Awaitable[object]]]) -> None:
+        """Measure one task for each operation."""
+
+        async def repeat(operation: Callable[[], Awaitable[object]]) -> None:
+            while not self.over():
+                started = time.perf_counter()
+                await operation()
+                self.done(started)
+
+        self.start()
+        await asyncio.gather(*map(repeat, operations))
 
     def over(self) -> bool:
         """Return whether the measurement has ended, so that no further call may start."""
@@ -34,17 +65,23 @@ class Window:
         now = time.perf_counter()
         if started >= self.begin:
             self.latencies_s.append(now - started)
-            self.count += now < self.end
+        if now >= self.end:
+            self.last_cpu_s = self.last_cpu_s or time.process_time()
+        elif now >= self.begin:
+            self.first_cpu_s = self.first_cpu_s or time.process_time()
+            self.count += 1
 
     def row(self, clients: int) -> dict[str, Any]:
         """Return count, rate and latencies."""
         latencies_s = sorted(self.latencies_s)
+        cpu_s = (self.last_cpu_s or time.process_time()) - self.first_cpu_s
         return {
-            "op": "call",
+            "op": self.op,
             "clients": clients,
             "elapsed_s": self.duration_s,
             "operations": self.count,
             "operations_per_s": self.count / self.duration_s,
+            "client_cpu_us": round(cpu_s / self.count * 1e6, 1) if self.count else 0.0,
             "errors": {},
             "latency_us": {f"p{q}": _quantile_us(latencies_s, q / 100) for q in (50, 90, 99)},
         }
@@ -55,7 +92,7 @@ def serve(run: Callable[[int, Window], None], out: Callable[[object], None]) -> 
     out({"ready": True})
     for line in sys.stdin:
         request = json.loads(line)
-        window = Window(request["warmup"], request["duration"])
+        window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
         run(request["clients"], window)
         out(window.row(request["clients"]))
 

@@ -1,15 +1,17 @@
-"""Calls of an empty tool through the Python client: ``python -m bench_lib.rivals.snakepit_calls ENDPOINTS``.
+"""Requests through the Python client: ``python -m bench_lib.rivals.snakepit_calls ENDPOINTS [LEADER]``.
 
 The drivers of the other systems are Python programs too. So this driver allows a comparison with equal client
-costs, unlike `snakepit bench`, which is a Rust program.
+costs, unlike `snakepit bench`, which is a Rust program. Reads and sets go to the leader.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-import time
+import uuid
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from snakepit import AsyncClient, Client
 
@@ -21,30 +23,35 @@ TOOL = "noop"
 def main() -> None:
     """Measure until standard input ends."""
     out = driver.responses()
-    driver.serve(partial(_run, sys.argv[1]), out)
+    driver.serve(partial(_run, sys.argv[1], sys.argv[-1]), out)
 
 
-def _run(endpoints: str, clients: int, window: driver.Window) -> None:
-    if clients > 1:
-        asyncio.run(_many(endpoints, clients, window))
-        return
-    with Client(endpoints) as client:
-        while not window.over():
-            started = time.perf_counter()
-            client.call(TOOL)
-            window.done(started)
+def _run(endpoints: str, leader: str, clients: int, window: driver.Window) -> None:
+    nodes, session_id = endpoints if window.op == "call" else leader, f"bench-{uuid.uuid4()}"
+    consistency = "lease" if window.op == "lease" else ""
+    with Client(nodes, consistency=consistency) as client:
+        if window.op != "call":
+            session = client.create_session(session_id)
+            for number in range(clients):
+                session.register(f"v{number}", window.value)
+        if clients == 1:
+            window.repeat(_operation(client, session_id, 0, window))
+            return
+
+    async def many() -> None:
+        async with AsyncClient(nodes, consistency=consistency, spread=True) as client:
+            await window.repeat_in_tasks([_operation(client, session_id, n, window) for n in range(clients)])
+
+    asyncio.run(many())
 
 
-async def _many(endpoints: str, clients: int, window: driver.Window) -> None:
-    async with AsyncClient(endpoints, spread=True) as client:
-        await asyncio.gather(*(_caller(client, window) for _ in range(clients)))
-
-
-async def _caller(client: AsyncClient, window: driver.Window) -> None:
-    while not window.over():
-        started = time.perf_counter()
-        await client.call(TOOL)
-        window.done(started)
+def _operation(
+    client: Client | AsyncClient, session_id: str, number: int, window: driver.Window
+) -> Callable[[], Any]:
+    if window.op == "call":
+        return partial(client.call, TOOL)
+    session, name = client.session(session_id), f"v{number}"
+    return partial(session.set, name, window.value) if window.op == "set" else partial(session.get, name)
 
 
 if __name__ == "__main__":

@@ -313,13 +313,13 @@ pub async fn delete_while_full(world: &World) -> Result<(), String> {
 }
 
 /// Write a large value through a machine that allows it. The others must accept it.
-pub async fn write_large_value(world: &World) -> Result<(), String> {
+pub async fn write_large_value(world: &World, number: u64) -> Result<(), String> {
     let nodes = world.running_ids();
     let node = nodes.into_iter().find(|id| id % 2 == 1);
     let node = node.ok_or("no machine allows large values")?;
     let command = Command {
         origin: Origin::default(),
-        body: register(SESSION, "large".into(), large("")),
+        body: register(SESSION, "large".into(), large(&number.to_string())),
     };
     let began = Instant::now();
     loop {

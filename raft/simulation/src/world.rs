@@ -28,6 +28,8 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the Raft log: a few large values.
 const LOG_BYTES_MAX: u64 = 3 * LARGE_VALUE_BYTES as u64;
+/// After a restart, a node estimates the size of its log from samples, which may miss some of the large entries.
+const LOG_BYTES_ALLOWED: u64 = 4 * LOG_BYTES_MAX;
 
 /// The limit of a machine for messages. Only machines with an odd number propose large values.
 fn message_bytes_max(id: u64) -> usize {
@@ -412,10 +414,9 @@ impl World {
     /// Whether no machine has a larger Raft log than allowed.
     fn are_logs_short(&self) -> bool {
         let machines = self.machines();
-        // After a restart, a node estimates the size from samples, which may miss some of the large entries.
         machines
             .values()
-            .all(|machine| machine.log_bytes() <= 4 * LOG_BYTES_MAX)
+            .all(|machine| machine.log_bytes() <= LOG_BYTES_ALLOWED)
     }
 
     /// Whether all machines are running and have applied the same entries.
@@ -471,7 +472,9 @@ pub async fn run(seed: u64) -> Result<Report, String> {
     world
         .eventually("the cluster's time is correct", || world.is_time_correct())
         .await?;
-    clients::write_large_value(&world).await?;
+    for number in 0..=LOG_BYTES_ALLOWED / LARGE_VALUE_BYTES as u64 {
+        clients::write_large_value(&world, number).await?;
+    }
     world
         .eventually("all logs are short", || world.are_logs_short())
         .await?;

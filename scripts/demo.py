@@ -45,6 +45,10 @@ def main() -> int:
         shutil.rmtree(folder)
     else:
         say("data directory", str(folder))
+    if flags.keep:
+        ok = _keep_running(folder) and ok
+    else:
+        say("to see it in a browser", "scripts/demo --keep leaves the cluster running, with its console")
     print(f"\n{GREEN}{BOLD}all checks passed{PLAIN}" if ok else f"\n{RED}{BOLD}a check failed{PLAIN}")
     return 0 if ok else 1
 
@@ -53,7 +57,7 @@ def _flags() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/demo", description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("--trials", type=int, default=48, help="number of trials (48)")
     parser.add_argument("--base-port", type=int, default=7001, help="first port of the cluster (7001)")
-    parser.add_argument("--keep", action="store_true", help="keep the data of the nodes")
+    parser.add_argument("--keep", action="store_true", help="keep the data, and leave the cluster running")
     return parser.parse_args()
 
 
@@ -129,6 +133,13 @@ def _audit(cluster: LocalCluster, best_session: str) -> bool:
         return is_valid
     say("who found the best score", f"the newest change is the first row; session {best_session}")
     return _run(cluster, "var", "blame", "best_score", "--session", best_session) and is_valid
+
+
+def _keep_running(folder: Path) -> bool:
+    """Start the nodes again, so that they outlive this process. The command prints the console's address."""
+    say("starting the cluster again, with all its sessions")
+    command = [os.environ["SNAKEPIT_BIN"], "cluster", "up", "--detach", "--dir", str(folder)]
+    return subprocess.run(command, check=False).returncode == 0
 
 
 def _run(cluster: LocalCluster, *arguments: str) -> bool:

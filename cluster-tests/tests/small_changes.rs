@@ -76,6 +76,12 @@ async fn small_changes_need_no_read() {
     assert_eq!(appended, json!({"name": "chat", "version": 2, "length": 5}));
     let items = json!([{"role": "user"}, "text", -1, {"__snakepit_bytes__": "AAE="}, [2]]);
     assert_eq!(shell.value("chat"), items);
+    let blame = shell.json(&["var", "blame", "chat", "-s", "s"]);
+    assert_eq!(
+        (&blame[0]["version"], &blame[0]["value"]),
+        (&json!(2), &json!([[2]]))
+    );
+    assert_eq!(blame[1]["principal"]["name"], "ann");
 
     let set = ["set", "mode", "fast", "--new"];
     assert_eq!(var(&set), "mode is at version 1\n");

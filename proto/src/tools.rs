@@ -20,6 +20,8 @@ pub const MARKS: [&str; 2] = [RETURNS_STREAM, USES_SESSION];
 pub const CREATE_SESSION: &str = "create_session";
 /// See [`CREATE_SESSION`].
 pub const END_SESSION: &str = "end_session";
+/// The argument with which MCP clients name the session of a call.
+pub const SESSION_ID: &str = "session_id";
 /// Maximum length of the name of a tool for MCP clients.
 const MCP_NAME_BYTES_MAX: usize = 64;
 
@@ -67,10 +69,16 @@ impl ToolSpec {
             Some("nodes have a tool with this name themselves")
         } else if self.name.len() > MCP_NAME_BYTES_MAX || !self.name.chars().all(is_allowed) {
             Some("a name may have at most 64 of A-Z a-z 0-9 _ . / -")
+        } else if self.uses_session() && self.parameters.iter().any(is_other_session_id) {
+            Some("its parameter session_id must be text, because it also names the session")
         } else {
             None
         }
     }
+}
+
+fn is_other_session_id(parameter: &ParameterSpec) -> bool {
+    parameter.name == SESSION_ID && !matches!(parameter.r#type.as_str(), "str" | "string" | "any")
 }
 
 /// The schema of an object with these parameters. Their list may be incomplete, so it allows others.

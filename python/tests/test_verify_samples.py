@@ -451,6 +451,12 @@ KINDS = [
         {"session_id": "", "revision": 0},
     ),
     Sample(
+        "WorkersControlled",
+        {"workers_controlled": pb.WorkersControlled(action="drain", workers=["w-1", "w-2"])},
+        '{"action":"drain","workers":["w-1","w-2"]}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample(
         "BackupMade",
         {"backup_made": pb.BackupMade(position=9)},
         '{"position":9}',

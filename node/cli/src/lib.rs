@@ -6,6 +6,7 @@ mod bench;
 mod bulk;
 mod call;
 mod cluster;
+mod console;
 mod difference;
 mod doctor;
 mod error;
@@ -94,6 +95,8 @@ enum Verb {
     /// Replay, verify, export and follow the event log
     #[command(subcommand)]
     Log(log::Verb),
+    /// Show the cluster in a browser: sessions at any moment, who changed what, and the live log
+    Console(console::Args),
     /// Copy the events of a running cluster to a folder, from which it can be restored
     Backup(backup::Args),
     /// Begin a cluster with the events of a backup, or of old data directories
@@ -157,6 +160,7 @@ async fn run(cli: Cli) -> Result {
         Verb::Worker(verb) => worker::run(&context, verb).await,
         Verb::User(verb) => user::run(&context, verb).await,
         Verb::Log(verb) => log::run(&context, verb).await,
+        Verb::Console(args) => console::run(&context, args).await,
         Verb::Backup(args) => backup::run(&context, args).await,
         Verb::Restore(args) => restore::run(&context, args).await,
         Verb::Bench(args) => bench::run(&context, args).await,

@@ -58,6 +58,24 @@ impl Client {
         Box::pin(events.take(limit))
     }
 
+    /// Search stored events backwards from `query.to`. Returns them, the newest first, and `to` for the next search if
+    /// earlier events may match too. One search reads a limited number of events, so it may find none.
+    pub async fn newest_events(
+        &self,
+        query: EventQuery,
+    ) -> Result<(Vec<StoredEvent>, Option<u64>)> {
+        let request = ReadEventsRequest {
+            newest_first: true,
+            ..query.into()
+        };
+        let events = self.open_stream(request, rpc!(Audit::read_events)).await?;
+        let endpoint = self.endpoint();
+        let error = |status| FailedAttempt::from_status(&endpoint, &status).error;
+        let mut events: Vec<_> = events.map_err(error).try_collect().await?;
+        let next = events.pop_if(|last| last.event.is_empty());
+        Ok((events, next.map(|next| next.position)))
+    }
+
     /// Get the position, the chain head and the digest of all rows of the current node at one log index. The node first
     /// waits until it has applied `at_least_index`.
     pub async fn digest(&self, at_least_index: u64) -> Result<DigestResponse> {
@@ -165,6 +183,7 @@ impl From<EventQuery> for ReadEventsRequest {
             to_position: query.to,
             filter: Some(query.filter),
             journal_of: query.journal_of,
+            newest_first: false,
         }
     }
 }

@@ -27,4 +27,4 @@ mod signals;
 pub mod telemetry;
 mod text_enum;
 pub mod user;
-mod web;
+pub mod web;

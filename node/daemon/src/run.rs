@@ -176,6 +176,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     if let Some(listener) = listeners.web {
         servers.spawn(web::serve(
             node.clone(),
+            listeners.client.address()?,
             users.clone(),
             listener,
             stop.clone(),
@@ -190,6 +191,10 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     tokio::spawn(replica.clone().run_archiver(stop.clone()));
     tokio::spawn(replica.clone().run_key_sync(stop.clone()));
     tokio::spawn(router.clone().run_balancer(stop.clone()));
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(node.clone().sample_activity()),
+    );
     let guard = node.replica.group.guard();
     let recorder_stop = CancellationToken::new();
     let recorder = tokio::spawn(router.clone().run_call_log(recorder_stop.clone()));

@@ -3,7 +3,8 @@
 //! | Module | |
 //! |---|---|
 //! | `event`, `payload` | events as table rows and as JSON |
-//! | `selection`, `filter`, `log` | which events to read, and where |
+//! | `selection`, `newest`, `filter`, `log` | which events to read, and where |
+//! | `journal` | what the events say about a tool call |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
 //! | `format` | hashes, times and durations as text |
 //!
@@ -13,7 +14,9 @@ pub mod checkpoint;
 pub mod event;
 pub mod filter;
 pub mod format;
+pub mod journal;
 pub mod log;
+pub mod newest;
 mod payload;
 pub mod selection;
 

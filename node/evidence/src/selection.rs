@@ -151,6 +151,44 @@ mod tests {
     }
 
     #[test]
+    fn searches_backwards_find_the_same_events() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = log(dir.path());
+        let some_time = EventFilter {
+            since_ms: 3_000,
+            until_ms: 9_000,
+            ..EventFilter::default()
+        };
+        for (from_position, to_position, session_id, filter) in [
+            (0, 0, "", None),
+            (1_500, 2_900, "", None),
+            (0, 0, "a101", None),
+            (2, 0, "a101", None),
+            (0, 0, "", Some(some_time)),
+        ] {
+            let mut request = ReadEventsRequest {
+                from_position,
+                to_position,
+                session_id: session_id.into(),
+                filter,
+                ..ReadEventsRequest::default()
+            };
+            let (expected, _) = positions(&state, request.clone());
+            request.limit = 300;
+            let mut found = Vec::new();
+            loop {
+                let page = crate::newest::search(&state, request.clone()).unwrap();
+                assert!(page.events.len() <= 300);
+                found.extend(page.events.iter().map(|event| event.position));
+                let Some(next) = page.next else { break };
+                request.to_position = next;
+            }
+            found.reverse();
+            assert_eq!(found, expected, "{request:?}");
+        }
+    }
+
+    #[test]
     fn ranges_limits_and_filters_are_respected() {
         let dir = tempfile::tempdir().unwrap();
         let state = log(dir.path());

@@ -175,6 +175,7 @@ impl Payload {
             | Self::NodePut(_)
             | Self::NodeRemoved(_)
             | Self::BackupMade(_)
+            | Self::WorkersControlled(_)
             | Self::OutageEnded(_)
             | Self::ProgramRenewed(_)
             | Self::UserPut(_)

@@ -103,6 +103,7 @@ pub fn prepare<R: Rows>(
         | Body::ChangeNodes(_)
         | Body::RestoreCluster(_)
         | Body::LogBackup(_)
+        | Body::LogWorkerControl(_)
         | Body::SetTtl(_) => Ok(Prepared::Fully),
     }
 }

@@ -9,7 +9,7 @@
 //! | 3 | Commands of the group `added`; limits for rows and for replaced values; short, printable ids of optimizations; everybody may replace access rules that only name callers who cannot exist |
 //! | 4 | `Commit`; the type `any`, which a registration can give to an existing variable or take away |
 //! | 5 | Users |
-//! | 6 | Nodes, restored clusters and backups; sessions can get another time to live |
+//! | 6 | Nodes, restored clusters, backups and controlled workers; sessions can get another time to live |
 
 use std::ops::RangeInclusive;
 

@@ -519,6 +519,13 @@ fn pool_and_call_commands() -> Vec<(&'static str, Body)> {
                 ttl_ms: 300,
             }),
         ),
+        (
+            "log_worker_control",
+            Body::LogWorkerControl(LogWorkerControl {
+                action: "restart".into(),
+                workers: vec!["w-1".into(), "w-2".into()],
+            }),
+        ),
     ]
 }
 

@@ -48,17 +48,45 @@ impl StateStore {
 
     /// Read the last event of a session, or of the last of several sessions with the same id.
     pub fn last_session_event(&self, session_id: &str) -> io::Result<Option<StoredEvent>> {
-        let db = self.db();
-        let mut options = ReadOptions::default();
-        options.set_iterate_range(PrefixRange(keys::id_prefix(session_id)?));
-        let end = keys::indexed_event(session_id, u64::MAX)?;
-        let mode = IteratorMode::From(&end, Direction::Reverse);
-        let family = db.column(columns::EVENT_BY_SESSION)?;
-        let Some(item) = db.raw().iterator_cf_opt(family, options, mode).next() else {
-            return Ok(None);
-        };
-        let (key, _) = item.map_err(rocksdb_error("read an index of events"))?;
-        read_one(&db, keys::decode_indexed_event(&key)?).map(Some)
+        Ok(self.session_events_back(session_id, u64::MAX, 1, 0)?.pop())
+    }
+
+    /// Read the events of a session from a position back, the newest first: at most `limit`, until they have `bytes_max`
+    /// bytes.
+    pub fn session_events_back(
+        &self,
+        session_id: &str,
+        to_position: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> io::Result<Vec<StoredEvent>> {
+        let (db, index) = (self.db(), columns::EVENT_BY_SESSION);
+        let start = (to_position, Direction::Reverse);
+        read_index(&db, index, session_id, start, limit, bytes_max)
+    }
+
+    /// Read events from a position back, the newest first: at most `limit` with about `bytes_max` bytes, but at least one.
+    /// The position must exist.
+    pub fn events_back(
+        &self,
+        to_position: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> io::Result<Vec<StoredEvent>> {
+        // Segments can only be read forwards. A read ends early if the events are large, or at the end of a segment.
+        let mut count = to_position.min(limit as u64);
+        while count > 1 {
+            let mut events = self.events(to_position - count + 1, count as usize, bytes_max)?;
+            if events
+                .last()
+                .is_some_and(|last| last.position == to_position)
+            {
+                events.reverse();
+                return Ok(events);
+            }
+            count = (count / 2).min(events.len() as u64);
+        }
+        Ok(vec![self.event(to_position)?])
     }
 
     /// Read the events of a call from a position on: its start, its end, its chunks or its record.
@@ -141,10 +169,28 @@ pub(super) fn read_indexed(
     limit: usize,
     bytes_max: usize,
 ) -> io::Result<Vec<StoredEvent>> {
+    read_index(
+        db,
+        index,
+        id,
+        (position, Direction::Forward),
+        limit,
+        bytes_max,
+    )
+}
+
+fn read_index(
+    db: &StateDb,
+    index: &str,
+    id: &str,
+    (position, direction): (u64, Direction),
+    limit: usize,
+    bytes_max: usize,
+) -> io::Result<Vec<StoredEvent>> {
     let mut options = ReadOptions::default();
     options.set_iterate_range(PrefixRange(keys::id_prefix(id)?));
     let start = keys::indexed_event(id, position)?;
-    let mode = IteratorMode::From(&start, Direction::Forward);
+    let mode = IteratorMode::From(&start, direction);
     let items = db.raw().iterator_cf_opt(db.column(index)?, options, mode);
     let mut events = Vec::new();
     let mut bytes = 0;

@@ -24,7 +24,7 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
     for spec in specs {
         if let Some(problem) = spec.mcp_problem() {
             let found = format!("MCP clients do not get tool {}: {problem}", spec.name);
-            checks.warn("schemas", found, "rename the tool if they need it");
+            checks.warn("schemas", found, "change the tool if they need it");
             continue;
         }
         count += 1;

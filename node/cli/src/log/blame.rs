@@ -7,7 +7,8 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_evidence::event;
-use snakepit_machine::{CallRecord, Event, Payload, Value, stored};
+use snakepit_evidence::journal::Journal;
+use snakepit_machine::{CallRecord, Event, Payload, Value, json, stored};
 
 use super::reads;
 use super::source::{decode, online};
@@ -15,7 +16,8 @@ use crate::output::{Cell, Column, Tone};
 use crate::{Context, Result, failed};
 
 /// Events that create a version of a variable, or delete the variable.
-const WRITES: [&str; 4] = [
+const WRITES: [&str; 5] = [
+    "ListChanged",
     "VariableRegistered",
     "VariableSet",
     "VariableRolledBack",
@@ -36,7 +38,15 @@ const COLUMNS: &[Column<Write>] = &[
     ("version", "version", |w| Cell::number(w.variable().1)),
     ("value", "value", |w| match w.variable().2 {
         Some(value) => Cell::value(&snakepit_evidence::value_json(value)),
-        None => Cell::text("(deleted)").with_json(Json::Null),
+        None => match &w.event.payload {
+            // As in the history of the variable, the value has only the new items.
+            Payload::ListChanged(change) => {
+                let items = format!("[{}]", change.items_json.join(","));
+                let items = json::read(&items).unwrap_or_default();
+                Cell::toned(format!("added {items}"), Tone::Value).with_json(items)
+            }
+            _ => Cell::text("(deleted)").with_json(Json::Null),
+        },
     }),
     ("", "event", |w| Cell::json(w.event.payload.name())),
     ("", "position", |w| Cell::json(w.event.position)),
@@ -81,7 +91,7 @@ impl Write {
     }
 }
 
-/// Name, version and value of the variable that an event wrote. A deleted variable has no value.
+/// Name, version and value of the variable that an event wrote. A deletion and a change of a list have no value.
 pub(super) fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
     match payload {
         Payload::VariableRegistered(stored::VariableRegistered {
@@ -102,9 +112,8 @@ pub(super) fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
             value: Some(value),
             ..
         }) => (name, *version, Some(value)),
-        Payload::VariableDeleted(stored::VariableDeleted { name, version, .. }) => {
-            (name, *version, None)
-        }
+        Payload::VariableDeleted(stored::VariableDeleted { name, version, .. })
+        | Payload::ListChanged(stored::ListChanged { name, version, .. }) => (name, *version, None),
         _ => ("", 0, None),
     }
 }
@@ -131,7 +140,8 @@ pub(crate) async fn blame(
     }
     let mut writes = Vec::new();
     for event in events {
-        let (call, journaled) = call(&client, &event.cause.call_id).await?;
+        let journal = journal(&client, &event.cause.call_id).await?;
+        let (call, journaled) = (journal.call, journal.end_position);
         let reads = match context.is_json() {
             true => reads::with_values(&client, &call, event.position, journaled).await?,
             false => Vec::new(),
@@ -162,7 +172,7 @@ async fn latest(client: &Client, session: &str) -> Result<Vec<Event>> {
         let (name, ..) = variable(&event.payload);
         latest.insert(name.to_owned(), event);
     }
-    let exists = |event: &Event| variable(&event.payload).2.is_some();
+    let exists = |event: &Event| !matches!(event.payload, Payload::VariableDeleted(_));
     Ok(latest.into_values().filter(exists).collect())
 }
 
@@ -185,48 +195,18 @@ fn writes(
     online(events).map(|stored| decode(&stored?))
 }
 
-/// Collect the journal data of a call, and the position of the event that records its end. The journal contains either
-/// its start and its end, or a single record.
-async fn call(client: &Client, call_id: &str) -> Result<(CallRecord, u64)> {
-    let (mut call, mut journaled) = (CallRecord::default(), 0);
+/// Read the journal of a call. It is empty if there was no call, or if it was not journaled.
+async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
+    let mut journal = Journal::default();
     if call_id.is_empty() {
-        return Ok((call, journaled));
+        return Ok(journal);
     }
     let mut events = online(client.read_events(EventQuery {
         journal_of: call_id.to_owned(),
         ..Default::default()
     }));
     while let Some(stored) = events.next().await {
-        let event = decode(&stored?)?;
-        match event.payload {
-            Payload::CallStarted(stored::CallStarted {
-                pool,
-                tool_version,
-                arguments_digest,
-                ..
-            }) => {
-                call.pool = pool;
-                call.tool_version = tool_version;
-                call.arguments_digest = arguments_digest;
-            }
-            Payload::CallEnded(stored::CallEnded {
-                worker,
-                node,
-                reads,
-                reads_left_out,
-                ..
-            }) => {
-                (call.worker, call.node) = (worker, node);
-                (call.reads, call.reads_left_out) = (reads, reads_left_out);
-                journaled = event.position;
-            }
-            Payload::CallsRecorded(stored::CallsRecorded { calls }) => {
-                if let Some(record) = calls.into_iter().find(|record| record.call_id == call_id) {
-                    (call, journaled) = (record, event.position);
-                }
-            }
-            _ => {}
-        }
+        journal.add(call_id, decode(&stored?)?);
     }
-    Ok((call, journaled))
+    Ok(journal)
 }

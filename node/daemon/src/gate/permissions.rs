@@ -77,7 +77,7 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ]),
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
     ("snakepit.cluster.v1.Cluster", List, &["ListSessions"]),
-    ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListTools", "ListWorkers", "Status"]),
+    ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
     ("snakepit.cluster.v1.Cluster", Run, &["PutPool", "RemovePool"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
     ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream"]),
@@ -90,7 +90,7 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),
     ("snakepit.session.v1.Sessions", Read, &[
-        "ExportParts", "ExportSession", "GetProgram", "ListPrograms", "ReadList",
+        "ExportParts", "ExportSession", "GetProgram", "ListPrograms", "ReadList", "ViewSession",
     ]),
     ("snakepit.session.v1.Sessions", Write, &[
         "Commit", "DeleteProgram", "ImportSession", "PutProgram", "RemoveDependency", "SetAccess",

@@ -103,6 +103,14 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
+    /// A listener for browsers, in plain text, outside of a node.
+    pub(crate) async fn for_browsers(
+        address: SocketAddr,
+        settings: &Settings,
+    ) -> anyhow::Result<Self> {
+        Self::bind(Port::Web, address, settings, None).await
+    }
+
     async fn bind(
         port: Port,
         address: SocketAddr,

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use prost_types::Any;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use snakepit_machine::json;
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
-use snakepit_proto::tools::CREATE_SESSION;
+use snakepit_proto::tools::{CREATE_SESSION, SESSION_ID};
 use snakepit_proto::values::any_from_json;
 use tonic::Status;
 
-use super::schema::Checker;
-use super::tools::SESSION_ID;
+use super::markers;
+use super::schema::{Checker, Mismatch};
 
 /// The text of each argument.
 pub(super) type Arguments = BTreeMap<String, Box<RawValue>>;
@@ -108,30 +109,41 @@ fn argument(
     name: &str,
     text: &RawValue,
     is_required: bool,
-) -> Result<Option<(Any, bytes::Bytes)>, String> {
+) -> Result<Option<(Any, Bytes)>, String> {
     let value = json::read(text.get()).map_err(|error| format!("{name:.100}: {error}"))?;
-    let (mut text, mut checked) = (text.get(), checker.argument(name, &value));
-    let mut inner = None;
-    match (&checked, &value) {
+    let is_null = value.is_null();
+    let quoted = value.as_str().map(str::to_owned);
+    let mut result = convert_value(checker, name, text.get(), value);
+    match (&result, quoted) {
         // Some models must name all parameters, and send null for those that they do not want to set.
-        (Err(_), Json::Null) if !is_required => return Ok(None),
+        (Err(_), _) if is_null && !is_required => return Ok(None),
         // Others send numbers, lists and maps as text.
-        (Err(mismatch), Json::String(quoted)) if mismatch.is_other_type => {
-            if let Some(parsed) = json::read(quoted).ok().filter(|parsed| !parsed.is_string()) {
-                (text, checked) = (quoted, checker.argument(name, &parsed));
-                inner = Some(parsed);
+        (Err(mismatch), Some(text)) if mismatch.is_other_type => {
+            if let Some(value) = json::read(&text).ok().filter(|value| !value.is_string()) {
+                result = convert_value(checker, name, &text, value);
             }
         }
         _ => {}
     }
-    if let Some(changed) = checked.map_err(|mismatch| mismatch.to_string())? {
-        return Ok(Some(any_from_json(&changed, None)));
+    result.map(Some).map_err(|mismatch| mismatch.to_string())
+}
+
+/// A value keeps its text if possible, so that maps keep their order.
+fn convert_value(
+    checker: &mut Checker<'_>,
+    name: &str,
+    text: &str,
+    mut value: Json,
+) -> Result<(Any, Bytes), Mismatch> {
+    let is_escaped = markers::escape(&mut value);
+    if let Some(changed) = checker.argument(name, &value)? {
+        return Ok(any_from_json(&changed, None));
     }
-    let (mut any, payload) = any_from_json(inner.as_ref().unwrap_or(&value), None);
-    if !any.value.is_empty() {
+    let (mut any, payload) = any_from_json(&value, None);
+    if !is_escaped {
         any.value = text.trim().into();
     }
-    Ok(Some((any, payload)))
+    Ok((any, payload))
 }
 
 #[cfg(test)]

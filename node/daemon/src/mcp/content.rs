@@ -1,5 +1,6 @@
 //! The result of a call in the form of MCP: blocks of content for the model, and the value for programs.
 
+use std::collections::VecDeque;
 use std::fmt;
 
 use serde_json::{Value as Json, json};
@@ -8,12 +9,8 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::values::{any_to_json, bytes_to_json, parse_json};
 use tonic::Status;
 
-/// The keys of maps that stand for other values begin with this.
-const MARKER: &str = "__snakepit_";
-const BYTES: &str = "__snakepit_bytes__";
-const FLOAT: &str = "__snakepit_float__";
-/// The key of a map with blocks of content, such as images.
-const BLOCKS: &str = "__snakepit_content__";
+use super::markers;
+
 /// Maximum size of the chunks in a result. Models cannot read more.
 const CHUNKS_BYTES_MAX: usize = 4 << 20;
 /// Maximum length of a message about progress, in characters.
@@ -38,28 +35,15 @@ enum Value {
 impl Value {
     /// `text` must be JSON.
     fn of(text: String) -> Self {
-        if !text.contains(MARKER) {
+        if !text.contains(markers::PREFIX) {
             return Self::Plain(text);
         }
         let mut value = json::read(&text).unwrap_or_default();
-        if let Some(Json::Array(blocks)) = value.get_mut(BLOCKS) {
+        if let Some(Json::Array(blocks)) = value.get_mut(markers::BLOCKS) {
             return Self::Blocks(std::mem::take(blocks));
         }
-        remove_markers(&mut value);
+        markers::remove(&mut value);
         Self::Plain(value.to_string())
-    }
-}
-
-/// Replace bytes by their text in Base64, and floats that JSON lacks by null.
-fn remove_markers(value: &mut Json) {
-    match value {
-        Json::Array(items) => items.iter_mut().for_each(remove_markers),
-        Json::Object(map) if map.len() == 1 && map.contains_key(FLOAT) => *value = Json::Null,
-        Json::Object(map) if map.len() == 1 && map.contains_key(BYTES) => {
-            *value = map[BYTES].take()
-        }
-        Json::Object(map) => map.values_mut().for_each(remove_markers),
-        _ => {}
     }
 }
 
@@ -153,7 +137,7 @@ impl fmt::Display for Content {
 #[derive(Default)]
 pub(super) struct Chunks {
     /// The values and their sizes.
-    kept: std::collections::VecDeque<(Value, usize)>,
+    kept: VecDeque<(Value, usize)>,
     bytes: usize,
     count: usize,
 }

@@ -8,6 +8,7 @@ mod call;
 mod caller;
 mod cancellation;
 mod content;
+mod markers;
 mod message;
 mod response;
 mod schema;

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 use snakepit_proto::cluster::{ListToolsRequest, cluster_server};
-use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION};
+use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
 use super::caller::Caller;
@@ -15,8 +15,6 @@ use super::{Endpoint, sessions};
 use crate::services::serve::Method;
 use crate::services::{Node, cluster};
 
-/// The argument that names the session of a call.
-pub(super) const SESSION_ID: &str = "session_id";
 /// How long clients may keep the list, in milliseconds. Pools can change at any time.
 const LIST_TTL_MS: u64 = 5_000;
 /// Maximum number of unusable tools that a node reports.
@@ -64,10 +62,7 @@ fn report(endpoint: &Endpoint, tool: String, problem: &str) {
     let reported = endpoint.reported.lock();
     let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
-        tracing::warn!(
-            tool,
-            "MCP clients do not get this tool: {problem}; hint: rename it"
-        );
+        tracing::warn!(tool, "MCP clients do not get this tool: {problem}");
     }
 }
 

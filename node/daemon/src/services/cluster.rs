@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_machine::{Lifetime as _, RowsExt as _, SessionRow, glob, json};
+use snakepit_machine::{
+    Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, glob, json,
+};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 
@@ -20,6 +22,8 @@ use crate::services::{Node, Reply, Scope};
 
 /// Maximum time to wait until a snapshot is complete.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time to wait until the log says that workers were told to end.
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves [`cluster_server::Cluster`].
 #[derive(Clone, Debug)]
@@ -35,6 +39,7 @@ service! {
         -> TakeSnapshotResponse = take_snapshot;
     always "ListTools" list_tools(ListToolsRequest) -> ListToolsResponse = list_tools;
     always "ListWorkers" list_workers(ListWorkersRequest) -> ListWorkersResponse = list_workers;
+    always "ListSamples" list_samples(ListSamplesRequest) -> ListSamplesResponse = list_samples;
     always "ControlWorkers" control_workers(ControlWorkersRequest)
         -> ControlWorkersResponse = control_workers;
     "ChangeNodes" change_nodes(ChangeNodesRequest) -> ChangeNodesResponse = members::change_nodes;
@@ -144,7 +149,8 @@ pub(crate) async fn list_sessions(
     let read = replica.read_blocking(move |state| {
         state.with_view(|state| {
             let outage_end_ms = state.outage_end_ms().map_err(invalid_data)?;
-            let rows = rows::sessions(state, request.page_token.clone());
+            let prefix = request.pattern.split(['*', '?']).next().unwrap_or_default();
+            let rows = rows::sessions_with_prefix(state, prefix, request.page_token.clone());
             let (rows, next_page_token) = rows::page(rows, size, |row| {
                 let is_alive = barrier.time_ms < row.deadline_ms(outage_end_ms);
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
@@ -189,11 +195,31 @@ pub(crate) async fn list_workers(
     Ok((0, ListWorkersResponse { workers }))
 }
 
+async fn list_samples(scope: Scope, _: ListSamplesRequest) -> Reply<ListSamplesResponse> {
+    let samples = scope.node.activity.samples().clone();
+    Ok((0, ListSamplesResponse { samples }))
+}
+
 pub(crate) async fn control_workers(
     scope: Scope,
     request: ControlWorkersRequest,
 ) -> Reply<ControlWorkersResponse> {
     let worker_ids = scope.node.router.control_workers(&request)?;
+    if !worker_ids.is_empty() {
+        let logged = scope.propose(Body::LogWorkerControl(LogWorkerControl {
+            action: request.action,
+            workers: worker_ids.clone(),
+        }));
+        // Operators must be able to end workers also without a majority, on a full disk, and during an upgrade.
+        if !matches!(tokio::time::timeout(LOG_TIMEOUT, logged).await, Ok(Ok(_))) {
+            let principal = &scope.context.origin.principal.name;
+            tracing::warn!(
+                ?worker_ids,
+                principal,
+                "workers were told to end, but the event log may not say so"
+            );
+        }
+    }
     Ok((0, ControlWorkersResponse { worker_ids }))
 }
 

@@ -3,6 +3,7 @@
 //! The functions that handle requests take a `Scope` and a message. So every protocol can use them, through
 //! `Node::serve`.
 
+mod activity;
 pub(crate) mod audit;
 pub(crate) mod bridge;
 mod calls;
@@ -56,6 +57,7 @@ pub struct Node {
     row_readers: Arc<Semaphore>,
     /// Sends changes of variables to clients.
     watches: watch::Hub,
+    activity: activity::Activity,
 }
 
 impl Node {
@@ -68,6 +70,7 @@ impl Node {
             started: Instant::now(),
             row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
             watches,
+            activity: activity::Activity::default(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
 use tonic::Code;
@@ -16,7 +16,7 @@ thread_local! {
 }
 
 /// Record a request and its duration.
-pub(crate) fn count(call: &'static str, start: Instant, code: Code) {
+pub(crate) fn count(call: &'static str, duration: Duration, code: Code) {
     REQUESTS.with_borrow_mut(|cache| {
         let (requests, seconds) = cache.entry((call, code as i32)).or_insert_with(|| {
             (
@@ -25,7 +25,7 @@ pub(crate) fn count(call: &'static str, start: Instant, code: Code) {
             )
         });
         requests.increment(1);
-        seconds.record(start.elapsed());
+        seconds.record(duration);
     });
 }
 

@@ -168,7 +168,9 @@ impl Node {
             span.set(keys::CORRELATION_ID, || correlation_id);
         }
         let code = response.as_ref().map_or_else(Status::code, |_| Code::Ok);
-        request_metrics::count(method.name, start, code);
+        let duration = start.elapsed();
+        request_metrics::count(method.name, duration, code);
+        self.activity.count(method, duration);
         span.end(code);
         response
     }

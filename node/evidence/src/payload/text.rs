@@ -108,6 +108,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::NodeRemoved(body) => body.node.to_string(),
         Payload::BackupMade(body) => format!("1 to {}", body.position),
+        Payload::WorkersControlled(body) => format!("{} {}", body.action, body.workers.join(", ")),
         Payload::ProgramRenewed(body) => body.program_id.clone(),
         Payload::UserPut(body) => format!("{} as {}", body.name, body.roles.join(", ")),
         Payload::UserRemoved(body) => body.name.clone(),

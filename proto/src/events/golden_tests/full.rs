@@ -202,6 +202,11 @@ pub(super) fn log() -> Vec<(String, Event)> {
     let ttl_ms = 3_600_000;
     let ttl_set = Payload::SessionTtlSet(stored::SessionTtlSet { ttl_ms });
     log.add("u", "", ttl_set, Some(Answer::Done { existed: true }));
+    let controlled = Payload::WorkersControlled(stored::WorkersControlled {
+        action: "restart".into(),
+        workers: vec!["w-1".into(), "w-2".into()],
+    });
+    log.add("", "", controlled, Some(Answer::Done { existed: true }));
     log.events
 }
 

@@ -155,5 +155,7 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
     log.put("", "BackupMade", Payload::BackupMade(Default::default()));
     let ttl_set = Payload::SessionTtlSet(Default::default());
     log.put("u", "SessionTtlSet", ttl_set);
+    let controlled = Payload::WorkersControlled(Default::default());
+    log.put("", "WorkersControlled", controlled);
     log.0
 }

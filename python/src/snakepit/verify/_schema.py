@@ -58,6 +58,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         89: ("program_renewed", "ProgramRenewed", "payload"),
         90: ("user_put", "UserPut", "payload"),
         91: ("user_removed", "UserRemoved", "payload"),
+        92: ("workers_controlled", "WorkersControlled", "payload"),
     },
     "Principal": {1: ("name", "string"), 2: ("verified", "bool")},
     "Cause": {
@@ -234,6 +235,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
     "NodeRemoved": {1: ("node", "uint64")},
     "ClusterRestored": {1: ("source", "string"), 2: ("position", "uint64"), 3: ("left_out", "uint64")},
     "BackupMade": {1: ("position", "uint64")},
+    "WorkersControlled": {1: ("action", "string"), 2: ("workers", "repeated string")},
     "OutageEnded": {},
     "ProgramRenewed": {1: ("program_id", "string")},
     "UserPut": {

@@ -23,6 +23,7 @@ mod import_part;
 mod import_session;
 mod imported;
 mod log_backup;
+mod log_worker_control;
 mod put_chunks;
 mod put_pool;
 mod put_program;
@@ -236,6 +237,7 @@ commands! {
         cluster restore_cluster::RestoreCluster,
         cluster log_backup::LogBackup,
         session set_ttl::SetTtl,
+        cluster log_worker_control::LogWorkerControl,
     }
 }
 

@@ -69,6 +69,7 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
         // Calls are stored only in the log. In its session, a call counts as a use.
         Payload::CallStarted(_)
         | Payload::CallEnded(_)
+        | Payload::WorkersControlled(_)
         | Payload::CallChunksPut(_)
         | Payload::CallsRecorded(_)
         | Payload::CallKeyHeld(_) => {

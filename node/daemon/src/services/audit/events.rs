@@ -1,7 +1,9 @@
 //! Sends stored events from a position on, and new ones if the request follows the log.
 
+use snakepit_evidence::newest;
 use snakepit_evidence::selection::Selection;
 use snakepit_proto::cluster::{self, ReadEventsRequest};
+use snakepit_storage::StoredEvent;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -14,6 +16,9 @@ pub(super) async fn send(
     request: ReadEventsRequest,
     stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
 ) -> Result<(), Failure> {
+    if request.newest_first {
+        return send_newest(node, request, stream).await;
+    }
     let follow = request.follow;
     let mut selection = Selection::new(request).map_err(Failure::Invalid)?;
     let mut applied = node.replica.group.applied_index();
@@ -27,12 +32,7 @@ pub(super) async fn send(
         selection = read;
         if let Some(events) = events {
             for event in events {
-                let event = cluster::StoredEvent {
-                    position: event.position,
-                    event: event.bytes.into(),
-                    hash: event.hash.to_vec().into(),
-                };
-                if stream.send(Ok(event)).await.is_err() {
+                if stream.send(Ok(message(event))).await.is_err() {
                     return Ok(());
                 }
             }
@@ -45,5 +45,35 @@ pub(super) async fn send(
             () = stream.closed() => return Ok(()),
             changed = applied.changed() => if changed.is_err() { return Ok(()) },
         }
+    }
+}
+
+async fn send_newest(
+    node: &Node,
+    request: ReadEventsRequest,
+    stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
+) -> Result<(), Failure> {
+    newest::check(&request).map_err(Failure::Invalid)?;
+    let found = node
+        .replica
+        .read_blocking(|state| newest::search(state, request))
+        .await?;
+    let next = found.next.map(|position| cluster::StoredEvent {
+        position,
+        ..Default::default()
+    });
+    for message in found.events.into_iter().map(message).chain(next) {
+        if stream.send(Ok(message)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn message(event: StoredEvent) -> cluster::StoredEvent {
+    cluster::StoredEvent {
+        position: event.position,
+        event: event.bytes.into(),
+        hash: event.hash.to_vec().into(),
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod programs;
 pub(crate) mod read_list;
 pub(crate) mod remove_dependency;
 pub(crate) mod set_access;
+mod view_session;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ service! {
     }
     "Commit" commit(CommitRequest) -> CommitResponse;
     "ReadList" read_list(ReadListRequest) -> ReadListResponse;
+    "ViewSession" view_session(ViewSessionRequest) -> SessionView;
     "SetAccess" set_access(SetAccessRequest) -> SetAccessResponse;
     "RemoveDependency" remove_dependency(RemoveDependencyRequest) -> RemoveDependencyResponse;
     "PutProgram" put_program(PutProgramRequest) -> PutProgramResponse = programs::put;

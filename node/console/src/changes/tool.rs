@@ -1,0 +1,239 @@
+//! Calls a tool: a form, then a preview, then the result.
+
+use std::collections::BTreeMap;
+
+use futures_util::StreamExt as _;
+use serde_json::{Value as Json, json};
+use snakepit_client::{CallRequest, Client, bytes_to_json, parse_json};
+use snakepit_proto::bridge::{SessionUse, ToolSpec};
+
+use super::arguments::{Parameter, parameters};
+use crate::events::call_link;
+use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text, plural};
+use crate::links;
+use crate::request::Request;
+use crate::screens::{call, values};
+
+/// Maximum number of chunks of a stream that the page shows. These are the last ones.
+const CHUNKS_MAX: usize = 100;
+
+/// A tool, and what the user has typed for it.
+struct Draft<'a> {
+    request: &'a Request,
+    spec: ToolSpec,
+    parameters: Vec<Parameter>,
+}
+
+pub(crate) async fn form(request: Request) -> Result {
+    let draft = Draft::new(&request).await?;
+    Ok(draft
+        .page()
+        .part("form", "Arguments", [draft.form().into()]))
+}
+
+/// Show the preview of a call. It has a key, with which the call is confirmed.
+pub(crate) async fn submit(request: Request) -> Result {
+    let draft = Draft::new(&request).await?;
+    let page = match (draft.arguments(), request.text("key")) {
+        (Err(problems), _) => {
+            let notes = problems
+                .into_iter()
+                .map(|problem| Block::Note(Text::plain(problem)));
+            return Ok(draft
+                .page()
+                .part("form", "Arguments", notes.chain([draft.form().into()])));
+        }
+        (Ok(arguments), "") => draft
+            .page()
+            .part("preview", "Preview", draft.preview(&arguments)),
+        (Ok(arguments), key) => {
+            draft
+                .page()
+                .part("result", "Result", draft.call(arguments, key).await?)
+        }
+    };
+    Ok(page.part("form", "Other arguments", [draft.form().into()]))
+}
+
+impl<'a> Draft<'a> {
+    async fn new(request: &'a Request) -> Result<Self> {
+        let name = request.required("name")?;
+        let tools = request.client.list_tools().await?.value;
+        let spec = tools
+            .into_iter()
+            .map(|tool| tool.spec)
+            .find(|spec| spec.name == name);
+        let spec = spec
+            .ok_or_else(|| Problem::not_found(format!("no running worker has the tool {name}")))?;
+        let parameters = parameters(&spec);
+        Ok(Self {
+            request,
+            spec,
+            parameters,
+        })
+    }
+
+    fn session(&self) -> &str {
+        if self.spec.uses_session() {
+            self.request.text("session")
+        } else {
+            ""
+        }
+    }
+
+    fn page(&self) -> Page {
+        let paragraphs = self
+            .spec
+            .description
+            .split("\n\n")
+            .filter(|text| !text.trim().is_empty());
+        Page::new(&self.spec.name)
+            .above(Text::link("Tools", "/tools".into()) + " / Tool")
+            .part(
+                "description",
+                "",
+                paragraphs.map(|text| Block::Text(Text::plain(text))),
+            )
+    }
+
+    fn form(&self) -> Form {
+        let session = self.spec.uses_session().then(|| {
+            let field = Field::new("session", "Session", self.session(), Input::Line);
+            field.hint(match self.spec.session_use() {
+                SessionUse::Required => "The id of a session that exists (required)",
+                _ => "The id of a session that exists (optional)",
+            })
+        });
+        let arguments = self
+            .parameters
+            .iter()
+            .map(|parameter| parameter.field(self.text(parameter)));
+        let fields = [Field::hidden("name", &self.spec.name)]
+            .into_iter()
+            .chain(session)
+            .chain(arguments);
+        Form::change("/tool", "Preview the call", fields)
+    }
+
+    fn text(&self, parameter: &Parameter) -> &str {
+        self.request.text(&parameter.field_name())
+    }
+
+    /// The arguments, or what is wrong with them.
+    fn arguments(&self) -> std::result::Result<BTreeMap<String, Json>, Vec<String>> {
+        let (mut arguments, mut problems) = (BTreeMap::new(), Vec::new());
+        if self.spec.session_use() == SessionUse::Required && self.session().is_empty() {
+            problems.push("The tool needs a session.".to_owned());
+        }
+        for parameter in &self.parameters {
+            match parameter.value(self.text(parameter)) {
+                Ok(value) => arguments.extend(value.map(|value| (parameter.name.clone(), value))),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        if problems.is_empty() {
+            Ok(arguments)
+        } else {
+            Err(problems)
+        }
+    }
+
+    fn preview(&self, arguments: &BTreeMap<String, Json>) -> [Block; 3] {
+        let (name, session) = (&self.spec.name, self.session());
+        let effect = Text::plain(format!("This runs {name} with these arguments"));
+        let effect = match session {
+            "" => effect + ".",
+            _ => {
+                effect
+                    + ". It can change the session "
+                    + Text::link(session, links::session(session, 0))
+                    + "."
+            }
+        };
+        let typed = self
+            .parameters
+            .iter()
+            .map(|parameter| Field::hidden(parameter.field_name(), self.text(parameter)));
+        let key = format!("console-{}", uuid::Uuid::new_v4());
+        let fields = [
+            Field::hidden("name", name),
+            Field::hidden("session", session),
+            Field::hidden("key", key),
+        ];
+        let form = Form::change(
+            "/tool",
+            &format!("Call {name}"),
+            fields.into_iter().chain(typed),
+        );
+        [
+            Block::Text(effect),
+            values::block(&json!(arguments)),
+            form.into(),
+        ]
+    }
+
+    async fn call(&self, parameters: BTreeMap<String, Json>, key: &str) -> Result<Vec<Block>> {
+        let (client, session) = (&self.request.client, self.session());
+        let mut call = CallRequest {
+            tool: self.spec.name.clone(),
+            session: session.to_owned(),
+            parameters,
+            is_limited_by_pool: true,
+            ..CallRequest::default()
+        };
+        let (mut blocks, call_id) = if self.spec.only_streams() {
+            stream(client, call).await
+        } else {
+            // So the log has the call whatever the journal of its pool is, and reloading the page does not repeat it.
+            call.idempotency_key = key.to_owned();
+            let answer = client.call_tool(call).await?.value;
+            let mut blocks = Vec::from(call::outcome(&answer.outcome));
+            if !(answer.stdout.is_empty() && answer.stderr.is_empty()) {
+                blocks.extend([
+                    Block::Text(Text::plain("It printed:")),
+                    values::lines(&(answer.stdout + &answer.stderr)),
+                ]);
+            }
+            (blocks, answer.call_id)
+        };
+        let steps = [
+            (!call_id.is_empty())
+                .then(|| Text::plain("Call ") + call_link(&self.spec.name, &call_id, session)),
+            (!session.is_empty())
+                .then(|| Text::plain("Session ") + Text::link(session, links::session(session, 0))),
+        ];
+        blocks.push(Block::Steps(steps.into_iter().flatten().collect()));
+        Ok(blocks)
+    }
+}
+
+/// Read a stream to its end. Returns its last chunks, and the id of the call.
+async fn stream(client: &Client, call: CallRequest) -> (Vec<Block>, String) {
+    let mut chunks = client.call_stream(call);
+    let (mut lines, mut count, mut call_id, mut problem) = (Vec::new(), 0, String::new(), None);
+    while let Some(chunk) = chunks.next().await {
+        match chunk {
+            Ok(chunk) if chunk.data.is_empty() => {}
+            Ok(chunk) => {
+                let value = parse_json(&chunk.data).unwrap_or_else(|| bytes_to_json(&chunk.data));
+                if lines.len() == CHUNKS_MAX {
+                    lines.remove(0);
+                }
+                lines.push(format!("{:.200}", value.to_string()));
+                (count, call_id) = (count + 1, chunk.call_id);
+            }
+            Err(error) => problem = Some(Block::problem(&error)),
+        }
+    }
+    let shown = if count > lines.len() {
+        format!(". The last {CHUNKS_MAX} are")
+    } else {
+        String::new()
+    };
+    let summary = Block::Text(Text::plain(format!(
+        "It returned {}{shown}:",
+        plural(count as u64, "chunk")
+    )));
+    let blocks = [summary, Block::Code(lines.join("\n"))];
+    (blocks.into_iter().chain(problem).collect(), call_id)
+}

@@ -1,0 +1,171 @@
+//! Lists workers, and restarts or drains them.
+
+use axum::response::Redirect;
+use futures_util::future::try_join_all;
+use snakepit_client::{Client, Worker, WorkerAction};
+use snakepit_evidence::format::human_ms;
+
+use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
+use crate::links::url;
+use crate::live::{self, Subject};
+use crate::request::Request;
+use crate::screens::nodes;
+
+/// The fields that select workers.
+const SELECTION: [&str; 3] = ["node", "pool", "worker"];
+/// Maximum number of workers in the table.
+const ROWS: usize = 100;
+const COLUMNS: &[&str] = &[
+    "Worker", "Node", "Pool", "State", "Running", "Calls", "Memory", "Age", "Action",
+];
+
+/// The selected workers. With the field `action`, the page asks whether to do this to them.
+pub(crate) async fn form(request: Request) -> Result {
+    let live = live::start(&request, Subject::Cluster).await?;
+    let workers: Vec<_> = selected(&request)
+        .await?
+        .into_iter()
+        .flat_map(|(_, workers)| workers)
+        .collect();
+    let selection = SELECTION.map(|name| (name, request.text(name)));
+    let asks = !request.text("action").is_empty();
+    let columns = &COLUMNS[..COLUMNS.len() - usize::from(asks)];
+    let table = Table::new("Workers", columns, workers.iter().take(ROWS).map(row));
+    let mut blocks = vec![table.or("No workers were found.")];
+    if workers.len() > ROWS {
+        blocks.push(Block::Text(Text::dim(format!(
+            "{} are not shown.",
+            count((workers.len() - ROWS) as u64)
+        ))));
+    }
+    let above =
+        Text::link("Cluster", "/".into()) + " / " + Text::link("All workers", "/workers".into());
+    if !asks || workers.is_empty() {
+        let all = |label, action| {
+            Text::link(
+                label,
+                url(
+                    "/workers",
+                    &[&selection[..], &[("action", action)]].concat(),
+                ),
+            )
+        };
+        let log = Text::link(
+            "Earlier restarts",
+            url("/log", &[("event", "WorkersControlled")]),
+        );
+        blocks.push(Block::Steps(vec![
+            all("Restart all of them", "restart"),
+            all("Drain all of them", "drain"),
+            log,
+        ]));
+        return Ok(Page::new("Workers")
+            .above(above)
+            .live(live)
+            .part("workers", "", blocks));
+    }
+    let (verb, effect) = match action(&request)? {
+        WorkerAction::Drain => (
+            "Drain",
+            "Each worker finishes its running calls, ends, and is then replaced. Until then, new calls wait or go to other workers.",
+        ),
+        _ => (
+            "Restart",
+            "Each worker gets a successor first. Then it finishes its running calls, and ends. No call is lost.",
+        ),
+    };
+    let title = format!("{verb} {}", plural(workers.len() as u64, "worker"));
+    let fields = selection
+        .into_iter()
+        .chain([("action", request.text("action"))]);
+    blocks.insert(0, Block::Text(Text::plain(effect)));
+    blocks.push(
+        Form::change(
+            "/workers",
+            &title,
+            fields.map(|(name, value)| Field::hidden(name, value)),
+        )
+        .into(),
+    );
+    blocks.push(Block::Steps(vec![Text::link("Cancel", "/workers".into())]));
+    Ok(Page::new(title).above(above).part("change", "", blocks))
+}
+
+pub(crate) async fn submit(request: Request) -> Result<Redirect> {
+    let (action, pool) = (action(&request)?, request.text("pool"));
+    let nodes = selected(&request).await?;
+    if nodes.is_empty() {
+        return Err(Problem::not_found("these workers have ended already"));
+    }
+    for (client, _) in nodes {
+        let client = client.with_timeout(request.client.options().timeout);
+        client
+            .control_workers(action, request.text("worker"), pool)
+            .await?;
+    }
+    Ok(Redirect::to(&url("/workers", &[("pool", pool)])))
+}
+
+fn action(request: &Request) -> Result<WorkerAction> {
+    match request.text("action") {
+        "restart" => Ok(WorkerAction::Restart),
+        "drain" => Ok(WorkerAction::Drain),
+        other => Err(Problem::invalid(format!(
+            "action is {other:.100}; hint: use restart or drain"
+        ))),
+    }
+}
+
+/// The clients of the nodes that have selected workers, and these workers.
+async fn selected(request: &Request) -> Result<Vec<(Client, Vec<Worker>)>> {
+    let (client, node) = (request.quick_client(), request.number("node")?);
+    let mut nodes = nodes::ask(&client, &client.status().await?).await;
+    nodes.retain(|id, _| node == 0 || node == *id);
+    let matches = |name, value: &str| request.text(name).is_empty() || request.text(name) == value;
+    let mut nodes = try_join_all(nodes.into_values().map(async |node| {
+        let mut workers = node.client.list_workers().await?.value;
+        workers.retain(|worker| matches("pool", &worker.pool) && matches("worker", &worker.id));
+        Ok::<_, Problem>((node.client, workers))
+    }))
+    .await?;
+    nodes.retain(|(_, workers)| !workers.is_empty());
+    Ok(nodes)
+}
+
+fn row(worker: &Worker) -> Vec<Text> {
+    let node = worker.node_id.to_string();
+    let ask = |label, action| {
+        Text::link(
+            label,
+            url(
+                "/workers",
+                &[("node", &node), ("worker", &worker.id), ("action", action)],
+            ),
+        )
+        .unbroken()
+    };
+    let state = Text::plain(worker.state.replace('_', " ")).unbroken();
+    // A place of a pool may have no process at present.
+    let has_process = !worker.id.is_empty();
+    vec![
+        match has_process {
+            true => Text::link(&worker.id, url("/log", &[("worker", &worker.id)])),
+            false => Text::none(),
+        },
+        Text::link(&node, url("/workers", &[("node", &node)])),
+        Text::link(&worker.pool, url("/workers", &[("pool", &worker.pool)])),
+        match worker.problem.as_str() {
+            "" => state,
+            problem => state + " " + Text::bad(problem),
+        },
+        Text::count(worker.running.into()),
+        Text::count(worker.calls),
+        Text::plain(format!("{} MiB", count(worker.rss_bytes >> 20))).number(),
+        Text::plain(human_ms(worker.uptime_ms / 1_000 * 1_000)).number(),
+        Text::join(
+            [ask("Restart", "restart"), ask("Drain", "drain")]
+                .into_iter()
+                .filter(|_| has_process),
+        ),
+    ]
+}

@@ -1,0 +1,163 @@
+//! Reads events for pages, and shows them as rows of a table.
+
+use std::collections::BTreeSet;
+
+use futures_util::TryStreamExt as _;
+use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, StoredEvent};
+use snakepit_evidence::journal::Journal;
+use snakepit_machine::{Event, Payload};
+
+use crate::html::{Table, Text};
+use crate::links;
+
+/// Maximum number of calls of one event that get a link.
+const CALLS_MAX: usize = 3;
+const COLUMNS: &[&str] = &[
+    "Position", "Time", "Session", "Event", "Change", "Who", "Through",
+];
+
+pub(crate) fn decode(stored: &StoredEvent) -> Result<Event, ClientError> {
+    let event = snakepit_proto::events::decode(&stored.event);
+    event.map_err(|error| ClientError::Data(error.to_string()))
+}
+
+/// The newest events, and where the search for earlier ones continues.
+pub(crate) async fn newest(
+    client: &Client,
+    query: EventQuery,
+) -> Result<(Vec<Event>, Option<u64>), ClientError> {
+    let (events, next) = client.newest_events(query).await?;
+    Ok((events.iter().map(decode).collect::<Result<_, _>>()?, next))
+}
+
+/// Events in the order of the log.
+pub(crate) async fn read(client: &Client, query: EventQuery) -> Result<Vec<Event>, ClientError> {
+    let stored: Vec<_> = client.read_events(query).try_collect().await?;
+    stored.iter().map(decode).collect()
+}
+
+/// The journal of a call, without the chunks of a stream.
+pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal, ClientError> {
+    let mut query = EventQuery {
+        journal_of: call_id.to_owned(),
+        ..EventQuery::default()
+    };
+    query.filter.events = ["CallStarted", "CallEnded", "CallsRecorded"]
+        .map(str::to_owned)
+        .into();
+    let mut journal = Journal::default();
+    for event in read(client, query).await? {
+        journal.add(call_id, event);
+    }
+    Ok(journal)
+}
+
+/// Who has made an event, and how.
+pub(crate) fn cause(event: &Event) -> ChangeCause {
+    ChangeCause {
+        principal: event.principal.name.clone(),
+        principal_verified: event.principal.verified,
+        request_id: event.cause.request_id.clone(),
+        call_id: event.cause.call_id.clone(),
+        tool: event.cause.tool.clone(),
+        worker: event.cause.worker.clone(),
+        node: event.cause.node,
+    }
+}
+
+/// The name of a caller, with a link to all its changes. As in commands, a check mark says that a node has verified it.
+pub(crate) fn who(name: &str, is_verified: bool) -> Text {
+    if name.is_empty() {
+        return Text::none();
+    }
+    let link = Text::link(name, links::url("/log", &[("principal", name)]));
+    if is_verified {
+        link + Text::dim("\u{a0}✓")
+    } else {
+        link
+    }
+}
+
+/// Who has made a change.
+pub(crate) fn author(cause: &ChangeCause) -> Text {
+    who(&cause.principal, cause.principal_verified)
+}
+
+/// A link to a call: its tool, and the end of its id, which is random.
+pub(crate) fn call_link(tool: &str, id: &str, session: &str) -> Text {
+    let end = id
+        .char_indices()
+        .nth_back(3)
+        .map_or(id, |(start, _)| &id[start..]);
+    Text::link(
+        format!("{tool}\u{a0}…{end}").trim_start(),
+        links::call(id, session),
+    )
+}
+
+/// The call or the request that has made a change in a session.
+pub(crate) fn through(cause: &ChangeCause, session: &str) -> Text {
+    match (cause.call_id.as_str(), cause.node) {
+        ("", 0) => Text::none(),
+        ("", node) => Text::dim(format!("request to node\u{a0}{node}")),
+        (id, _) => call_link(&cause.tool, id, session),
+    }
+}
+
+pub(crate) fn table(label: &'static str, events: &[Event]) -> Table {
+    Table::new(label, COLUMNS, events.iter().map(row))
+}
+
+fn row(event: &Event) -> Vec<Text> {
+    let [_, _, session, kind, change, ..] = snakepit_evidence::event::row(event);
+    let (cause, calls) = (cause(event), event.payload.calls());
+    let change = match event.payload.variables().first() {
+        Some(name) => Text::link(
+            change,
+            links::variable(&session, name, version(&event.payload)),
+        )
+        .code(),
+        None => Text::plain(change),
+    };
+    let shown = calls.iter().take(CALLS_MAX);
+    let through = match calls.len() {
+        0 => through(&cause, &session),
+        _ => Text::join(shown.map(|call| call_link(call.tool, call.id, ""))),
+    };
+    let author = match &event.payload {
+        // The node writes these records by itself.
+        Payload::CallsRecorded(_) => {
+            let callers: BTreeSet<_> = calls.iter().map(|call| call.principal).collect();
+            Text::join(
+                callers
+                    .into_iter()
+                    .take(CALLS_MAX)
+                    .map(|name| who(name, false)),
+            )
+        }
+        _ => author(&cause),
+    };
+    vec![
+        Text::link(event.position.to_string(), links::event(event.position)).number(),
+        Text::time(event.time_ms),
+        match session.is_empty() {
+            true => Text::none(),
+            false => Text::link(&session, links::session(&session, event.position)),
+        },
+        Text::plain(kind).unbroken(),
+        change,
+        author,
+        through,
+    ]
+}
+
+/// The version of a variable that an event has written; 0 for other events.
+fn version(payload: &Payload) -> u64 {
+    match payload {
+        Payload::VariableRegistered(body) => body.version,
+        Payload::VariableSet(body) => body.version,
+        Payload::VariableRolledBack(body) => body.version,
+        Payload::ListChanged(body) => body.version,
+        _ => 0,
+    }
+}

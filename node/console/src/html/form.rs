@@ -1,0 +1,85 @@
+//! Forms that search, and forms that change something.
+
+use askama::Template;
+
+#[derive(Debug, Template)]
+#[template(path = "form.html")]
+pub(crate) struct Form {
+    action: &'static str,
+    is_change: bool,
+    button: String,
+    fields: Vec<Field>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Field {
+    name: String,
+    label: String,
+    value: String,
+    input: Input,
+    /// Shown below the field of a change, and in the empty field of a search.
+    hint: String,
+}
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    Hidden,
+    Line,
+    Lines,
+    /// The value and the label of each choice.
+    Choice(Vec<(String, String)>),
+}
+
+impl Form {
+    /// A form whose fields become the address of a page.
+    pub fn search(
+        action: &'static str,
+        button: &str,
+        fields: impl IntoIterator<Item = Field>,
+    ) -> Self {
+        Self {
+            is_change: false,
+            ..Self::change(action, button, fields)
+        }
+    }
+
+    /// A form that is sent with POST.
+    pub fn change(
+        action: &'static str,
+        button: &str,
+        fields: impl IntoIterator<Item = Field>,
+    ) -> Self {
+        Self {
+            action,
+            is_change: true,
+            button: button.to_owned(),
+            fields: fields.into_iter().collect(),
+        }
+    }
+}
+
+impl Field {
+    pub fn new(
+        name: impl Into<String>,
+        label: impl Into<String>,
+        value: impl Into<String>,
+        input: Input,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            label: label.into(),
+            value: value.into(),
+            input,
+            hint: String::new(),
+        }
+    }
+
+    pub fn hidden(name: impl Into<String>, value: impl Into<String>) -> Self {
+        Self::new(name, "", value, Input::Hidden)
+    }
+
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = hint.into();
+        self
+    }
+}

@@ -1,0 +1,110 @@
+//! The web console: pages that show a cluster, and who changed what.
+//!
+//! The pages know only a client of the cluster, so they show what this client may see. Whoever serves them must decide who
+//! gets them.
+//!
+//! | Module | |
+//! |---|---|
+//! | `screens` | one file for each page that shows something |
+//! | `changes` | one file for each form that changes something |
+//! | `html` | the parts of pages; only their templates write HTML |
+//! | `links` | the addresses of all pages |
+//! | `live` | how open pages learn about changes |
+
+mod changes;
+mod events;
+mod html;
+mod links;
+mod live;
+mod request;
+mod screens;
+
+use std::sync::Arc;
+
+use axum::http::{HeaderName, HeaderValue, header};
+use axum::response::Response;
+use axum::routing::{MethodRouter, get};
+use axum::{Router, middleware};
+use snakepit_client::Client;
+
+pub use self::request::Host;
+
+use self::request::Console;
+
+/// The headers of all responses. Values of users are only text, and no other page can embed or read a response.
+const HEADERS: [(HeaderName, &str); 5] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::CACHE_CONTROL, "no-store"),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    // With `no-referrer`, browsers would not name the origin of forms.
+    (header::REFERRER_POLICY, "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-opener-policy"),
+        "same-origin",
+    ),
+];
+
+/// All pages. `client` returns the client for one request.
+pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -> Router {
+    let console = Console {
+        client: Arc::new(client),
+        host,
+    };
+    Router::new()
+        .route("/", get(screens::home::page))
+        .route("/session", get(screens::session::page))
+        .route("/variable", get(screens::variable::page))
+        .route("/value", get(screens::variable::whole_value))
+        .route("/call", get(screens::call::page))
+        .route("/log", get(screens::log::page))
+        .route("/event", get(screens::log::event))
+        .route("/tools", get(screens::tools::page))
+        .route(
+            "/tool",
+            get(changes::tool::form).post(changes::tool::submit),
+        )
+        .route(
+            "/rollback",
+            get(changes::rollback::form).post(changes::rollback::submit),
+        )
+        .route(
+            "/workers",
+            get(changes::workers::form).post(changes::workers::submit),
+        )
+        .route("/version", get(live::poll))
+        .route(
+            "/console.css",
+            file("text/css", include_str!("../assets/console.css")),
+        )
+        .route(
+            "/console.js",
+            file("text/javascript", include_str!("../assets/console.js")),
+        )
+        .route(
+            "/icon.svg",
+            file("image/svg+xml", include_str!("../assets/icon.svg")),
+        )
+        .layer(middleware::map_response(add_headers))
+        .with_state(console)
+}
+
+fn file(content_type: &'static str, text: &'static str) -> MethodRouter<Console> {
+    get(async move || {
+        (
+            [(
+                header::CONTENT_TYPE,
+                format!("{content_type}; charset=utf-8"),
+            )],
+            text,
+        )
+    })
+}
+
+async fn add_headers(mut response: Response) -> Response {
+    let headers = HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    response.headers_mut().extend(headers);
+    response
+}

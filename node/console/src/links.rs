@@ -1,0 +1,71 @@
+//! The addresses of all pages. Ids and names can be any text, also `..`, so they are in the query.
+
+/// An address. Fields that are empty are left out.
+pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
+    let fields: Vec<_> = fields
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    match serde_urlencoded::to_string(fields) {
+        Ok(query) if !query.is_empty() => format!("{path}?{query}"),
+        _ => path.to_owned(),
+    }
+}
+
+/// A number as a field; empty for 0.
+pub(crate) fn field(number: u64) -> String {
+    match number {
+        0 => String::new(),
+        number => number.to_string(),
+    }
+}
+
+/// A session after the event at a position; 0 for now.
+pub(crate) fn session(id: &str, at: u64) -> String {
+    url("/session", &[("id", id), ("at", &field(at))])
+}
+
+/// The versions of a variable up to this one; 0 for all.
+pub(crate) fn variable(session: &str, name: &str, version: u64) -> String {
+    url(
+        "/variable",
+        &[
+            ("session", session),
+            ("name", name),
+            ("version", &field(version)),
+        ],
+    )
+}
+
+/// The whole value of a variable after the event at a position.
+pub(crate) fn value(session: &str, name: &str, at: u64) -> String {
+    url(
+        "/value",
+        &[("session", session), ("name", name), ("at", &field(at))],
+    )
+}
+
+/// A call. With its session, the page also finds the writes of a call that is not journaled.
+pub(crate) fn call(id: &str, session: &str) -> String {
+    url("/call", &[("id", id), ("session", session)])
+}
+
+pub(crate) fn event(position: u64) -> String {
+    format!("/event?position={position}")
+}
+
+pub(crate) fn tool(name: &str, session: &str) -> String {
+    url("/tool", &[("name", name), ("session", session)])
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn any_text_stays_one_field() {
+        assert_eq!(
+            super::session("../a&at=1 #ä", 0),
+            "/session?id=..%2Fa%26at%3D1+%23%C3%A4"
+        );
+        assert_eq!(super::url("/log", &[("tool", "")]), "/log");
+    }
+}

@@ -1,0 +1,289 @@
+//! A tool call: its caller, its arguments and its result, and what it read and wrote.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use serde_json::Value as Json;
+use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, any_to_json};
+use snakepit_evidence::journal::Journal;
+use snakepit_machine::Event;
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolError};
+
+use super::reads::Versions;
+use super::{ROWS, values};
+use crate::events::{self, call_link, who};
+use crate::html::{Block, Page, Result, Table, Text, plural};
+use crate::links::{self, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+/// The start of a call has the time of a node's clock. The cluster's time may differ from it by this much.
+const CLOCK_MARGIN_MS: u64 = 10_000;
+
+pub(crate) async fn page(request: Request) -> Result {
+    let id = request.required("id")?;
+    let live = live::start(&request, Subject::Log).await?;
+    let journal = events::journal(&request.client, id).await?;
+    let (client, call) = (request.quick_client(), &journal.call);
+    let session = match call.session_id.as_str() {
+        "" => request.text("session"),
+        session => session,
+    };
+    let (writes, has_more) = writes(&client, id, session, &journal).await?;
+    let tool = writes.first().map_or(&call.tool, |write| &write.cause.tool);
+    let mut above = Text::link("Cluster", "/".into());
+    if !session.is_empty() {
+        above = above + " / " + Text::link(session, links::session(session, 0));
+    }
+    let facts = match call.call_id.is_empty() {
+        true => Block::Note(Text::plain(format!(
+            "Call {id} is not in the journal. It still runs, its pool has the journal off, or it does not exist."
+        ))),
+        false => facts(&journal),
+    };
+    let mut wrote =
+        vec![events::table("Changes of the call", &writes).or("No changes were found.")];
+    if has_more {
+        let all = url("/log", &[("session", session), ("call", id)]);
+        wrote.push(Block::Steps(vec![Text::link("Search further back →", all)]));
+    }
+    let last_write = writes.first().map_or(0, |write| write.position);
+    let page = Page::new(if tool.is_empty() {
+        "Unknown call"
+    } else {
+        tool
+    })
+    .above(above + " / Call")
+    .part("facts", "", [facts])
+    .part(
+        "arguments",
+        "Arguments and result",
+        arguments_and_result(&journal),
+    )
+    .part("read", "Read", reads(&client, &journal, last_write).await)
+    .part("wrote", "Wrote", wrote)
+    .part(
+        "others",
+        "",
+        neighbours(&client, id, session, last_write).await?,
+    );
+    // Nothing changes after the end of a call.
+    Ok(if journal.end_position == 0 {
+        page.live(live)
+    } else {
+        page
+    })
+}
+
+fn facts(journal: &Journal) -> Block {
+    let call = &journal.call;
+    let outcome = match call.outcome.as_str() {
+        "" => Text::plain("has not ended"),
+        "ok" => Text::good("ok"),
+        other => Text::bad(format!("{other} {}", call.error_type).trim_end()),
+    };
+    let milliseconds = |us: u64| Text::plain(format!("{:.1} ms", us as f64 / 1_000.0));
+    let mut facts = vec![
+        ("Outcome", outcome),
+        ("Caller", who(&call.principal, journal.is_verified)),
+        ("Started", Text::time(call.started_ms)),
+        ("Through", Text::plain(format!("node {}", journal.origin))),
+    ];
+    if !call.worker.is_empty() {
+        let worker = Text::link(&call.worker, url("/log", &[("worker", &call.worker)]));
+        facts.extend([
+            ("Waited", milliseconds(call.queued_us)),
+            ("Ran", milliseconds(call.duration_us)),
+            ("Pool", Text::plain(&call.pool)),
+            ("Worker", worker + &*format!(" on node {}", call.node)),
+        ]);
+    }
+    let calls = Text::link("its calls", url("/log", &[("tool", &call.tool)]));
+    facts.push((
+        "Tool",
+        Text::join([
+            Text::link(&call.tool, links::tool(&call.tool, &call.session_id)),
+            calls,
+        ]),
+    ));
+    let position = journal.end_position.max(journal.start_position);
+    facts.push((
+        "Id",
+        Text::link(&call.call_id, links::event(position)).code(),
+    ));
+    Block::Facts(facts)
+}
+
+/// The changes of a call, the newest first, and whether there may be more.
+async fn writes(
+    client: &Client,
+    id: &str,
+    session: &str,
+    journal: &Journal,
+) -> Result<(Vec<Event>, bool)> {
+    if session.is_empty() {
+        return Ok((Vec::new(), false));
+    }
+    let query = EventQuery {
+        session: session.to_owned(),
+        from: journal.start_position,
+        to: journal.end_position,
+        limit: ROWS.into(),
+        filter: EventFilter {
+            call_id: id.to_owned(),
+            since_ms: journal.call.started_ms.saturating_sub(CLOCK_MARGIN_MS),
+            ..EventFilter::default()
+        },
+        ..EventQuery::default()
+    };
+    let (mut events, next) = events::newest(client, query).await?;
+    events.retain(|event| event.payload.calls().is_empty());
+    Ok((events, next.is_some()))
+}
+
+fn arguments_and_result(journal: &Journal) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    match ExecuteToolRequest::decode(journal.arguments.as_slice()) {
+        Ok(request) if !journal.arguments.is_empty() => {
+            let arguments = request.parameters.iter().map(|(name, any)| {
+                let payload = request
+                    .binary_parameters
+                    .get(name)
+                    .cloned()
+                    .unwrap_or_default();
+                (name, any_to_json(Some(any), &payload).unwrap_or_default())
+            });
+            blocks.push(values::block(&serde_json::json!(
+                arguments.collect::<BTreeMap<_, _>>()
+            )));
+        }
+        _ if journal
+            .call
+            .session_id
+            .starts_with(snakepit_machine::SEALED_PREFIX) =>
+        {
+            blocks.push(Block::Text(Text::dim(
+                "The session is sealed, so the log has no readable arguments.",
+            )));
+        }
+        _ => {
+            let pool = Some(journal.call.pool.as_str()).filter(|pool| !pool.is_empty());
+            let command = format!("snakepit pool set {} journal=full", pool.unwrap_or("POOL"));
+            let text = Text::dim(
+                "The log has arguments and results only if the pool's journal is full. Turn it on with ",
+            );
+            blocks.push(Block::Text(
+                text + Text::plain(command).code() + Text::dim(", or in the pool's settings file."),
+            ));
+        }
+    }
+    let response = ExecuteToolResponse::decode(journal.result.as_slice()).ok();
+    let answer = response
+        .filter(|_| !journal.result.is_empty())
+        .map(CallAnswer::try_from);
+    if let Some(Ok(answer)) = answer {
+        blocks.extend(outcome(&answer.outcome));
+    }
+    if journal.chunks > 0 {
+        blocks.push(Block::Text(Text::plain(format!(
+            "It returned {}.",
+            plural(journal.chunks, "chunk")
+        ))));
+    }
+    blocks
+}
+
+/// What a tool has returned or raised.
+pub(crate) fn outcome(outcome: &std::result::Result<Json, ToolError>) -> [Block; 2] {
+    match outcome {
+        Ok(value) => [
+            Block::Text(Text::plain("It returned:")),
+            values::block(value),
+        ],
+        Err(error) => {
+            let lines = [
+                &*format!("{}: {}", error.r#type, error.message),
+                error.advice(),
+                &error.traceback,
+            ]
+            .join("\n\n");
+            [
+                Block::Text(Text::bad("It raised an exception:")),
+                values::lines(lines.trim_end()),
+            ]
+        }
+    }
+}
+
+async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block> {
+    let call = &journal.call;
+    let shown = &call.reads[..call.reads.len().min(ROWS as usize)];
+    let versions = Versions::of(client, shown.iter()).await;
+    let rows = shown.iter().map(|read| {
+        let link = versions.link(call, read, last_write);
+        let Some(seen) = versions.seen(read, journal.end_position) else {
+            return vec![link, Text::dim("not available any more"), Text::none()];
+        };
+        let value = match seen.kind.as_str() {
+            "list_change" => Text::link(
+                "a list",
+                links::value(&read.session_id, &read.name, seen.position),
+            ),
+            _ => values::of_json(&seen.value, &read.session_id, &read.name, seen.position),
+        };
+        vec![link, value, events::author(&seen.cause)]
+    });
+    let table = Table::new(
+        "Reads of the call",
+        &["Variable", "Value", "Written by"],
+        rows,
+    );
+    let more = (call.reads.len() - shown.len()) as u64 + call.reads_left_out;
+    let more = (more > 0).then(|| {
+        Block::Text(Text::dim(format!(
+            "{} not shown.",
+            plural(more, "further read")
+        )))
+    });
+    [table.or("The journal has no reads.")]
+        .into_iter()
+        .chain(more)
+        .collect()
+}
+
+/// Links to the calls that have changed the session shortly before and after this position.
+async fn neighbours(
+    client: &Client,
+    id: &str,
+    session: &str,
+    position: u64,
+) -> Result<Option<Block>> {
+    if position == 0 {
+        return Ok(None);
+    }
+    let query = |from, to| EventQuery {
+        session: session.to_owned(),
+        from,
+        to,
+        limit: ROWS.into(),
+        ..EventQuery::default()
+    };
+    let (before, after) = tokio::try_join!(
+        events::newest(client, query(0, position)),
+        events::read(client, query(position, 0))
+    )?;
+    let link = |events: &[Event]| {
+        let mut causes = events.iter().map(|event| &event.cause);
+        let other = causes.find(|cause| !cause.call_id.is_empty() && cause.call_id != id)?;
+        Some(call_link(&other.tool, &other.call_id, session))
+    };
+    let steps = [
+        link(&before.0).map(|link| Text::plain("← Earlier call: ") + link),
+        Some(Text::link(
+            "The session after this call",
+            links::session(session, position),
+        )),
+        link(&after).map(|link| Text::plain("Later call: ") + link + " →"),
+    ];
+    Ok(Some(Block::Steps(steps.into_iter().flatten().collect())))
+}

@@ -1,0 +1,134 @@
+//! The event log with filters, the newest event first, and a single event.
+
+use snakepit_client::{EventFilter, EventQuery};
+use snakepit_evidence::event::EventJson;
+use snakepit_machine::Payload;
+
+use super::{ROWS, values};
+use crate::events;
+use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text, count};
+use crate::links::{self, field, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+/// The filters that are text: their names in the address, and their labels.
+const FILTERS: [(&str, &str); 6] = [
+    ("principal", "Who"),
+    ("tool", "Tool"),
+    ("session", "Session"),
+    ("variable", "Variable"),
+    ("worker", "Worker"),
+    ("call", "Call"),
+];
+
+pub(crate) async fn page(request: Request) -> Result {
+    let text = |name| request.text(name).to_owned();
+    let (kind, to) = (request.text("event"), request.number("to")?);
+    let subject = match request.text("session") {
+        "" => Subject::Log,
+        id => Subject::Session(id),
+    };
+    let live = live::start(&request, subject).await?;
+    let query = EventQuery {
+        session: text("session"),
+        to,
+        limit: ROWS.into(),
+        filter: EventFilter {
+            events: kind.split_whitespace().map(str::to_owned).collect(),
+            principal: text("principal"),
+            tool: text("tool"),
+            variable: text("variable"),
+            worker: text("worker"),
+            call_id: text("call"),
+            ..EventFilter::default()
+        },
+        ..EventQuery::default()
+    };
+    let (found, next) = events::newest(&request.client, query).await?;
+    let step = |label: &str, to: u64| {
+        let to = field(to);
+        let filters = FILTERS.iter().map(|(name, _)| (*name, request.text(name)));
+        let fields: Vec<_> = [("event", kind)]
+            .into_iter()
+            .chain(filters)
+            .chain([("to", &*to)])
+            .collect();
+        Text::link(label, url("/log", &fields))
+    };
+    let older = next.map(|next| match found.len() == ROWS as usize {
+        true => step("Older events →", next),
+        false => {
+            Text::dim(format!("Searched back to event {}. ", count(next + 1)))
+                + step("Search further back →", next)
+        }
+    });
+    let steps = (to > 0)
+        .then(|| step("Newest events", 0))
+        .into_iter()
+        .chain(older);
+    let table = events::table("Events", &found).or("No events were found.");
+    let page = Page::new(match to {
+        0 => "Log".to_owned(),
+        to => format!("Log up to event {}", count(to)),
+    });
+    let page = page.part("filters", "", [filters(&request).into()]);
+    let page = page.part("events", "", [table, Block::Steps(steps.collect())]);
+    Ok(if to == 0 { page.live(live) } else { page })
+}
+
+fn filters(request: &Request) -> Form {
+    let kinds = Payload::NAMES
+        .iter()
+        .map(|&name| (name.to_owned(), name.to_owned()));
+    let kinds = [(String::new(), "all".to_owned())].into_iter().chain(kinds);
+    let kind = Field::new(
+        "event",
+        "Event",
+        request.text("event"),
+        Input::Choice(kinds.collect()),
+    );
+    let others =
+        FILTERS.map(|(name, label)| Field::new(name, label, request.text(name), Input::Line));
+    Form::search("/log", "Filter", [kind].into_iter().chain(others))
+}
+
+/// One event with all its fields.
+pub(crate) async fn event(request: Request) -> Result {
+    let position = request.number("position")?;
+    let query = EventQuery {
+        to: position,
+        limit: 1,
+        ..EventQuery::default()
+    };
+    let stored = request.client.newest_events(query).await?.0.pop();
+    let stored = stored.filter(|stored| stored.position == position);
+    let stored =
+        stored.ok_or_else(|| Problem::not_found(format!("there is no event {position}")))?;
+    let event = events::decode(&stored)?;
+    let json = serde_json::to_string_pretty(&EventJson {
+        event: &event,
+        hash: &stored.hash,
+    });
+    let calls = event.payload.calls().into_iter().take(ROWS as usize);
+    let calls: Vec<_> = calls
+        .map(|call| events::call_link(call.tool, call.id, ""))
+        .collect();
+    let calls = (calls.len() > 1).then(|| Block::Text(Text::plain("Calls: ") + Text::join(calls)));
+    let steps = [
+        (position > 1).then(|| Text::link("← Earlier event", links::event(position - 1))),
+        Some(Text::link(
+            "The log up to this event",
+            format!("/log?to={position}"),
+        )),
+    ];
+    let row = events::table("The event", std::slice::from_ref(&event)).into();
+    let steps = Block::Steps(steps.into_iter().flatten().collect());
+    Ok(Page::new(format!("Event {}", count(position)))
+        .above(Text::link("Log", "/log".into()) + " / Event")
+        .part("event", "", [row].into_iter().chain(calls).chain([steps]))
+        .part(
+            "fields",
+            "All fields",
+            [values::lines(&json.unwrap_or_default())],
+        ))
+}

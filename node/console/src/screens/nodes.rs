@@ -1,0 +1,149 @@
+//! Asks all nodes for their own state. A node knows only its own workers and pools.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use snakepit_client::{Client, Endpoint, Pool, StatusResponse};
+
+use crate::html::{Block, Table, Text, count};
+use crate::links::url;
+
+/// Maximum time to wait for all nodes.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node that answers.
+pub(crate) struct Node {
+    pub status: StatusResponse,
+    /// Asks only this node.
+    pub client: Client,
+}
+
+/// The members of a cluster that answer, by id. They are asked at their own addresses and at those that the client knows,
+/// because nodes in containers have names that other machines may not know.
+pub(crate) async fn ask(client: &Client, status: &StatusResponse) -> BTreeMap<u64, Node> {
+    let client = client.clone().with_timeout(TIMEOUT);
+    let own = status
+        .members
+        .iter()
+        .map(|member| member.client_address.clone());
+    let addresses: BTreeSet<_> = own
+        .chain(client.endpoints().iter().map(Endpoint::to_string))
+        .collect();
+    let ask = async |address: &String| {
+        let endpoint = address.parse().ok()?;
+        let client = client.at(&endpoint).ok()?;
+        let status = client.status_at(&endpoint).await.ok()?;
+        Some((status.node_id, Node { status, client }))
+    };
+    let nodes = join_all(addresses.iter().map(ask))
+        .await
+        .into_iter()
+        .flatten();
+    nodes
+        .filter(|(_, node)| node.status.cluster_id == status.cluster_id)
+        .collect()
+}
+
+/// The pools of each node.
+pub(super) async fn pools(nodes: &BTreeMap<u64, Node>) -> Vec<Pool> {
+    let pools = join_all(nodes.values().map(|node| node.client.list_pools())).await;
+    let pools = pools.into_iter().flatten().flat_map(|pools| pools.value);
+    pools.filter(|pool| pool.placed).collect()
+}
+
+pub(super) fn table(status: &StatusResponse, nodes: &BTreeMap<u64, Node>, pools: &[Pool]) -> Block {
+    let committed = nodes
+        .values()
+        .map(|node| node.status.committed_index)
+        .max()
+        .unwrap_or(0);
+    let rows = status.members.iter().map(|member| {
+        let id = member.node_id;
+        let mut cells = vec![
+            Text::count(id),
+            Text::plain(&member.client_address).unbroken(),
+        ];
+        let Some(Node { status, .. }) = nodes.get(&id) else {
+            cells.push(Text::bad("no answer"));
+            cells.resize(8, Text::none());
+            return cells;
+        };
+        let problems = pools
+            .iter()
+            .filter(|pool| pool.node_id == id && !pool.problem.is_empty());
+        let problems =
+            problems.map(|pool| Text::bad(format!("pool {}: {}", pool.name, pool.problem)));
+        let change = (!member.change.is_empty()).then(|| Text::plain(&member.change));
+        cells.extend([
+            match status.role.as_str() {
+                "leader" => Text::good("leader"),
+                role => Text::plain(role),
+            },
+            Text::count(committed.saturating_sub(status.applied_index)),
+            Text::plain(format!("{:+} ms", status.clock_offset_ms)).number(),
+            Text::plain(format!("{} GiB", count(status.disk_free_bytes >> 30))).number(),
+            workers(
+                status.workers_ready,
+                status.workers,
+                url("/workers", &[("node", &id.to_string())]),
+            ),
+            Text::join(problems.chain(change)),
+        ]);
+        cells
+    });
+    let columns = [
+        "Node",
+        "Address",
+        "Role",
+        "Behind",
+        "Clock",
+        "Disk free",
+        "Workers",
+        "Problem",
+    ];
+    Table::new("Nodes", &columns, rows).or("This node has not joined a cluster.")
+}
+
+fn workers(ready: u32, desired: u32, link: String) -> Text {
+    match (ready, desired) {
+        (0, 0) => Text::none(),
+        _ if ready >= desired => Text::link(format!("{ready} ready"), link),
+        _ => Text::link(format!("{ready} of {desired} ready"), link).class("bad"),
+    }
+}
+
+/// One row for each pool, with the sums of all nodes.
+pub(super) fn pool_table(pools: &[Pool]) -> Block {
+    let names: BTreeSet<_> = pools.iter().map(|pool| pool.name.as_str()).collect();
+    let rows = names.into_iter().map(|name| {
+        let parts = || pools.iter().filter(|pool| pool.name == name);
+        let sum = |number: fn(&Pool) -> u64| Text::count(parts().map(number).sum());
+        let circuits = parts().flat_map(|pool| &pool.circuits).map(|circuit| {
+            let (tool, state, s) = (
+                &circuit.tool,
+                circuit.state.replace('_', " "),
+                circuit.retry_after_ms / 1_000,
+            );
+            Text::bad(format!("{tool}: {state}, retry in {s} s"))
+        });
+        let (ready, desired) = (
+            parts().map(|pool| pool.ready).sum(),
+            parts().map(|pool| pool.desired).sum(),
+        );
+        vec![
+            Text::plain(name),
+            workers(ready, desired, url("/workers", &[("pool", name)])),
+            sum(|pool| pool.running.into()),
+            sum(|pool| pool.queued.into()),
+            sum(|pool| pool.calls_ok),
+            sum(|pool| pool.calls_raised),
+            sum(|pool| pool.calls_lost),
+            Text::join(circuits),
+        ]
+    });
+    let columns = [
+        "Pool", "Workers", "Running", "Waiting", "Ended ok", "Raised", "Lost", "Circuits",
+    ];
+    Table::new("Pools", &columns, rows).or("There are no pools. Add one with: snakepit pool add")
+}

@@ -1,0 +1,71 @@
+//! What calls had read, and whether somebody else had changed it when they wrote. This explains lost updates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use snakepit_client::{Client, HistoryEntry};
+use snakepit_machine::{CallRead, CallRecord};
+
+use crate::html::Text;
+use crate::links;
+
+/// A session, the name of a variable, and a version.
+type Key<'a> = (&'a str, &'a str, u64);
+
+/// The versions that calls have read, and the next version of each.
+pub(super) struct Versions<'a>(BTreeMap<Key<'a>, Vec<HistoryEntry>>);
+
+fn key(read: &CallRead) -> Key<'_> {
+    (&read.session_id, &read.name, read.version)
+}
+
+impl<'a> Versions<'a> {
+    /// A version is missing if its variable was deleted, or if the user may not read it.
+    pub async fn of(client: &Client, reads: impl Iterator<Item = &'a CallRead>) -> Self {
+        let keys: BTreeSet<_> = reads.map(key).collect();
+        let find = async |key @ (session, name, version): Key<'a>| {
+            let history = client
+                .variable_history(session, name, 2, Some(version + 2))
+                .await;
+            (
+                key,
+                history
+                    .map(|history| history.value.entries)
+                    .unwrap_or_default(),
+            )
+        };
+        Self(
+            join_all(keys.into_iter().map(find))
+                .await
+                .into_iter()
+                .collect(),
+        )
+    }
+
+    /// A version of the variable of a read, if it was written before a position.
+    fn get(&self, read: &'a CallRead, version: u64, before: u64) -> Option<&HistoryEntry> {
+        let mut entries = self.0.get(&key(read))?.iter();
+        entries.find(|entry| entry.version == version && entry.position < before)
+    }
+
+    /// The version that a call has read. The call has ended at this position, so a later version with the same number
+    /// belongs to another variable with the same name.
+    pub fn seen(&self, read: &'a CallRead, end: u64) -> Option<&HistoryEntry> {
+        self.get(read, read.version, end)
+    }
+
+    /// A link to the version of a read. It says if somebody else had replaced it before the call wrote at this position.
+    pub fn link(&self, call: &CallRecord, read: &'a CallRead, written: u64) -> Text {
+        let (session, name, version) = key(read);
+        let link = Text::link(
+            format!("{name} v{version}"),
+            links::variable(session, name, version),
+        );
+        match self.get(read, version + 1, written) {
+            Some(next) if next.cause.call_id != call.call_id => {
+                link + " " + Text::bad(format!("(old: v{} was there)", next.version))
+            }
+            _ => link,
+        }
+    }
+}

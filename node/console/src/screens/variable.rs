@@ -1,0 +1,249 @@
+//! A variable with its versions, their authors, and what these had read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::try_join_all;
+use snakepit_client::{Client, ClientError, HistoryEntry, VariableView};
+use snakepit_evidence::journal::Journal;
+
+use super::reads::Versions;
+use super::values::{self, VALUE_CHARS};
+use crate::events::{self, author, through};
+use crate::html::{Block, Chart, Page, Problem, Result, Table, Text};
+use crate::links::{self, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+/// Each row needs more requests for its reads, so there are fewer rows than on other pages.
+const ROWS: usize = 20;
+/// Maximum number of reads in a row. The page of the call has more.
+const READS_MAX: usize = 4;
+/// Maximum number of versions in the chart.
+const CHART_VERSIONS: u32 = 500;
+/// The record of a call is written within this time after its last change, unless the call takes longer.
+const RECORD_DELAY_MS: i64 = 10_000;
+const COLUMNS: &[&str] = &[
+    "Version", "Value", "When", "Who", "Through", "Had read", "Action",
+];
+
+pub(crate) async fn page(request: Request) -> Result {
+    let (session, name) = (request.required("session")?, request.required("name")?);
+    let last = request.number("version")?;
+    let mut live = live::start(&request, Subject::Session(session)).await?;
+    let all_events = url("/log", &[("session", session), ("variable", name)]);
+    let page = Page::new(name).above(
+        Text::link("Cluster", "/".into())
+            + " / "
+            + Text::link(session, links::session(session, 0))
+            + " / Variable",
+    );
+    let variable = values::variable(&request.client, (session, name), 0, VALUE_CHARS).await?;
+    let Some(variable) = variable.filter(|variable| !variable.value_json.is_empty()) else {
+        let note = Text::plain("This variable does not exist now, or its values were erased. ")
+            + Text::link("The log", all_events)
+            + " has its earlier versions, if there are any.";
+        let page = page.live(live).part("facts", "", [Block::Note(note)]);
+        return Ok(page.part("chart", "", []).part("versions", "", []));
+    };
+    let client = request.quick_client();
+    let is_number = matches!(variable.r#type.as_str(), "integer" | "float");
+    let limit = if is_number {
+        CHART_VERSIONS
+    } else {
+        ROWS as u32
+    };
+    let before = (1..variable.version).contains(&last).then_some(last + 1);
+    let history = client
+        .variable_history(session, name, limit, before)
+        .await?
+        .value
+        .entries;
+    let shown = &history[..history.len().min(ROWS)];
+    let journals = journals(&client, shown).await;
+    if journals
+        .as_ref()
+        .is_ok_and(|journals| is_record_expected(shown, journals))
+    {
+        // A record belongs to no session, so it gives this page no new version.
+        live.version.clear();
+    }
+    let mut blocks = Vec::from_iter(journals.as_ref().err().map(|error| match error {
+        ClientError::Denied(_) => Block::Text(Text::dim(
+            "To see what calls had read, you need the role auditor.",
+        )),
+        error => Block::problem(error),
+    }));
+    let journals = journals.unwrap_or_default();
+    let reads = journals
+        .values()
+        .flat_map(|journal| journal.call.reads.iter().take(READS_MAX));
+    let versions = Versions::of(&client, reads).await;
+    let rows = shown.iter().map(|entry| {
+        let journal = journals.get(entry.cause.call_id.as_str());
+        row(
+            session,
+            &variable,
+            entry,
+            had_read(entry, journal, &versions),
+        )
+    });
+    blocks.push(Table::new("Versions", COLUMNS, rows).into());
+    let oldest = shown.last().map_or(0, |entry| entry.version);
+    let step = |label, version| Text::link(label, links::variable(session, name, version));
+    let steps = [
+        before.map(|_| step("Newest versions", 0)),
+        (oldest > 1).then(|| step("Older versions →", oldest - 1)),
+    ];
+    blocks.push(Block::Steps(steps.into_iter().flatten().collect()));
+    Ok(page
+        .live(live)
+        .part("facts", "", [facts(session, &variable, all_events)])
+        .part("chart", "", chart(&history))
+        .part("versions", "Versions", blocks))
+}
+
+/// The whole value of a variable, as JSON.
+pub(crate) async fn whole_value(request: Request) -> Result<Response> {
+    let (session, name) = (request.required("session")?, request.required("name")?);
+    let variable =
+        values::variable(&request.client, (session, name), request.number("at")?, 0).await?;
+    let variable = variable
+        .filter(|variable| !variable.value_json.is_empty())
+        .ok_or_else(|| {
+            Problem::not_found(format!(
+                "there is no variable {name} at this moment, or its values were erased"
+            ))
+        })?;
+    if variable.is_shortened {
+        let message =
+            "the list is larger than a value may be; hint: save it with `snakepit session export`";
+        return Err(Problem::invalid(message));
+    }
+    Ok((
+        [(header::CONTENT_TYPE, "application/json; charset=utf-8")],
+        variable.value_json,
+    )
+        .into_response())
+}
+
+fn facts(session: &str, variable: &VariableView, all_events: String) -> Block {
+    let mut facts = vec![
+        ("Value now", values::of_view(session, variable, "code")),
+        ("Type", Text::plain(&variable.r#type)),
+        ("Version", Text::count(variable.version)),
+    ];
+    if !matches!(variable.constraints_json.as_str(), "" | "{}") {
+        facts.push((
+            "Constraints",
+            Text::plain(&variable.constraints_json).code(),
+        ));
+    }
+    let json = Text::link(
+        "as JSON",
+        links::value(session, &variable.name, variable.position),
+    );
+    facts.push((
+        "More",
+        Text::join([json, Text::link("all events", all_events)]),
+    ));
+    Block::Facts(facts)
+}
+
+/// The values over their versions, if several of them are numbers.
+fn chart(history: &[HistoryEntry]) -> Option<Block> {
+    let point = |entry: &HistoryEntry| Some((entry.version as f64, entry.value.as_f64()?));
+    let points: Vec<_> = history.iter().rev().filter_map(point).collect();
+    let [(first, _), .., (last, _)] = points[..] else {
+        return None;
+    };
+    let ends = [first, last].map(|version| Text::plain(format!("version {version}")));
+    let format = |value: f64| match value.abs() {
+        0.0 | 1e-4..1e15 => format!("{value:.6}")
+            .trim_end_matches('0')
+            .trim_end_matches('.')
+            .to_owned(),
+        _ => format!("{value:.3e}"),
+    };
+    Some(Block::Charts(vec![Chart::new(
+        "Value", &points, format, ends,
+    )]))
+}
+
+/// The journals of the calls that have written these versions, by id.
+async fn journals<'a>(
+    client: &Client,
+    entries: &'a [HistoryEntry],
+) -> std::result::Result<BTreeMap<&'a str, Journal>, ClientError> {
+    let ids = entries.iter().map(|entry| entry.cause.call_id.as_str());
+    let ids: BTreeSet<_> = ids.filter(|id| !id.is_empty()).collect();
+    let journals = try_join_all(ids.iter().map(|id| events::journal(client, id))).await?;
+    Ok(ids.into_iter().zip(journals).collect())
+}
+
+fn is_record_expected(entries: &[HistoryEntry], journals: &BTreeMap<&str, Journal>) -> bool {
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    entries.iter().any(|entry| {
+        let journal = journals.get(entry.cause.call_id.as_str());
+        journal.is_some_and(|journal| journal.end_position == 0)
+            && (now_ms - entry.time_ms as i64).abs() < RECORD_DELAY_MS
+    })
+}
+
+fn had_read<'a>(
+    entry: &HistoryEntry,
+    journal: Option<&'a Journal>,
+    versions: &Versions<'a>,
+) -> Text {
+    let Some(journal) = journal else {
+        return Text::none();
+    };
+    if journal.end_position == 0 {
+        return Text::dim("not in the journal");
+    }
+    let call = &journal.call;
+    let reads = call
+        .reads
+        .iter()
+        .take(READS_MAX)
+        .map(|read| versions.link(call, read, entry.position));
+    let more = call.reads.len().saturating_sub(READS_MAX) as u64 + call.reads_left_out;
+    let more =
+        (more > 0).then(|| Text::link(format!("{more} more"), links::call(&call.call_id, "")));
+    Text::join(reads.chain(more))
+}
+
+fn row(session: &str, variable: &VariableView, entry: &HistoryEntry, had_read: Text) -> Vec<Text> {
+    let (name, version) = (variable.name.as_str(), entry.version.to_string());
+    let mut value = values::of_json(&entry.value, session, name, entry.position);
+    if entry.kind == "list_change" {
+        value = match entry.value.as_array().is_some_and(Vec::is_empty) {
+            true => Text::dim("no new items"),
+            false => Text::dim("added ") + value,
+        };
+    }
+    let mut through = through(&entry.cause, session);
+    if let Some(target) = entry.rolled_back_to {
+        through = Text::link(
+            format!("rollback to v{target}"),
+            links::variable(session, name, target),
+        );
+    }
+    let rollback = url(
+        "/rollback",
+        &[("session", session), ("name", name), ("version", &version)],
+    );
+    vec![
+        Text::link(&version, links::session(session, entry.position)).number(),
+        value,
+        Text::time(entry.time_ms),
+        author(&entry.cause),
+        through,
+        had_read,
+        match entry.version == variable.version {
+            true => Text::dim("present"),
+            false => Text::link(format!("Roll back to v{version}"), rollback).unbroken(),
+        },
+    ]
+}

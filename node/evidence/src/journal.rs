@@ -1,0 +1,66 @@
+//! What the log says about a tool call. It has either the start and the end of a call, or a single record.
+
+use snakepit_machine::{CallRecord, Event, Payload};
+
+/// The journal of one call.
+#[derive(Clone, Debug, Default)]
+pub struct Journal {
+    /// The outcome is empty until the call has ended.
+    pub call: CallRecord,
+    /// Whether the log says that the node has verified the caller. Single records never do.
+    pub is_verified: bool,
+    /// Position of the event with the start; 0 if there is none.
+    pub start_position: u64,
+    /// Position of the event with the end; 0 if there is none.
+    pub end_position: u64,
+    /// The node that has received the call.
+    pub origin: u64,
+    /// The encoded request and response; empty unless the call is journaled in full.
+    pub arguments: Vec<u8>,
+    /// See `arguments`.
+    pub result: Vec<u8>,
+    /// Number of chunks of a stream.
+    pub chunks: u64,
+}
+
+impl Journal {
+    /// Add the next event of the call with this id.
+    pub fn add(&mut self, call_id: &str, event: Event) {
+        let call = &mut self.call;
+        match event.payload {
+            Payload::CallStarted(start) => {
+                (call.call_id, call.session_id) = (start.call_id, start.of_session);
+                (call.pool, call.tool, call.tool_version) =
+                    (start.pool, start.tool, start.tool_version);
+                (call.principal, call.started_ms) = (event.principal.name, event.time_ms);
+                call.arguments_digest = start.arguments_digest;
+                self.is_verified = event.principal.verified;
+                (self.start_position, self.origin) = (event.position, event.cause.node);
+                self.arguments = start.arguments;
+            }
+            Payload::CallEnded(end) => {
+                if call.pool.is_empty() {
+                    call.pool = end.pool;
+                }
+                (call.worker, call.node) = (end.worker, end.node);
+                (call.outcome, call.error_type) = (end.outcome, end.error_type);
+                (call.duration_us, call.queued_us) = (end.duration_us, end.queued_us);
+                (call.reads, call.reads_left_out) = (end.reads, end.reads_left_out);
+                call.result_digest = end.result_digest;
+                (self.result, self.chunks) = (end.result, end.chunks);
+                self.end_position = event.position;
+            }
+            Payload::CallsRecorded(records) => {
+                if let Some(record) = records
+                    .calls
+                    .into_iter()
+                    .find(|record| record.call_id == call_id)
+                {
+                    *call = record;
+                    (self.end_position, self.origin) = (event.position, event.cause.node);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Searches the log backwards, for people who want to see the newest events first.
+
+use std::io;
+
+use snakepit_proto::cluster::ReadEventsRequest;
+use snakepit_storage::{StateStore, StoredEvent};
+
+use crate::filter;
+use crate::log::decode;
+
+/// Maximum number and total size of the events that one search reads.
+const SEARCH_EVENTS_MAX: usize = 10_000;
+const SEARCH_BYTES_MAX: usize = 16 << 20;
+/// The same for one read.
+const READ_EVENTS: usize = 256;
+const READ_BYTES: usize = 1 << 20;
+
+/// The result of a search.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// The newest one first.
+    pub events: Vec<StoredEvent>,
+    /// The position at which the next search continues; `None` if no earlier event can match.
+    pub next: Option<u64>,
+}
+
+/// Reject a request that cannot be read backwards.
+///
+/// # Errors
+///
+/// A message with the mistake and a hint.
+pub fn check(request: &ReadEventsRequest) -> Result<(), String> {
+    if request.follow || !request.journal_of.is_empty() {
+        return Err(
+            "newest_first is set together with follow or journal_of; hint: leave it out".into(),
+        );
+    }
+    request.filter.as_ref().map_or(Ok(()), filter::check)
+}
+
+/// Find the newest events that a request selects.
+///
+/// # Errors
+///
+/// If the log cannot be read.
+pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Found> {
+    let filter = request.filter.unwrap_or_default();
+    let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
+    let (first, limit) = (request.from_position.max(1), or_unlimited(request.limit));
+    let mut to = or_unlimited(request.to_position).min(state.head().position);
+    if filter.until_ms > 0 {
+        to = to.min(state.position_at(filter.until_ms - 1)?);
+    }
+    let (mut found, mut count, mut bytes) = (Found::default(), 0, 0);
+    while to >= first {
+        // One more event shows whether the search is complete.
+        let wanted = match filter::is_open(&filter) {
+            true => limit.min(READ_EVENTS as u64) as usize + 1,
+            false => READ_EVENTS,
+        };
+        let events = match request.session_id.as_str() {
+            "" => state.events_back(to, wanted, READ_BYTES)?,
+            id => state.session_events_back(id, to, wanted, READ_BYTES)?,
+        };
+        to = events.last().map_or(0, |event| event.position - 1);
+        for stored in events {
+            let event = decode(&stored)?;
+            if event.position < first || event.time_ms < filter.since_ms {
+                return Ok(found);
+            }
+            if found.events.len() as u64 == limit
+                || count == SEARCH_EVENTS_MAX
+                || bytes >= SEARCH_BYTES_MAX
+            {
+                found.next = Some(event.position);
+                return Ok(found);
+            }
+            count += 1;
+            bytes += stored.bytes.len();
+            if filter::passes(&filter, &event) {
+                found.events.push(stored);
+            }
+        }
+    }
+    Ok(found)
+}

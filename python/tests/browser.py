@@ -1,0 +1,70 @@
+"""Fixtures for tests of the console: the system's Chromium, and a cluster with tools."""
+
+from __future__ import annotations
+
+import shutil
+import uuid
+from collections.abc import Iterator
+
+import pytest
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from snakepit import Client, LocalCluster, Session
+from tests.real_nodes import PATIENT
+
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    program = shutil.which("chromium")
+    if program is None:
+        pytest.skip("chromium is not installed; scripts/test installs it")
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=program)
+        yield browser
+        browser.close()
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[LocalCluster]:
+    with LocalCluster(3, adapter="tests.console_tools", workers=1, environment=PATIENT) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(nodes: LocalCluster) -> Iterator[Client]:
+    with nodes.connect(principal="ann") as client:
+        yield client
+
+
+@pytest.fixture
+def session(client: Client) -> Session:
+    return client.create_session(f"s-{uuid.uuid4().hex[:8]}")
+
+
+@pytest.fixture
+def page(browser: Browser, nodes: LocalCluster) -> Iterator[Page]:
+    """A tab for the console of node 1. The test fails if the script of a page does."""
+    context = browser.new_context(base_url=console(nodes))
+    errors = []
+    context.on("weberror", lambda error: errors.append(error.error))
+    yield context.new_page()
+    context.close()
+    assert not errors
+
+
+def console(cluster: LocalCluster, node: int = 1) -> str:
+    """The address of a node's console."""
+    return cluster.mcp_urls[node - 1].removesuffix("/mcp")
+
+
+def cell(page: Page, row: str, column: str):
+    """A cell in the row whose first cell has this text."""
+    first = page.locator("td:first-child").get_by_text(row, exact=True)
+    return page.locator("tr").filter(has=first).locator(f'td[data-label="{column}"]')
+
+
+def column(page: Page, name: str):
+    """All cells of a column."""
+    return page.locator(f'td[data-label="{name}"]')

@@ -1,0 +1,43 @@
+"""Tools for the tests of the console."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Literal
+
+from snakepit import Session, Transaction, tool
+
+
+@tool
+def step(session: Transaction, rate: float, mode: Literal["fast", "exact"] = "fast", label: str = "") -> dict:
+    """Run one step of the search.
+
+    Args:
+        rate: The learning rate.
+    """
+    session["loss"] = session.get("loss", 1.0) * (1 - rate)
+    return {"loss": session["loss"], "mode": mode, "label": label}
+
+
+@tool
+def note(session: Session, text: str, waits: bool = False) -> None:
+    """Add a note carelessly. With `waits`, somebody else can add one between the read and the write."""
+    notes = session.get("notes", [])
+    if waits:
+        session["has_read"] = True
+        while "go" not in session:
+            time.sleep(0.02)
+    session["notes"] = [*notes, text]
+
+
+@tool
+def count(to: int) -> Iterator[int]:
+    """Count from 1."""
+    yield from range(1, to + 1)
+
+
+@tool
+def fail() -> None:
+    """Raise an exception."""
+    raise ValueError("<b>wrong</b>")

@@ -1,0 +1,113 @@
+"""Compare a tool call over MCP with one over gRPC, and measure the pages of the console for much data.
+
+usage: .venv/bin/python scripts/web.py BINARY
+
+Three nodes run on this machine. The clients use the first one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import sys
+import time
+from statistics import median
+from urllib.parse import urlsplit
+
+from shared_sessions import compare
+
+from snakepit import LocalCluster, Transaction, connect, tool
+
+SESSIONS = 100_000
+EVENTS = 100_000
+VARIABLES = 1_000
+TASKS = 64
+LOADS = 20
+
+
+@tool("Return the text.")
+def echo(text: str) -> str:
+    """Do nothing, so that only the way of the call counts."""
+    return text
+
+
+@tool("Change a number.")
+def step(session: Transaction) -> None:
+    """Read two variables, and write one."""
+    session["loss"] = session.get("loss", 1.0) * 0.9 + session["v1"]
+
+
+def compare_calls(cluster: LocalCluster, web: http.client.HTTPConnection) -> None:
+    """Call the same tool through the same node with both protocols."""
+    params = {"name": "echo", "arguments": {"text": "x"}}
+    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}).encode()
+
+    def over_mcp(_: int) -> None:
+        web.request("POST", "/mcp", body, {"content-type": "application/json"})
+        if json.load(web.getresponse())["result"]["isError"]:
+            sys.exit("the call over MCP has failed")
+
+    with connect(cluster.endpoints[:1]) as client:
+        compare({"call over gRPC": lambda _: client.call("echo", text="x"), "call over MCP": over_mcp})
+
+
+async def fill(cluster: LocalCluster) -> str:
+    """Create many sessions, and many events in one of them. Returns the id of a call in this one."""
+    async with cluster.connect_async() as client:
+
+        async def create(first: int) -> None:
+            for number in range(first, SESSIONS, TASKS):
+                await client.create_session(f"order-{number}")
+
+        await asyncio.gather(*(create(first) for first in range(1, TASKS + 1)))
+        session = await client.create_session("large")
+        for turn in range(EVENTS // VARIABLES):
+            async with session.transaction() as changes:
+                for number in range(VARIABLES):
+                    changes[f"v{number}"] = turn
+        calls = [await client.call("step", session) for _ in range(500)]
+        return calls[-1].call_id
+
+
+def measure_page(web: http.client.HTTPConnection, path: str) -> None:
+    """Print the median time and the size of a page."""
+    times = []
+    for _ in range(LOADS):
+        began = time.perf_counter()
+        web.request("GET", path)
+        response = web.getresponse()
+        size = len(response.read())
+        times.append(time.perf_counter() - began)
+        if response.status != http.client.OK:
+            sys.exit(f"{path} has status {response.status}")
+    sys.stdout.write(f"{path[:56]:56} {1_000 * median(times):8.1f} ms {size / 1_000:6.1f} KB\n")
+
+
+def main() -> None:
+    """Run both measurements."""
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    with LocalCluster(3, binary=sys.argv[1], adapter="web", workers=1) as cluster:
+        web = http.client.HTTPConnection(urlsplit(cluster.mcp_urls[0]).netloc)
+        compare_calls(cluster, web)
+        web.close()
+        call_id = asyncio.run(fill(cluster))
+        middle = SESSIONS + EVENTS // 2
+        for path in [
+            "/",
+            "/?search=order-999",
+            "/?search=*9999",
+            "/session?id=large",
+            f"/session?id=large&at={middle}",
+            f"/session?id=large&at={middle}&compare={middle - VARIABLES}",
+            "/variable?session=large&name=loss",
+            f"/call?id={call_id}",
+            "/log",
+            "/log?principal=nobody",
+        ]:
+            measure_page(web, path)
+
+
+if __name__ == "__main__":
+    main()

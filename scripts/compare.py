@@ -11,10 +11,13 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import subprocess
 import sys
 from collections import defaultdict
-from statistics import median
+from contextlib import ExitStack
+from itertools import product
+from statistics import fmean, median, stdev
 from typing import NamedTuple
 
 from snakepit import LocalCluster
@@ -35,41 +38,55 @@ def variant(text: str) -> Variant:
     return Variant(name, binary, dict(variable.split("=", 1) for variable in variables))
 
 
+def rates(load: list[str], variant: Variant, cluster: LocalCluster) -> dict[str, float]:
+    """Run the load once. Returns the operations per second of each measurement."""
+    target = ["--endpoints", ",".join(cluster.endpoints)]
+    if key := variant.environment.get("SNAKEPIT_NODE__KEY"):
+        target += ["--node-key", key]
+    output = subprocess.run([*load, *target], check=True, capture_output=True).stdout
+    return {f"{run['op']}, {run['clients']} clients": run["operations_per_s"] for run in json.loads(output)}
+
+
+def ratio(values: list[float], references: list[float]) -> str:
+    """The geometric mean of the ratios within each round, with twice its standard error."""
+    logs = [math.log(value / reference) for value, reference in zip(values, references, strict=True)]
+    mean = math.exp(fmean(logs))
+    return f"{mean:.2f} ± {2 * mean * stdev(logs) / math.sqrt(len(logs)):.2f}"
+
+
 def main() -> None:
-    """Run all variants in turn and print the medians."""
+    """Start a cluster for each variant, load them in turn, and print the results."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("variants", nargs="+", type=variant, metavar="VARIANT")
-    parser.add_argument("--rounds", type=int, default=4, help="runs of each variant")
-    parser.add_argument("--duration", default="2s", help="duration of each measurement")
+    parser.add_argument("--rounds", type=int, default=30, help="runs of each variant, at least 2")
+    parser.add_argument("--duration", default="300ms", help="duration of each measurement")
     parser.add_argument("--op", default="set,get", help="operations of `snakepit bench`")
     parser.add_argument("--clients", default="1,64", help="numbers of concurrent clients")
     options = parser.parse_args()
-    load = [options.variants[0].binary, "-o", "json", "bench"]
-    load += ["--op", options.op, "--clients", options.clients, "--duration", options.duration]
+    load = [options.variants[0].binary, "-o", "json", "bench", "--warmup", "50ms"]
+    load += ["--duration", options.duration]
     adapter = "snakepit.demo.showcase" if "call" in options.op else ""
-    rates: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for turn in range(options.rounds):
-        # Every second round runs backwards, so that a slow trend of the machine affects all variants.
-        for name, binary, environment in options.variants[:: 1 if turn % 2 == 0 else -1]:
-            with LocalCluster(3, binary=binary, adapter=adapter, environment=environment) as cluster:
-                endpoints = ",".join(cluster.endpoints)
-                target = ["--endpoints", endpoints]
-                if key := environment.get("SNAKEPIT_NODE__KEY"):
-                    target += ["--node-key", key]
-                output = subprocess.run([*load, *target], check=True, stdout=subprocess.PIPE)
-            for result in json.loads(output.stdout):
-                measurement = f"{result['op']}, {result['clients']} clients"
-                rates[measurement][name].append(result["operations_per_s"])
-    for measurement, by_name in rates.items():
-        reference = median(by_name[options.variants[0].name])
+    results: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    with ExitStack() as running:
+        clusters = []
+        for each in options.variants:
+            cluster = LocalCluster(3, binary=each.binary, adapter=adapter, environment=each.environment)
+            clusters.append((each, running.enter_context(cluster)))
+        cells = product(range(options.rounds), options.op.split(","), options.clients.split(","))
+        for turn, op, clients in cells:
+            # The speed of a machine changes within seconds, so the variants follow each other closely. A
+            # single client is faster with the leader, so all variants use it.
+            target = "leader" if clients == "1" else "any"
+            command = [*load, "--op", op, "--clients", clients, "--target", target]
+            for each, cluster in clusters[:: 1 if turn % 2 == 0 else -1]:
+                for measurement, rate in rates(command, each, cluster).items():
+                    results[measurement][each.name].append(rate)
+    for measurement, by_name in results.items():
         for name, values in by_name.items():
-            runs = " ".join(f"{value:.0f}" for value in values)
-            ratio = median(values) / reference
-            sys.stdout.write(
-                f"{measurement:16} {name:12} {median(values):8.0f}/s {ratio:6.2f}   runs: {runs}\n"
-            )
+            compared = ratio(values, by_name[options.variants[0].name])
+            sys.stdout.write(f"{measurement:16} {name:12} {median(values):8.0f}/s   {compared}\n")
 
 
 if __name__ == "__main__":

@@ -16,7 +16,6 @@ from statistics import median
 from urllib.parse import urlsplit
 
 from shared_sessions import compare
-
 from snakepit import LocalCluster, Transaction, connect, tool
 
 SESSIONS = 100_000

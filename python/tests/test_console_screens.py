@@ -12,7 +12,6 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from snakepit import CallOptions, LocalCluster
-
 from tests import browser as fixtures
 from tests.browser import cell, column, console
 from tests.real_nodes import needs_nodes

@@ -299,6 +299,7 @@ async fn plain_text_is_replaced_without_a_failed_request() {
             line.starts_with("snakepit_connections_total")
                 && line.contains("listener=\"peer\"")
                 && line.contains("security=\"tls\"")
+                && !line.ends_with(" 0")
         });
         assert!(is_encrypted, "{metrics}");
     }

@@ -123,6 +123,10 @@ impl Listener {
             Port::Http => (limits.http_connections_max, false),
             Port::Web => (limits.web_connections_max, false),
         };
+        // Operators look for clients in plain text, and must see a zero if there are none.
+        for security in ["plain", "tls"] {
+            counter!(CONNECTIONS, "listener" => port.name(), "security" => security).increment(0);
+        }
         let rules = Rules {
             port,
             trust: Trust::of(&settings.node, port == Port::Http),

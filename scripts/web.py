@@ -2,7 +2,7 @@
 
 usage: .venv/bin/python scripts/web.py BINARY
 
-Three nodes run on this machine. The clients use the first one.
+Three nodes run on this machine. The clients use the first one. The last measurement needs Chromium.
 """
 
 from __future__ import annotations
@@ -10,11 +10,14 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import random
+import shutil
 import sys
 import time
 from statistics import median
 from urllib.parse import urlsplit
 
+from playwright.sync_api import sync_playwright
 from shared_sessions import compare
 from snakepit import LocalCluster, Transaction, connect, tool
 
@@ -23,6 +26,10 @@ EVENTS = 100_000
 VARIABLES = 1_000
 TASKS = 64
 LOADS = 20
+# Waits until a page shows a text.
+SHOWS = """async (text) => {
+    while (!document.body.textContent.includes(text)) await new Promise(requestAnimationFrame);
+}"""
 
 
 @tool("Return the text.")
@@ -83,8 +90,26 @@ def measure_page(web: http.client.HTTPConnection, path: str) -> None:
     sys.stdout.write(f"{path[:56]:56} {1_000 * median(times):8.1f} ms {size / 1_000:6.1f} KB\n")
 
 
+def measure_changes(cluster: LocalCluster, paths: list[str]) -> None:
+    """Print how long after the start of a write an open page shows the value."""
+    with sync_playwright() as playwright, cluster.connect() as client:
+        page = playwright.chromium.launch(executable_path=shutil.which("chromium")).new_page()
+        session = client.session("large")
+        for path in paths:
+            page.goto(cluster.mcp_urls[0].removesuffix("/mcp") + path)
+            times = []
+            for _ in range(LOADS):
+                # The page asks at fixed intervals, and a change can come at any moment.
+                time.sleep(random.random() / 2)  # noqa: S311
+                began = time.perf_counter()
+                session["loss"] = value = random.randrange(100_000, 1_000_000) + 0.5  # noqa: S311
+                page.evaluate(SHOWS, str(value))
+                times.append(1_000 * (time.perf_counter() - began))
+            sys.stdout.write(f"change on {path:46} {median(times):8.1f} ms, at most {max(times):.1f} ms\n")
+
+
 def main() -> None:
-    """Run both measurements."""
+    """Run all measurements."""
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     with LocalCluster(3, binary=sys.argv[1], adapter="web", workers=1) as cluster:
@@ -106,6 +131,7 @@ def main() -> None:
             "/log?principal=nobody",
         ]:
             measure_page(web, path)
+        measure_changes(cluster, ["/session?id=large", "/variable?session=large&name=loss", "/log"])
 
 
 if __name__ == "__main__":

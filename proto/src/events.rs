@@ -7,6 +7,7 @@ mod whole;
 use prost::Message as _;
 use snakepit_machine::{Cause, Event, Principal};
 
+use crate::bridge::ChangeCause;
 use crate::stored;
 
 pub use whole::check_whole;
@@ -73,6 +74,21 @@ pub fn to_stored(event: Event) -> stored::Event {
         }),
         answer: event.answer.map(answers::to_stored),
         payload: Some(event.payload),
+    }
+}
+
+/// Who caused an event, and through which request and tool call.
+impl From<&Event> for ChangeCause {
+    fn from(event: &Event) -> Self {
+        Self {
+            principal: event.principal.name.clone(),
+            principal_verified: event.principal.verified,
+            request_id: event.cause.request_id.clone(),
+            call_id: event.cause.call_id.clone(),
+            tool: event.cause.tool.clone(),
+            worker: event.cause.worker.clone(),
+            node: event.cause.node,
+        }
     }
 }
 

@@ -120,13 +120,18 @@ fn session_events_include_earlier_sessions_with_the_same_id() {
 #[test]
 fn lists_and_deadlines() {
     let (_dir, state) = filled();
-    let ids = |after: Option<&str>, limit| -> Vec<_> {
-        let sessions = state.with_view(|view| view.list_sessions(after, limit).unwrap());
-        sessions.into_iter().map(|session| session.id).collect()
+    let ids = |pattern: &str, after: &str| -> Vec<_> {
+        state.with_view(|view| {
+            let sessions = view.find_sessions(pattern, after).unwrap();
+            sessions.map(|session| session.unwrap().id).collect()
+        })
     };
-    assert_eq!(ids(None, 10), ["a", "b", "c"]);
-    assert_eq!(ids(None, 2), ["a", "b"]);
-    assert_eq!(ids(Some("a"), 10), ["b", "c"]);
+    assert_eq!(ids("*", ""), ["a", "b", "c"]);
+    assert_eq!(ids("?", "a"), ["b", "c"]);
+    assert_eq!(ids("*c", ""), ["c"]);
+    assert_eq!(ids("b*", "a"), ["b"]);
+    assert_eq!(ids("b", "b"), [""; 0]);
+    assert_eq!(ids("a*", "c"), [""; 0]);
     let names = |session: &str, after: Option<&str>| -> Vec<_> {
         let variables = state.with_view(|view| view.list_variables(session, after, 10).unwrap());
         variables

@@ -52,19 +52,6 @@ pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal, C
     Ok(journal)
 }
 
-/// Who has made an event, and how.
-pub(crate) fn cause(event: &Event) -> ChangeCause {
-    ChangeCause {
-        principal: event.principal.name.clone(),
-        principal_verified: event.principal.verified,
-        request_id: event.cause.request_id.clone(),
-        call_id: event.cause.call_id.clone(),
-        tool: event.cause.tool.clone(),
-        worker: event.cause.worker.clone(),
-        node: event.cause.node,
-    }
-}
-
 /// The name of a caller, with a link to all its changes. As in commands, a check mark says that a node has verified it.
 pub(crate) fn who(name: &str, is_verified: bool) -> Text {
     if name.is_empty() {
@@ -110,7 +97,7 @@ pub(crate) fn table(label: &'static str, events: &[Event]) -> Table {
 
 fn row(event: &Event) -> Vec<Text> {
     let [_, _, session, kind, change, ..] = snakepit_evidence::event::row(event);
-    let (cause, calls) = (cause(event), event.payload.calls());
+    let (cause, calls) = (ChangeCause::from(event), event.payload.calls());
     let change = match event.payload.variables().first() {
         Some(name) => Text::link(
             change,

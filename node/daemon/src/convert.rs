@@ -11,8 +11,8 @@ use prost_types::Any;
 use snakepit_machine::access::{self, Action, Actor};
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Event, Lifetime as _, Lock, Origin, Payload, ProgramRow, Rejection, Rows, RowsError,
-    RowsExt as _, SessionRow, SessionState, Value, VariableRow,
+    Lifetime as _, Lock, Origin, Payload, ProgramRow, Rejection, Rows, RowsError, RowsExt as _,
+    SessionRow, SessionState, Value, VariableRow,
 };
 use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, session, times, values};
@@ -213,19 +213,6 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
             length: body.length,
         }),
         _ => None,
-    }
-}
-
-/// Who caused an event, and through which request and tool call.
-pub(crate) fn cause(event: &Event) -> bridge::ChangeCause {
-    bridge::ChangeCause {
-        principal: event.principal.name.clone(),
-        principal_verified: event.principal.verified,
-        request_id: event.cause.request_id.clone(),
-        call_id: event.cause.call_id.clone(),
-        tool: event.cause.tool.clone(),
-        worker: event.cause.worker.clone(),
-        node: event.cause.node,
     }
 }
 

@@ -11,7 +11,9 @@ use crate::log::decode;
 /// Maximum number and total size of the events that one search reads.
 const SEARCH_EVENTS_MAX: usize = 10_000;
 const SEARCH_BYTES_MAX: usize = 16 << 20;
-/// The same for one read.
+/// The number for the events of one session, which are read one by one and so take longer.
+const SESSION_EVENTS_MAX: usize = 4_000;
+/// Maximum number and total size of the events of one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 1 << 20;
 
@@ -51,6 +53,10 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
     if filter.until_ms > 0 {
         to = to.min(state.position_at(filter.until_ms - 1)?);
     }
+    let count_max = match request.session_id.as_str() {
+        "" => SEARCH_EVENTS_MAX,
+        _ => SESSION_EVENTS_MAX,
+    };
     let (mut found, mut count, mut bytes) = (Found::default(), 0, 0);
     while to >= first {
         // One more event shows whether the search is complete.
@@ -68,9 +74,7 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
             if event.position < first || event.time_ms < filter.since_ms {
                 return Ok(found);
             }
-            if found.events.len() as u64 == limit
-                || count == SEARCH_EVENTS_MAX
-                || bytes >= SEARCH_BYTES_MAX
+            if found.events.len() as u64 == limit || count == count_max || bytes >= SEARCH_BYTES_MAX
             {
                 found.next = Some(event.position);
                 return Ok(found);

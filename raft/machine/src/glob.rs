@@ -2,32 +2,28 @@
 
 /// Whether a name matches. The time is bounded by the product of both lengths, which have limits.
 pub fn matches(pattern: &str, name: &str) -> bool {
-    let (pattern, name): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), name.chars().collect());
-    let (mut p, mut n) = (0, 0);
-    let mut star: Option<(usize, usize)> = None;
-    while n < name.len() {
-        match pattern.get(p) {
-            Some('*') => {
-                star = Some((p, n));
-                p += 1;
-            }
-            Some(&c) if c == '?' || c == name[n] => {
-                p += 1;
-                n += 1;
-            }
-            _ => match star {
-                // Let the last star match one more character.
-                Some((star_index, name_index)) => {
-                    p = star_index + 1;
-                    n = name_index + 1;
-                    star = Some((star_index, name_index + 1));
-                }
-                None => return false,
-            },
+    let (mut pattern, mut name) = (pattern.chars(), name.chars());
+    // What follows the last star, and the part of the name that this star has not matched.
+    let mut star = None;
+    loop {
+        let wanted = pattern.next();
+        if wanted == Some('*') {
+            star = Some((pattern.clone(), name.clone()));
+            continue;
         }
+        let Some(found) = name.next() else {
+            return wanted.is_none();
+        };
+        if wanted == Some(found) || wanted == Some('?') {
+            continue;
+        }
+        // Let the last star match one more character.
+        let Some((after_star, unmatched)) = &mut star else {
+            return false;
+        };
+        unmatched.next();
+        (pattern, name) = (after_star.clone(), unmatched.clone());
     }
-    pattern[p..].iter().all(|&c| c == '*')
 }
 
 #[cfg(test)]
@@ -48,6 +44,25 @@ mod tests {
             ("é?", "éx", true),
         ] {
             assert_eq!(matches(pattern, name), want, "{pattern} {name}");
+        }
+    }
+
+    /// The definition, which is too slow for long patterns.
+    fn matches_slowly(pattern: &[char], name: &[char]) -> bool {
+        match pattern {
+            [] => name.is_empty(),
+            ['*', rest @ ..] => (0..=name.len()).any(|skip| matches_slowly(rest, &name[skip..])),
+            [wanted, rest @ ..] => name.first().is_some_and(|found| {
+                [*found, '?'].contains(wanted) && matches_slowly(rest, &name[1..])
+            }),
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn globs_follow_their_definition(pattern in "[aé*?]{0,6}", name in "[aé*]{0,6}") {
+            let chars = |text: &str| text.chars().collect::<Vec<_>>();
+            assert_eq!(matches(&pattern, &name), matches_slowly(&chars(&pattern), &chars(&name)));
         }
     }
 }

@@ -8,7 +8,7 @@ use rocksdb::{
 };
 use snakepit_machine::{
     PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow, SessionRow,
-    SubjectRow, ToolRow, VariableRow,
+    SubjectRow, ToolRow, VariableRow, glob,
 };
 
 use super::columns;
@@ -45,17 +45,39 @@ impl<'a> StateView<'a> {
         Ok((chain.position, chain.hash))
     }
 
-    /// Sessions in the order of their ids, beginning after `after_id`, including those whose deadline has passed.
-    pub fn list_sessions(
-        &self,
-        after_id: Option<&str>,
-        limit: usize,
-    ) -> io::Result<Vec<SessionRow>> {
-        let all = (RowColumn::Sessions, Vec::new());
-        self.list(all, after_id, limit, |row| match row {
-            Row::Session(session) => Some(Arc::unwrap_or_clone(session)),
-            _ => None,
-        })
+    /// Sessions whose ids match a glob pattern, in the order of their ids, including those whose deadline has passed.
+    /// They begin after `after_id`, or with the first one if it is empty.
+    pub fn find_sessions<'b>(
+        &'b self,
+        pattern: &'b str,
+        after_id: &str,
+    ) -> io::Result<impl Iterator<Item = io::Result<SessionRow>> + 'b> {
+        let prefix = pattern.split(['*', '?']).next().unwrap_or_default();
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(PrefixRange(prefix));
+        let family = self.db.column(RowColumn::Sessions.family())?;
+        let mut items = self.snapshot.raw_iterator_cf_opt(family, options);
+        // The first possible key after this id.
+        items.seek(prefix.max(format!("{after_id}\0").as_str()));
+        Ok(std::iter::from_fn(move || {
+            // The key is the id, so other sessions are skipped without reading their rows.
+            let is_other =
+                |key: &[u8]| str::from_utf8(key).is_ok_and(|id| !glob::matches(pattern, id));
+            while items.key().is_some_and(is_other) {
+                items.next();
+            }
+            let Some(value) = items.value() else {
+                let error = items.status().err();
+                return error.map(|error| Err(rocksdb_error("read rows")(error)));
+            };
+            let session = match codec::decode(value) {
+                Ok(Row::Session(session)) => Ok(Arc::unwrap_or_clone(session)),
+                Ok(_) => Err(damaged("a row of a session has the wrong type")),
+                Err(error) => Err(error.into()),
+            };
+            items.next();
+            Some(session)
+        }))
     }
 
     /// Variables of a session in the order of their names, beginning after `after_name`.

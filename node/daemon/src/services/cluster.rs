@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_machine::{
-    Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, glob, json,
-};
+use snakepit_machine::{Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 
@@ -149,8 +147,11 @@ pub(crate) async fn list_sessions(
     let read = replica.read_blocking(move |state| {
         state.with_view(|state| {
             let outage_end_ms = state.outage_end_ms().map_err(invalid_data)?;
-            let prefix = request.pattern.split(['*', '?']).next().unwrap_or_default();
-            let rows = rows::sessions_with_prefix(state, prefix, request.page_token.clone());
+            let pattern = match request.pattern.as_str() {
+                "" => "*",
+                pattern => pattern,
+            };
+            let rows = state.find_sessions(pattern, &request.page_token)?;
             let (rows, next_page_token) = rows::page(rows, size, |row| {
                 let is_alive = barrier.time_ms < row.deadline_ms(outage_end_ms);
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
@@ -168,11 +169,10 @@ pub(crate) async fn list_sessions(
     Ok((barrier.index, read.await?))
 }
 
-/// Whether a session matches a request.
+/// Whether a session matches a request, apart from its pattern.
 fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64) -> bool {
     let has = |(key, value): (&String, &String)| session.metadata.get(key) == Some(value);
-    (request.pattern.is_empty() || glob::matches(&request.pattern, &session.id))
-        && request.metadata.iter().all(has)
+    request.metadata.iter().all(has)
         && session.created_ms >= request.created_after_ms
         && (request.created_before_ms == 0 || session.created_ms < request.created_before_ms)
         && now_ms.saturating_sub(session.touched_ms) >= request.idle_ms_min

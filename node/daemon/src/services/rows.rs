@@ -2,7 +2,7 @@
 
 use std::io;
 
-use snakepit_machine::{ProgramRow, SessionRow, VariableRow};
+use snakepit_machine::{ProgramRow, VariableRow};
 use snakepit_storage::StateView;
 
 use crate::failure::Failure;
@@ -33,26 +33,6 @@ pub(super) fn programs(
 ) -> impl Iterator<Item = io::Result<ProgramRow>> {
     let read = move |after: Option<&str>| state.list_programs(session_id, after, READ_ROWS);
     list(after, read, |row| &row.id)
-}
-
-/// The sessions whose ids begin with a prefix, sorted by id, after the one with the id `after`; empty: all.
-pub(super) fn sessions_with_prefix(
-    state: &StateView<'_>,
-    prefix: &str,
-    after: String,
-) -> impl Iterator<Item = io::Result<SessionRow>> {
-    let read = move |after: Option<&str>| state.list_sessions(after, READ_ROWS);
-    let is_near = move |row: &SessionRow| row.id.as_str() < prefix || row.id.starts_with(prefix);
-    let rows = list(after.max(just_before(prefix)), read, |row| &row.id);
-    rows.take_while(move |row| row.as_ref().map_or(true, is_near))
-}
-
-/// A key before this one, so that hardly any key is between them.
-fn just_before(key: &str) -> String {
-    let mut before = key.to_owned();
-    let last = before.pop().and_then(|last| ('\u{1}'..last).next_back());
-    before.extend(last.into_iter().flat_map(|last| [last, char::MAX]));
-    before
 }
 
 /// Calls `read` with the key of the last row until it returns fewer than [`READ_ROWS`] rows.
@@ -114,15 +94,5 @@ pub(super) fn page_size(field: &str, size: i32, default: usize) -> Result<usize,
         _ => Err(Failure::Invalid(format!(
             "{field} is {size}; hint: give 1 to {PAGE_SIZE_MAX}, or 0 for {default}"
         ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    proptest::proptest! {
-        #[test]
-        fn no_key_with_a_prefix_is_skipped(prefix in "(?s).{1,3}") {
-            assert!(super::just_before(&prefix) < prefix);
-        }
     }
 }

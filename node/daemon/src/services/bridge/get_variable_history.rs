@@ -1,7 +1,7 @@
 use snakepit_machine::access::Action;
 use snakepit_machine::{Payload, stored};
 use snakepit_proto::bridge::{
-    GetVariableHistoryRequest, GetVariableHistoryResponse, VariableHistoryEntry,
+    ChangeCause, GetVariableHistoryRequest, GetVariableHistoryResponse, VariableHistoryEntry,
 };
 use snakepit_proto::times;
 
@@ -49,7 +49,7 @@ pub(crate) async fn handle(
 
 fn entry(version: Version, view: &ViewContext) -> Result<VariableHistoryEntry, Failure> {
     let shown = version.encode_value(view)?;
-    let cause = convert::cause(&version.event);
+    let cause = ChangeCause::from(&version.event);
     let list_step = convert::list_step(&version.event.payload);
     let (update_type, rolled_back_to, metadata) = match version.event.payload {
         Payload::VariableRegistered(stored::VariableRegistered { metadata, .. }) => {

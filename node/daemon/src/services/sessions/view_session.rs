@@ -13,7 +13,7 @@ use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
 use snakepit_proto::{events, values};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::convert::{self, ViewContext};
+use crate::convert::ViewContext;
 use crate::failure::{Failure, invalid_data};
 use crate::keys::variable_aad;
 use crate::lists;
@@ -107,10 +107,10 @@ impl Viewer<'_> {
         Ok(SessionView {
             position,
             time_ms: last_change.map_or(0, |event| event.time_ms),
-            cause: last_change.map(convert::cause),
+            cause: last_change.map(Into::into),
             first_position: first.as_ref().map_or(0, |first| first.position),
             last_position,
-            creator: creation.map(convert::cause),
+            creator: creation.map(Into::into),
             changes: changes(&before.iter().rev().chain(&after).collect::<Vec<_>>()),
             ..page
         })
@@ -171,7 +171,7 @@ impl Viewer<'_> {
             version: row.version,
             position: written.as_ref().map_or(0, |event| event.position),
             time_ms: row.updated_ms,
-            cause: written.as_ref().map(convert::cause),
+            cause: written.as_ref().map(Into::into),
             ..VariableView::default()
         };
         match self.add_value(rows, row, &mut variable) {

@@ -135,7 +135,7 @@ impl VariableChange {
             update_type: self.kind.to_owned(),
             position: self.event.position,
             raft_index: self.event.raft_index,
-            cause: Some(convert::cause(&self.event)),
+            cause: Some((&self.event).into()),
             list_step: convert::list_step(&self.event.payload),
         })
     }

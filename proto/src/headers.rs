@@ -69,6 +69,10 @@ pub struct BadHeader(String);
 /// `name` has other characters than printable ASCII, or `name-bin` is not UTF-8.
 #[cfg(feature = "grpc")]
 pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<Cow<'a, str>>, BadHeader> {
+    // Most requests lack most headers. A look at their few names is faster than parsing and hashing this one.
+    if !headers.keys().any(|key| key.as_str().starts_with(name)) {
+        return Ok(None);
+    }
     if let Some(value) = headers.get(name) {
         let text = value.to_str().map_err(|_| {
             BadHeader(format!(
@@ -77,7 +81,6 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<Cow<'a, str
         })?;
         return Ok(Some(text.into()));
     }
-    // Most requests lack most headers, so do not allocate the other name.
     let is_binary = |key: &str| key.strip_suffix("-bin") == Some(name);
     let Some((binary_name, value)) = headers.iter().find(|(key, _)| is_binary(key.as_str())) else {
         return Ok(None);

@@ -48,8 +48,9 @@ class Absence:
 
 def absence_of(targets: Sequence[str], *, may_wait: bool) -> Absence | None:
     """An `Absence` if all nodes are on this machine. With `may_wait`, only the time limit ends a request."""
-    is_local = all(target.startswith(_LOOPBACK) for target in targets)
-    return Absence(targets) if is_local and not may_wait else None
+    if may_wait or not all(target.startswith(_LOOPBACK) for target in targets):
+        return None
+    return Absence(targets)
 
 
 def is_starting() -> bool:

@@ -20,7 +20,7 @@ from snakepit._ops.sessions import SessionInfo
 from snakepit._ops.subjects import Erasure, Subject
 from snakepit._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
 from snakepit._programs import AsyncPrograms
-from snakepit._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
 from snakepit._sender import AsyncSender
 from snakepit._targets import find_cluster
 from snakepit._tool_stream import AsyncToolStream
@@ -339,4 +339,4 @@ def _id_of(session: AsyncSession | str | None) -> str:
 
 
 def _scope_of(session: AsyncSession | str | None) -> Scope:
-    return session._scope if isinstance(session, AsyncSession) else Scope()
+    return session._scope if isinstance(session, AsyncSession) else CLUSTER_SCOPE

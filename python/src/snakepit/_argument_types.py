@@ -43,11 +43,12 @@ _PLAIN: Final[dict[Any, Any]] = {typed: plain for plain, typed in _TYPED.items()
 def attach(arguments: dict[str, Any], metadata: Mapping[str, str], names: Container[str]) -> list[str]:
     """Attach the metadata to the arguments with these names. Returns the names of the changed arguments."""
     changed = []
-    for key, types in metadata.items():
+    # Reading the values of a protobuf map is slow, and few calls have such keys.
+    for key in metadata:
         name = key.removeprefix(PREFIX)
         if name != key and name in names and type(value := arguments.get(name)) in _TYPED:
             arguments[name] = _TYPED[type(value)](value)
-            arguments[name].types = _values.decode_json(types.encode())
+            arguments[name].types = _values.decode_json(metadata[key].encode())
             changed.append(name)
     return changed
 

@@ -19,7 +19,7 @@ from snakepit._ops.sessions import SessionInfo
 from snakepit._ops.subjects import Erasure, Subject
 from snakepit._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
 from snakepit._programs import Programs
-from snakepit._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
 from snakepit._sender import Sender
 from snakepit._session import Session
 from snakepit._targets import find_cluster
@@ -353,4 +353,4 @@ def _id_of(session: Session | str | None) -> str:
 
 
 def _scope_of(session: Session | str | None) -> Scope:
-    return session._scope if isinstance(session, Session) else Scope()
+    return session._scope if isinstance(session, Session) else CLUSTER_SCOPE

@@ -100,6 +100,9 @@ def consistency_metadata(level: str) -> Metadata:
     return ((_methods.CONSISTENCY, level),) if level else ()
 
 
+CLUSTER_SCOPE: Final = Scope()
+
+
 def principal_metadata(principal: object) -> Metadata:
     """The metadata that names the user for whom a request is made; none if `principal` is empty."""
     if not isinstance(principal, str):

@@ -157,7 +157,8 @@ impl Router {
             return self.run_here(call).await;
         };
         let reads = call.reads.clone();
-        let mut result = self.peers.execute(node, to_peer(call)).await;
+        // This future is large, and would be copied with that of every call.
+        let mut result = Box::pin(self.peers.execute(node, to_peer(call))).await;
         take_reads(reads.as_ref(), &mut result);
         result.map_err(Failure::Remote)
     }

@@ -39,9 +39,12 @@ impl Router {
             )));
         }
         if !request.session_id.is_empty() {
-            self.replica
-                .read_rows(context, &request.session_id, |_, _, _| Ok(()))
-                .await?;
+            let session_id = &request.session_id;
+            Box::pin(
+                self.replica
+                    .read_rows(context, session_id, |_, _, _| Ok(())),
+            )
+            .await?;
         }
         let limits = [timeout_ms(&request)?, context.time_limit];
         let time_limit = limits.into_iter().flatten().min();

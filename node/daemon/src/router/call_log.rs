@@ -135,9 +135,8 @@ impl CallRecorder {
 
     /// Records the result of a call.
     pub(super) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
-        if let Some(record) = self.ended(result) {
-            self.record = None;
-            self.router.calls.put(record);
+        if let Some(record) = self.record.take() {
+            self.router.calls.put(self.with_result(record, result));
         }
     }
 
@@ -146,19 +145,7 @@ impl CallRecorder {
         &self,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> Option<CallRecord> {
-        let mut record = self.with_reads()?;
-        let ending = ending(result);
-        record.outcome = ending.outcome;
-        record.error_type = ending.error_type;
-        if let Ok(response) = result {
-            record.pool.clone_from(&response.pool);
-            record.worker = ending.worker;
-            record.node = ending.node;
-            record.duration_us = ending.duration_us;
-            record.queued_us = ending.queued_us;
-            record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
-        }
-        Some(record)
+        Some(self.with_result(self.record.clone()?, result))
     }
 
     /// Records nothing, because the log has the record.
@@ -171,18 +158,36 @@ impl CallRecorder {
         self.send(outcome);
     }
 
-    fn with_reads(&self) -> Option<CallRecord> {
-        let mut record = self.record.clone()?;
+    fn with_result(
+        &self,
+        record: CallRecord,
+        result: &Result<ExecuteToolResponse, Failure>,
+    ) -> CallRecord {
+        let mut record = self.with_reads(record);
+        let ending = ending(result);
+        record.outcome = ending.outcome;
+        record.error_type = ending.error_type;
+        if let Ok(response) = result {
+            record.pool.clone_from(&response.pool);
+            record.worker = ending.worker;
+            record.node = ending.node;
+            record.duration_us = ending.duration_us;
+            record.queued_us = ending.queued_us;
+            record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
+        }
+        record
+    }
+
+    fn with_reads(&self, mut record: CallRecord) -> CallRecord {
         let reads = snapshot(self.reads.as_ref());
         (record.reads, record.reads_left_out) = (reads.noted, reads.left_out);
-        Some(record)
+        record
     }
 
     fn send(&mut self, outcome: LoggedOutcome) {
-        if let Some(mut record) = self.with_reads() {
-            self.record = None;
+        if let Some(mut record) = self.record.take() {
             record.outcome = outcome.as_str().to_owned();
-            self.router.calls.put(record);
+            self.router.calls.put(self.with_reads(record));
         }
     }
 }

@@ -75,7 +75,7 @@ impl Router {
         let supports = self
             .replica
             .supports(&context, call.session_id(), COMMITS_SINCE);
-        Ok(supports.await)
+        Ok(Box::pin(supports).await)
     }
 
     /// Runs a call on a suitable worker. The call of an atomic tool runs until its changes are committed.
@@ -102,7 +102,7 @@ impl Router {
                 // A worker can change only the session of its call.
                 call.session_id().clone_into(&mut body.session_id);
                 body.attempt = runs;
-                self.commit(call, body, &response, end).await?
+                Box::pin(self.commit(call, body, &response, end)).await?
             };
             let conflict = match outcome {
                 Outcome::Committed => return Ok(response),

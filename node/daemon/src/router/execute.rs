@@ -44,8 +44,7 @@ impl Router {
                 result
             }
             Journal::Full => {
-                self.log_start(&call, &start_id(&call.call_id), 1, true)
-                    .await?;
+                Box::pin(self.log_start(&call, &start_id(&call.call_id), 1, true)).await?;
                 Box::pin(self.run_and_log_end(call)).await
             }
         }

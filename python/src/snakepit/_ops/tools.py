@@ -8,7 +8,7 @@ from typing import Any, Final, TypedDict
 
 from snakepit import _argument_types, _chunks, _methods, _tool_errors, _tool_values
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Scope, principal_metadata
+from snakepit._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit.errors import Invalid, SessionNotFoundError, ToolError
 
 # Metadata of the last chunk of a stream if the tool raised an exception.
@@ -95,6 +95,7 @@ class ToolChunk:
 
 
 DEFAULT_OPTIONS: Final = CallOptions()
+_REPEATABLE_CALL: Final = replace(_methods.EXECUTE_TOOL, repeatable=True)
 # The types of options that `call` accepts by name. `principal` is missing, because tools may have an argument
 # with this name.
 _OPTION_TYPES: Final[dict[str, tuple[type, ...]]] = {
@@ -140,8 +141,8 @@ def call(
 ) -> Call[CallResult]:
     """Run a tool."""
     request = _request(tool, arguments, session_id, options)
-    repeatable = bool(options.idempotent or options.idempotency_key)
-    return _scope(options).call(replace(_methods.EXECUTE_TOOL, repeatable=repeatable), request, _result)
+    method = _REPEATABLE_CALL if options.idempotent or options.idempotency_key else _methods.EXECUTE_TOOL
+    return _scope(options).call(method, request, _result)
 
 
 def stream(
@@ -175,7 +176,8 @@ def ping(message: str) -> Call[str]:
 
 
 def _scope(options: CallOptions) -> Scope:
-    return Scope(metadata=principal_metadata(options.principal))
+    metadata = principal_metadata(options.principal)
+    return Scope(metadata=metadata) if metadata else CLUSTER_SCOPE
 
 
 def _request(
@@ -183,7 +185,9 @@ def _request(
 ) -> pb.ExecuteToolRequest:
     _require_type("session", session_id, str, "give a session or its id")
     _require_type("options", options, CallOptions, "create it with CallOptions(...)")
-    request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool, metadata=options.as_metadata())
+    request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool)
+    if options is not DEFAULT_OPTIONS:
+        request.metadata.update(options.as_metadata())
     for name, value in arguments.items():
         encoded, payload = _tool_values.encode(value, name=f"argument {name}")
         request.parameters[name].CopyFrom(encoded)

@@ -26,7 +26,7 @@ from snakepit.worker._job import (
     Job,
     SyncCredits,
 )
-from snakepit.worker._main_thread import MainThread
+from snakepit.worker._main_thread import MainThread, Waiting
 from snakepit.worker._outbox import Outbox
 from snakepit.worker._outcome import CANCELLED, DEADLINE
 from snakepit.worker._output import logger
@@ -124,7 +124,7 @@ class Dispatcher:
                 can_run_inline=self._can_run_inline,
                 accept=self._accept_on_thread,
                 start_checks=self._check_inline_reader,
-                waiting=contextlib.nullcontext if self._main is None else self._main.waiting,
+                waiting=contextlib.nullcontext if self._main is None else Waiting,
             )
         self._sync = Slots(
             [f"snakepit-slot-{number}" for number in range(self._threads)],

@@ -62,6 +62,8 @@ class Interface:
         if entry.misfit is not None and _unserializable.DETAIL not in os.environ:
             raise entry.misfit.as_invalid("the tool did not run, because its result")
         arguments = _decode(call, entry)
+        if not entry.readers:
+            return arguments
         typed = _argument_types.attach(arguments, call.metadata, entry.readers)
         arguments = convert(arguments, entry.readers)
         _argument_types.detach(arguments, typed)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
@@ -19,6 +18,22 @@ T = TypeVar("T")
 
 # Before Python 3.14, a script has an event loop without creating one.
 _SCRIPTS_HAVE_A_LOOP: Final = sys.version_info < (3, 14)
+
+
+class Waiting:
+    """Wraps the main thread's wait between two calls. Logs exceptions of signal handlers and tasks."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if isinstance(error, KeyboardInterrupt):
+            # As in a waiting script, the interrupt ends the process.
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGINT)
+        elif error is not None:
+            logger.error("a signal handler or a task of the adapter failed between two calls", exc_info=error)
+        return True
 
 
 class MainThread:
@@ -57,7 +72,7 @@ class MainThread:
     def get(self, queue: SimpleQueue[T]) -> T:
         """Wait for the next item of a queue. After adding an item, a thread must call `wake`."""
         while True:
-            with self.waiting():
+            with Waiting():
                 if not self._runs_loop:
                     return queue.get()
                 self._idle = True
@@ -69,18 +84,6 @@ class MainThread:
                         return queue.get_nowait()
                 finally:
                     self._idle = False
-
-    @contextlib.contextmanager
-    def waiting(self) -> Iterator[None]:
-        """Wraps the wait between two calls. Logs exceptions of the adapter's signal handlers and tasks."""
-        try:
-            yield
-        except KeyboardInterrupt:
-            # As in a waiting script, the interrupt ends the process.
-            signal.signal(signal.SIGINT, signal.SIG_DFL)
-            signal.raise_signal(signal.SIGINT)
-        except BaseException:
-            logger.exception("a signal handler or a task of the adapter failed between two calls")
 
     def run_until_complete(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine for sync code on this thread."""

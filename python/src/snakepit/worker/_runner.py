@@ -269,7 +269,8 @@ class Runner:
         return result
 
     def _end(self, job: Job, result: Result, start_ns: int) -> Result:
-        result.outdated = job.draft is not None and job.draft.is_outdated
+        if job.draft is not None:
+            result.outdated = job.draft.is_outdated
         if job.output is not None:
             job.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:

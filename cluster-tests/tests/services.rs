@@ -38,6 +38,17 @@ async fn sighup_does_no_harm() {
 }
 
 #[tokio::test]
+async fn a_flag_sets_the_number_of_threads() {
+    let mut cluster = Cluster::prepare(Spec::nodes(1));
+    cluster.node(1).launcher = ["sh", "-c", r#"exec "$0" "$@" --threads 200"#]
+        .map(str::to_owned)
+        .into();
+    cluster.restart(&[1]).await;
+    let threads = fs::read_dir(format!("/proc/{}/task", cluster.node(1).pid()));
+    assert!(threads.unwrap().count() > 200);
+}
+
+#[tokio::test]
 async fn connections_leave_files_for_the_node() {
     // This process needs more files than the node.
     let limit = getrlimit(Resource::Nofile);

@@ -130,8 +130,13 @@ pub fn main() -> ExitCode {
     };
     // The runtime is started here and not in main.rs, so that generic code is compiled only once, in this crate.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if let Verb::Bench(args) = &cli.verb {
-        runtime.worker_threads(args.threads());
+    let threads = match &cli.verb {
+        Verb::Bench(args) => Some(args.threads()),
+        Verb::Node(args) => args.threads.map(usize::from),
+        _ => None,
+    };
+    if let Some(threads) = threads {
+        runtime.worker_threads(threads);
     }
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,

@@ -30,6 +30,9 @@ pub(crate) struct Args {
     /// Serve everybody who can connect, also in plain text from other machines (node.insecure)
     #[arg(long)]
     insecure: bool,
+    /// Number of threads that serve requests; the default is one for each processor
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_024))]
+    pub(crate) threads: Option<u16>,
     /// Print all settings with their sources, and exit; the output may contain secrets of pools
     #[arg(long)]
     print_config: bool,

@@ -80,6 +80,7 @@ pub(crate) fn start(layout: &Layout, node: &NodeRecord) -> Result<Started> {
         .arg("node")
         .arg("--config")
         .arg(layout.settings(node.id))
+        .args(threads_flag(layout))
         .envs(web_address(layout, node).map(|address| (WEB_VARIABLE, address)))
         .stdin(Stdio::null())
         .stdout(log)
@@ -102,6 +103,16 @@ pub(crate) fn start(layout: &Layout, node: &NodeRecord) -> Result<Started> {
     });
     recorded.inspect_err(|_| started.kill())?;
     Ok(started)
+}
+
+/// The nodes of a local cluster share the processors. With more threads than these, a request waits for them more often.
+fn threads_flag(layout: &Layout) -> Option<String> {
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_some() {
+        return None;
+    }
+    let nodes = Record::load(layout).ok()?.nodes.len();
+    let processors = std::thread::available_parallelism().ok()?.get();
+    (nodes > 1).then(|| format!("--threads={}", processors.div_ceil(nodes)))
 }
 
 /// The address for MCP clients and browsers that a node gets, unless the user has chosen one. It is not in the settings

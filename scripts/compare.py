@@ -17,7 +17,7 @@ import sys
 from collections import defaultdict
 from contextlib import ExitStack
 from itertools import product
-from statistics import fmean, median, stdev
+from statistics import median
 from typing import NamedTuple
 
 from snakepit import LocalCluster
@@ -48,10 +48,13 @@ def rates(load: list[str], variant: Variant, cluster: LocalCluster) -> dict[str,
 
 
 def ratio(values: list[float], references: list[float]) -> str:
-    """The geometric mean of the ratios within each round, with twice its standard error."""
-    logs = [math.log(value / reference) for value, reference in zip(values, references, strict=True)]
-    mean = math.exp(fmean(logs))
-    return f"{mean:.2f} ± {2 * mean * stdev(logs) / math.sqrt(len(logs)):.2f}"
+    """The median of the ratios within each round, with its confidence interval of 95 %.
+
+    In some rounds, the speed of a virtual machine changes by half. This would blur a mean.
+    """
+    ratios = sorted(value / reference for value, reference in zip(values, references, strict=True))
+    outside = max(0, math.floor(len(ratios) / 2 - 0.98 * math.sqrt(len(ratios))) - 1)
+    return f"{median(ratios):.3f} ({ratios[outside]:.3f} to {ratios[-1 - outside]:.3f})"
 
 
 def main() -> None:
@@ -60,7 +63,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("variants", nargs="+", type=variant, metavar="VARIANT")
-    parser.add_argument("--rounds", type=int, default=30, help="runs of each variant, at least 2")
+    parser.add_argument("--rounds", type=int, default=30, help="runs of each variant")
     parser.add_argument("--duration", default="300ms", help="duration of each measurement")
     parser.add_argument("--op", default="set,get", help="operations of `snakepit bench`")
     parser.add_argument("--clients", default="1,64", help="numbers of concurrent clients")

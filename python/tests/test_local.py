@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
+import math
 import os
 import signal
 import subprocess
@@ -16,6 +18,7 @@ import pytest
 
 import snakepit
 from snakepit import CallOptions, LocalCluster, errors
+from snakepit._local import _ports
 from snakepit._local._cluster import path_of
 from snakepit._local._launch import binary
 from snakepit.worker import _host
@@ -236,6 +239,28 @@ def test_run_as_script_with_async_main() -> None:
     assert snakepit.run_as_script(main, exit_mode="none") == 5
     with pytest.raises(errors.Invalid, match="exit_mode"):
         snakepit.run_as_script(main, exit_mode="halt")  # type: ignore[arg-type]
+
+
+@needs_nodes
+def test_nodes_share_the_processors(cluster: LocalCluster) -> None:
+    flags = [_command(pid).split(b"\0")[-2] for pid in cluster.pids]
+    # A container may get fewer processors than it sees.
+    shares = range(1, math.ceil(len(os.sched_getaffinity(0)) / 3) + 1)
+    assert len(flags) == 3
+    assert set(flags) <= {b"--threads=%d" % share for share in shares}
+
+
+def test_reserved_ports_are_not_chosen_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    with contextlib.ExitStack() as first, contextlib.ExitStack() as second:
+        base = _ports.reserve_base(3, first)
+        with monkeypatch.context() as patch:
+            patch.setattr(_ports, "_BASES", [base])
+            with pytest.raises(errors.Exhausted):
+                _ports.reserve_base(3, second)
+    ports = [
+        base + offset + node for base in _ports._BASES for offset in _ports.OFFSETS for node in range(10)
+    ]
+    assert len(set(ports)) == len(ports)
 
 
 def test_paths_of_adapters() -> None:

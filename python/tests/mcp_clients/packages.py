@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import functools
 import hashlib
 import os
@@ -60,11 +61,14 @@ def _npm(*packages: str) -> Path:
 def _install(content: str, command: Callable[[str], list[str]]) -> Path:
     """Run a command that fills a folder, unless an earlier run has installed the same content."""
     folder = _CACHE / hashlib.sha256(content.encode()).hexdigest()[:12]
-    if not folder.exists():
-        _CACHE.mkdir(parents=True, exist_ok=True)
-        # An interrupted installation must not look complete.
-        with tempfile.TemporaryDirectory(dir=_CACHE) as temporary:
-            partial = os.path.join(temporary, "partial")
-            subprocess.run(command(partial), check=True)
-            os.rename(partial, folder)
+    _CACHE.mkdir(parents=True, exist_ok=True)
+    # Tests run in several processes.
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            # An interrupted installation must not look complete.
+            with tempfile.TemporaryDirectory(dir=_CACHE) as temporary:
+                partial = os.path.join(temporary, "partial")
+                subprocess.run(command(partial), check=True)
+                os.rename(partial, folder)
     return folder

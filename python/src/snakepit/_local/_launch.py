@@ -53,6 +53,7 @@ class Launch:
         self._owner = os.getpid()
         self._keeper: subprocess.Popen[bytes] | None = None
         self._temporary = not settings.dir
+        self._reservations = contextlib.ExitStack()
         self.dir = ""
         self.endpoints: list[str] = []
 
@@ -91,6 +92,10 @@ class Launch:
 
     def end(self) -> None:
         """Stop all processes. Kills those that do not stop in time."""
+        with self._reservations:
+            self._stop()
+
+    def _stop(self) -> None:
         keeper, self._keeper = self._keeper, None
         # Only the process that started the cluster may stop it, not a fork.
         if keeper is None or os.getpid() != self._owner:
@@ -162,7 +167,7 @@ class Launch:
         settings = self._settings
         arguments = ["-o", "json", "cluster", "up", "--dir", self.dir]
         if not self._has_cluster():
-            base = settings.base_port or _ports.free_base(settings.nodes)
+            base = settings.base_port or _ports.reserve_base(settings.nodes, self._reservations)
             arguments += ["--nodes", str(settings.nodes), "--base-port", str(base)]
         elif settings.base_port:
             arguments += ["--base-port", str(settings.base_port)]

@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from snakepit import Client, LocalCluster, Session
+from tests.console.finding import console
 from tests.real_nodes import PATIENT
 
 expect.set_options(timeout=30_000)
@@ -28,7 +29,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
-    with LocalCluster(3, adapter="tests.console_tools", workers=1, environment=PATIENT) as cluster:
+    with LocalCluster(3, adapter="tests.console.tools", workers=1, environment=PATIENT) as cluster:
         yield cluster
 
 
@@ -52,19 +53,3 @@ def page(browser: Browser, nodes: LocalCluster) -> Iterator[Page]:
     yield context.new_page()
     context.close()
     assert not errors
-
-
-def console(cluster: LocalCluster, node: int = 1) -> str:
-    """The address of a node's console."""
-    return cluster.mcp_urls[node - 1].removesuffix("/mcp")
-
-
-def cell(page: Page, row: str, column: str):
-    """A cell in the row whose first cell has this text."""
-    first = page.locator("td:first-child").get_by_text(row, exact=True)
-    return page.locator("tr").filter(has=first).locator(f'td[data-label="{column}"]')
-
-
-def column(page: Page, name: str):
-    """All cells of a column."""
-    return page.locator(f'td[data-label="{name}"]')

@@ -15,20 +15,12 @@ import pytest
 from playwright.sync_api import expect
 
 from snakepit import LocalCluster
-from tests import browser as fixtures
-from tests.browser import cell, column, console
+from tests.console.finding import cell, column, console
 from tests.mcp_node import snakepit
 from tests.real_nodes import needs_nodes
 from tests.waiting import wait_until
 
 pytestmark = needs_nodes
-browser, nodes, client, session, page = (
-    fixtures.browser,
-    fixtures.nodes,
-    fixtures.client,
-    fixtures.session,
-    fixtures.page,
-)
 
 ME = getpass.getuser()
 
@@ -39,7 +31,7 @@ def remote(tmp_path):
     key = str(tmp_path / "node.key")
     snakepit("cluster", "keygen", key)
     environment = {"SNAKEPIT_NODE__KEY": key}
-    with LocalCluster(adapter="tests.console_tools", workers=1, environment=environment) as cluster:
+    with LocalCluster(adapter="tests.console.tools", workers=1, environment=environment) as cluster:
         user = ["user", "add", "limited", "--sessions", "s-*", "--endpoints", cluster.endpoints[0]]
         yield cluster, snakepit(*user).strip()
 

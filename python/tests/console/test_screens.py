@@ -12,19 +12,11 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from snakepit import CallOptions, LocalCluster
-from tests import browser as fixtures
-from tests.browser import cell, column, console
+from tests.console.finding import cell, column, console
 from tests.real_nodes import needs_nodes
 from tests.waiting import wait_until
 
 pytestmark = needs_nodes
-browser, nodes, client, session, page = (
-    fixtures.browser,
-    fixtures.nodes,
-    fixtures.client,
-    fixtures.session,
-    fixtures.page,
-)
 
 PAGE_BYTES_MAX = 60_000
 
@@ -52,7 +44,7 @@ def test_a_lost_update_has_both_authors_and_the_old_read(page, client, session):
 
 
 def test_a_full_journal_has_arguments_and_results(page, client, session):
-    pool = {"adapter": "tests.console_tools", "size": 1, "journal": "full", "python": sys.executable}
+    pool = {"adapter": "tests.console.tools", "size": 1, "journal": "full", "python": sys.executable}
     client.put_pool("full", pool)
     try:
         full = CallOptions(pool="full")

@@ -22,9 +22,13 @@ def reserve_base(nodes: int, reservations: contextlib.ExitStack) -> int:
     could take the ports of a node that starts, or that was killed.
     """
     for base in random.sample(_BASES, len(_BASES)):
-        with contextlib.ExitStack() as attempt, contextlib.suppress(OSError):
-            # The name of an abstract socket is free again when its process ends.
-            attempt.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0snakepit-ports-{base}")
+        with contextlib.ExitStack() as attempt:
+            reservation = attempt.enter_context(socket.socket(socket.AF_UNIX))
+            try:
+                # The name of an abstract socket is free again when its process ends.
+                reservation.bind(f"\0snakepit-ports-{base}")
+            except OSError:
+                continue
             if _are_free([base + offset + node for offset in OFFSETS for node in range(nodes)]):
                 reservations.push(attempt.pop_all())
                 return base

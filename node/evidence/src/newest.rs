@@ -11,7 +11,7 @@ use crate::log::decode;
 /// Maximum number and total size of the events that one search reads.
 const SEARCH_EVENTS_MAX: usize = 10_000;
 const SEARCH_BYTES_MAX: usize = 16 << 20;
-/// The number for the events of one session, which are read one by one and so take longer.
+/// Maximum number of events that a search in one session reads. They are read one by one, which is slower.
 const SESSION_EVENTS_MAX: usize = 4_000;
 /// Maximum number and total size of the events of one read.
 const READ_EVENTS: usize = 256;

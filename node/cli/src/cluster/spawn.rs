@@ -105,7 +105,7 @@ pub(crate) fn start(layout: &Layout, node: &NodeRecord) -> Result<Started> {
     Ok(started)
 }
 
-/// The nodes of a local cluster share the processors. With more threads than these, a request waits for them more often.
+/// The flag that gives a node its share of the processors. More threads would only compete with those of the other nodes.
 fn threads_flag(layout: &Layout) -> Option<String> {
     if std::env::var_os("TOKIO_WORKER_THREADS").is_some() {
         return None;

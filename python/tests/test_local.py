@@ -8,6 +8,7 @@ import gc
 import math
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -261,6 +262,18 @@ def test_reserved_ports_are_not_chosen_again(monkeypatch: pytest.MonkeyPatch) ->
         base + offset + node for base in _ports._BASES for offset in _ports.OFFSETS for node in range(10)
     ]
     assert len(set(ports)) == len(ports)
+
+
+@needs_nodes
+def test_a_cluster_reserves_its_ports_until_it_stops(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Other tests choose only among the usual bases, so none can take this one meanwhile.
+    monkeypatch.setattr(_ports, "_BASES", range(31_000, 31_100, 10))
+    with LocalCluster(1) as cluster:
+        name = f"\0snakepit-ports-{cluster.endpoints[0].rpartition(':')[2]}"
+        with socket.socket(socket.AF_UNIX) as other, pytest.raises(OSError, match="in use"):
+            other.bind(name)
+    with socket.socket(socket.AF_UNIX) as other:
+        other.bind(name)
 
 
 def test_paths_of_adapters() -> None:

@@ -88,3 +88,66 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
     }
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::{Body, Command, CreateSession, DeleteSession, Limits, Origin, Proposal};
+    use snakepit_proto::cluster::EventFilter;
+    use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, StateStorage as _};
+
+    use super::*;
+
+    /// A log of 12,000 events, which create and delete the session `s` in turn.
+    fn log(dir: &std::path::Path) -> StateStore {
+        let state = StateStore::open(dir).unwrap();
+        let create = Body::CreateSession(CreateSession {
+            session_id: "s".into(),
+            metadata: Default::default(),
+            ttl_ms: 1_000_000,
+            config: Default::default(),
+            subject: String::new(),
+        });
+        let delete = Body::DeleteSession(DeleteSession {
+            session_id: "s".into(),
+            force: false,
+        });
+        let commands = [create, delete].map(|body| Command {
+            origin: Origin::default(),
+            body,
+        });
+        let entries = (1..=60).map(|index| ApplyEntry {
+            id: EntryId { term: 1, index },
+            payload: EntryPayload::Proposal(Proposal {
+                time_ms: index,
+                version: 1,
+                limits: Limits::default(),
+                commands: commands.iter().cycle().take(200).cloned().collect(),
+            }),
+        });
+        state.apply(entries.collect()).unwrap();
+        assert_eq!(state.head().position, 12_000);
+        state
+    }
+
+    #[test]
+    fn a_search_without_matches_stops_at_its_limit_and_can_continue() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = log(dir.path());
+        for (session_id, expected) in [("", vec![2_000]), ("s", vec![8_000, 4_000])] {
+            let mut request = ReadEventsRequest {
+                session_id: session_id.into(),
+                filter: Some(EventFilter {
+                    principal: "nobody".into(),
+                    ..EventFilter::default()
+                }),
+                ..ReadEventsRequest::default()
+            };
+            let mut stops = Vec::new();
+            while let Some(next) = search(&state, request.clone()).unwrap().next {
+                stops.push(next);
+                request.to_position = next;
+            }
+            assert_eq!(stops, expected, "session {session_id:?}");
+        }
+    }
+}

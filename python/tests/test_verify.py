@@ -20,10 +20,8 @@ from snakepit.verify._fault import Fault, Unusable
 from snakepit.verify._reals import Real
 from snakepit.verify._schema import EVENT, MESSAGES
 from snakepit.verify._tree import Tree
-from tests.test_verify_samples import (
-    KINDS,
+from tests.verify_exports import (
     ORIGIN,
-    SAMPLES,
     SIGNER,
     Export,
     Signer,
@@ -33,8 +31,8 @@ from tests.test_verify_samples import (
     format_line,
     merkle_root,
     update_digest,
-    value_sample,
 )
+from tests.verify_samples import KINDS, SAMPLES, value_sample
 
 # Leaves and roots of the reference implementation of RFC 6962.
 LEAVES = [

@@ -15,7 +15,8 @@ import pytest
 
 from snakepit.verify import _parquet
 from snakepit.verify._fault import Fault, Unusable
-from tests.test_verify_samples import ORIGIN, SAMPLES, Export, check, export, format_time, update_digest
+from tests.verify_exports import ORIGIN, Export, check, export, format_time, update_digest
+from tests.verify_samples import SAMPLES
 
 EARLIER = Path(__file__).parents[2] / "cluster-tests" / "earlier"
 CAUSES = ("request", "call", "tool", "worker", "node")

@@ -15,9 +15,8 @@ from typing import Any
 
 from snakepit._proto import events_v1_pb2 as pb
 from snakepit.verify._fault import Fault
-from tests.test_verify_samples import (
+from tests.verify_exports import (
     ORIGIN,
-    SAMPLES,
     SIGNER,
     Export,
     Signer,
@@ -28,6 +27,7 @@ from tests.test_verify_samples import (
     merkle_root,
     update_digest,
 )
+from tests.verify_samples import SAMPLES
 
 MUTATIONS = 10_000
 EVENTS = 12

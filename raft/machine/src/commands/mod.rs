@@ -189,7 +189,7 @@ macro_rules! commands {
 //
 //        session rename_session::RenameSession,
 //
-// 3. Add an example to `storage/src/codec/golden_tests.rs`, and write its golden file.
+// 3. Add an example to `storage/src/codec/golden_tests/commands.rs`, and write its golden file.
 //
 // Until all members have this version, the proposer refuses the command with `ProposeError::Unsupported`.
 commands! {

@@ -1,6 +1,6 @@
 use snakepit_machine::*;
 
-use super::{pool_and_call_commands, reads};
+use super::commands::{pool_and_call_commands, reads};
 
 fn change(name: &str, action: ChangeAction) -> VariableChange {
     VariableChange {

@@ -10,6 +10,7 @@ use snakepit_evidence::{filter, selection};
 use snakepit_machine::Event;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::{Backup, DataDir, StateStore};
+use tokio::task::JoinHandle;
 
 use super::moment::time_ms;
 use crate::{CliError, Context, Result, failed};
@@ -142,27 +143,42 @@ pub(crate) fn online(events: EventStream) -> Events {
     Box::pin(events.map(|event| event.map_err(CliError::from)))
 }
 
-/// Events of a stopped node or a backup.
+/// Events of a stopped node or a backup. Another thread reads the next batch while the caller handles this one.
 ///
 /// # Errors
 ///
 /// If the filter is invalid.
 pub(crate) fn offline(log: impl EventLog + Send + 'static, query: EventQuery) -> Result<Events> {
-    let mut selection = selection::Selection::new(query.into()).map_err(CliError::usage)?;
-    let mut has_failed = false;
-    let batches = std::iter::from_fn(move || {
-        if has_failed {
-            return None;
-        }
-        Some(match selection.read(&log).transpose()? {
-            Ok(events) => events.into_iter().map(|event| Ok(stored(event))).collect(),
-            Err(error) => {
-                has_failed = true;
-                vec![Err(CliError::failed(error))]
-            }
+    let selection = selection::Selection::new(query.into()).map_err(CliError::usage)?;
+    let batches = stream::once(async move {
+        stream::unfold(Some(read_batch(log, selection)), |reading| async move {
+            let (log, selection, batch) = reading?
+                .await
+                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            Some(match batch.transpose()? {
+                Ok(events) => {
+                    let next = read_batch(log, selection);
+                    let events = events.into_iter().map(|event| Ok(stored(event)));
+                    (events.collect(), Some(next))
+                }
+                Err(error) => (vec![Err(CliError::failed(error))], None),
+            })
         })
     });
-    Ok(Box::pin(stream::iter(batches.flatten())))
+    Ok(Box::pin(batches.flatten().flat_map(stream::iter)))
+}
+
+/// The next events; `None` at the end.
+type Batch = std::io::Result<Option<Vec<snakepit_storage::StoredEvent>>>;
+
+fn read_batch<L: EventLog + Send + 'static>(
+    log: L,
+    mut selection: selection::Selection,
+) -> JoinHandle<(L, selection::Selection, Batch)> {
+    tokio::task::spawn_blocking(move || {
+        let batch = selection.read(&log);
+        (log, selection, batch)
+    })
 }
 
 fn stored(event: snakepit_storage::StoredEvent) -> StoredEvent {

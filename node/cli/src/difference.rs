@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
+use snakepit_evidence::format::{first_chars, fits, last_chars};
 
 use crate::output::{Cell, Tone};
 
@@ -36,7 +37,9 @@ pub(crate) fn parts(before: &Json, after: &Json) -> [String; 2] {
             }
             changes.map(|changes| changes.join(", "))
         }
-        (Json::String(before), Json::String(after)) => text(before, after),
+        (Json::String(before), Json::String(after)) => {
+            [excerpt(before, after), excerpt(after, before)]
+        }
         _ => [before.to_string(), after.to_string()],
     }
 }
@@ -46,6 +49,9 @@ pub(crate) fn parts(before: &Json, after: &Json) -> [String; 2] {
 pub(crate) fn summary(before: &Json, after: &Json) -> Option<String> {
     if before == after || (is_short(before) && is_short(after)) {
         return None;
+    }
+    if let (Json::String(before), Json::String(after)) = (before, after) {
+        return Some(excerpt(after, before));
     }
     let [removed, added] = parts(before, after);
     Some(if added.is_empty() { removed } else { added })
@@ -60,7 +66,8 @@ pub(crate) fn cell(before: &Json, after: &Json) -> Cell {
 }
 
 pub(crate) fn is_short(value: &Json) -> bool {
-    value.to_string().chars().nth(SHORT_CHARS).is_none()
+    value.as_str().is_none_or(|text| fits(text, SHORT_CHARS))
+        && fits(&value.to_string(), SHORT_CHARS)
 }
 
 /// The items between the equal ones at the beginning and at the end.
@@ -89,23 +96,26 @@ fn items(before: &[Json], after: &[Json]) -> [String; 2] {
     ]
 }
 
-/// The characters between the equal ones at the beginning and at the end, with a little context.
-fn text(before: &str, after: &str) -> [String; 2] {
-    let [before, after] = [before, after].map(|text| text.chars().collect::<Vec<_>>());
-    let (head, tail) = equal_ends(&before, &after);
-    let (start, end) = (
-        head.saturating_sub(CONTEXT_CHARS),
-        tail.saturating_sub(CONTEXT_CHARS),
-    );
-    [before, after].map(|text| {
-        let part: String = text[start..text.len() - end].iter().collect();
-        let [before, after] = [start, end].map(|left_out| if left_out > 0 { "…" } else { "" });
-        format!("{before}{}{after}", Json::String(part))
-    })
+/// The part of `text` that differs from `other`, with a little context.
+fn excerpt(text: &str, other: &str) -> String {
+    let head = equal_bytes(text.chars(), other.chars());
+    let tail = equal_bytes(text[head..].chars().rev(), other[head..].chars().rev());
+    let (start, end) = (head, text.len() - tail);
+    let start = start - last_chars(&text[..start], CONTEXT_CHARS).len();
+    let end = end + first_chars(&text[end..], CONTEXT_CHARS).len();
+    let [before, after] = [start > 0, end < text.len()].map(|is_cut| if is_cut { "…" } else { "" });
+    let quoted = serde_json::to_string(&text[start..end]).unwrap_or_default();
+    [before, &quoted, after].concat()
+}
+
+/// The size of the equal characters with which two texts begin.
+fn equal_bytes(one: impl Iterator<Item = char>, other: impl Iterator<Item = char>) -> usize {
+    let equal = one.zip(other).take_while(|(one, other)| one == other);
+    equal.map(|(char, _)| char.len_utf8()).sum()
 }
 
 /// The numbers of equal items at the beginning and at the end. They do not overlap.
-fn equal_ends<T: PartialEq>(before: &[T], after: &[T]) -> (usize, usize) {
+fn equal_ends(before: &[Json], after: &[Json]) -> (usize, usize) {
     let pairs = before.iter().zip(after);
     let head = pairs.take_while(|(before, after)| before == after).count();
     let rest = before[head..].iter().rev().zip(after[head..].iter().rev());
@@ -141,6 +151,16 @@ mod tests {
         );
         assert_eq!(parts(&json!(1), &json!([1])), ["1", "[1]"]);
         assert_eq!(parts(&json!([1, 1]), &json!([1, 1, 1])), ["", "+ 1"]);
+    }
+
+    #[test]
+    fn texts_are_compared_by_characters() {
+        // The encodings of both letters begin with the same byte.
+        let text = |word: &str| json!(format!("{}{word}{}", "€".repeat(9), "🐍".repeat(8)));
+        let shown = |word: &str| format!("…\"{}{word}{}\"", "€".repeat(8), "🐍".repeat(8));
+        assert_eq!(parts(&text("é"), &text("è")), [shown("é"), shown("è")]);
+        assert_eq!(parts(&json!("éé"), &json!("ééé")), ["\"éé\"", "\"ééé\""]);
+        assert_eq!(parts(&json!(""), &json!("\n")), ["\"\"", "\"\\n\""]);
     }
 
     #[test]

@@ -17,12 +17,17 @@ pub const HEADERS: [&str; 7] = [
 
 /// An event as cells of a table.
 pub fn row(event: &Event) -> [String; 7] {
+    row_with(event, payload::change(&event.payload))
+}
+
+/// The same with another text for the change.
+pub fn row_with(event: &Event, change: String) -> [String; 7] {
     [
         event.position.to_string(),
         time(event.time_ms),
         event.session_id.clone(),
         event.payload.name().to_owned(),
-        payload::change(&event.payload),
+        change,
         who(&event.principal),
         cause(&event.cause),
     ]

@@ -56,24 +56,43 @@ pub fn human_ms(ms: u64) -> String {
 
 /// Truncate text to at most `chars_max` characters. Truncated text ends with `…`.
 pub fn cut(text: &str, chars_max: usize) -> String {
-    let offset = |char: usize| text.char_indices().nth(char).map(|(offset, _)| offset);
-    match offset(chars_max).and_then(|_| offset(chars_max.saturating_sub(1))) {
-        None => text.to_owned(),
-        Some(end) => format!("{}…", &text[..end]),
+    match fits(text, chars_max) {
+        true => text.to_owned(),
+        false => [first_chars(text, chars_max.saturating_sub(1)), "…"].concat(),
     }
 }
 
 /// Shorten a text to `chars_max` characters, including an ellipsis in its middle.
 pub fn cut_middle(text: &str, chars_max: usize) -> String {
-    let count = text.chars().count();
-    if count <= chars_max {
+    if fits(text, chars_max) {
         return text.to_owned();
     }
     let head = chars_max / 2;
     let tail = chars_max.saturating_sub(head + 1);
-    let start: String = text.chars().take(head).collect();
-    let end: String = text.chars().skip(count - tail).collect();
-    format!("{start}…{end}")
+    [first_chars(text, head), "…", last_chars(text, tail)].concat()
+}
+
+/// Whether a text has at most `chars_max` characters.
+pub fn fits(text: &str, chars_max: usize) -> bool {
+    text.len() <= chars_max || text.chars().nth(chars_max).is_none()
+}
+
+/// The first `count` characters, or the whole text if it has fewer.
+pub fn first_chars(text: &str, count: usize) -> &str {
+    let mut rest = text.chars();
+    if let Some(last) = count.checked_sub(1) {
+        rest.nth(last);
+    }
+    &text[..text.len() - rest.as_str().len()]
+}
+
+/// The last `count` characters, or the whole text if it has fewer.
+pub fn last_chars(text: &str, count: usize) -> &str {
+    let mut rest = text.chars();
+    if let Some(last) = count.checked_sub(1) {
+        rest.nth_back(last);
+    }
+    &text[rest.as_str().len()..]
 }
 
 #[cfg(test)]
@@ -91,6 +110,21 @@ mod tests {
         );
         assert_eq!(cut_middle("abcdef", 6), "abcdef");
         assert_eq!(cut_middle("abcdefg", 6), "abc…fg");
+    }
+
+    #[test]
+    fn texts_are_cut_between_characters() {
+        let text = "äb€d🐍f";
+        let lengths = [0, 1, 2, 5, 6, 7];
+        assert_eq!(
+            lengths.map(|length| cut(text, length)),
+            ["…", "…", "ä…", "äb€d…", text, text]
+        );
+        assert_eq!(
+            lengths.map(|length| cut_middle(text, length)),
+            ["…", "…", "ä…", "äb…🐍f", text, text]
+        );
+        assert_eq!([first_chars(text, 9), last_chars(text, 9)], [text, text]);
     }
 
     #[test]

@@ -3,63 +3,78 @@
 use std::collections::HashMap;
 
 use snakepit_client::StoredEvent;
-use snakepit_machine::Event;
+use snakepit_machine::{Event, Value};
 
 use super::blame::variable;
 use super::source::decode;
-use crate::difference;
+use crate::{Result, difference};
 
 /// Smaller events have short values, which tables show completely.
 const EVENT_BYTES_MIN: usize = 160;
-/// Maximum size of the remembered events. After that, they are forgotten, and tables show whole values again.
+/// Maximum size of the events whose values are remembered. After that, they are forgotten, and tables show whole values
+/// again.
 const BYTES_MAX: usize = 256 << 20;
 
-/// An event, and the previous one that wrote the same variable if both have a long value.
-#[derive(Clone, Debug, Default)]
+/// An event, and the value that it has replaced if both values are long.
+#[derive(Debug)]
 pub(super) struct Compared {
-    pub stored: StoredEvent,
-    previous: Option<StoredEvent>,
+    pub event: Event,
+    previous: Option<Value>,
 }
 
-/// The last event of each variable that has a long value.
+#[derive(Debug)]
+struct Remembered {
+    value: Value,
+    version: u64,
+    event_bytes: usize,
+}
+
+/// The variables whose last value is long, by session and name.
 #[derive(Debug, Default)]
 pub(super) struct LongValues {
-    events: HashMap<(String, String), StoredEvent>,
+    values: HashMap<(String, String), Remembered>,
     bytes: usize,
 }
 
 impl LongValues {
-    /// Find the previous event of the variable that this event writes, and remember this one.
-    pub fn compare(&mut self, stored: StoredEvent) -> Compared {
-        let mut previous = None;
-        if stored.event.len() >= EVENT_BYTES_MIN
-            // An event that cannot be read is an error when it is printed.
-            && let Ok(event) = decode(&stored)
-            && let (name, _, Some(_)) = variable(&event.payload)
-        {
-            self.bytes += stored.event.len();
-            if self.bytes > BYTES_MAX {
-                self.events.clear();
-                self.bytes = stored.event.len();
+    /// Decode an event, find the value that it has replaced, and remember its own.
+    pub fn compare(&mut self, stored: &StoredEvent) -> Result<Compared> {
+        let event = decode(stored)?;
+        let previous = self.replace(&event, stored.event.len());
+        Ok(Compared { event, previous })
+    }
+
+    fn replace(&mut self, event: &Event, event_bytes: usize) -> Option<Value> {
+        let (name, version, value) = variable(&event.payload);
+        let key = || (event.session_id.clone(), name.to_owned());
+        let Some(value) = value.filter(|_| event_bytes >= EVENT_BYTES_MIN) else {
+            if !self.values.is_empty() {
+                self.bytes -= self.values.remove(&key())?.event_bytes;
             }
-            let key = (event.session_id.clone(), name.to_owned());
-            previous = self.events.insert(key, stored.clone());
-            self.bytes -= previous.as_ref().map_or(0, |previous| previous.event.len());
+            return None;
+        };
+        self.bytes += event_bytes;
+        if self.bytes > BYTES_MAX {
+            self.values.clear();
+            self.bytes = event_bytes;
         }
-        Compared { stored, previous }
+        let current = Remembered {
+            value: value.clone(),
+            version,
+            event_bytes,
+        };
+        let previous = self.values.insert(key(), current)?;
+        self.bytes -= previous.event_bytes;
+        // A filter can hide versions. Their changes must not look like those of this event's author.
+        (previous.version + 1 == version).then_some(previous.value)
     }
 }
 
 impl Compared {
-    /// What has changed in a long value, such as `chat: + "hello" (v7)`. `event` is the decoded event.
-    pub fn change(&self, event: &Event) -> Option<String> {
-        let previous = decode(self.previous.as_ref()?).ok()?;
-        let ((_, _, Some(before)), (name, version, Some(after))) =
-            (variable(&previous.payload), variable(&event.payload))
-        else {
-            return None;
-        };
-        let [before, after] = [before, after].map(snakepit_evidence::value_json);
+    /// What has changed in a long value, such as `chat: + "hello" (v7)`.
+    pub fn change(&self) -> Option<String> {
+        let (name, version, value) = variable(&self.event.payload);
+        let [before, after] = [self.previous.as_ref()?, value?].map(snakepit_evidence::value_json);
         let change = difference::summary(&before, &after)?;
         Some(format!("{name}: {change} (v{version})"))
     }
@@ -67,18 +82,18 @@ impl Compared {
 
 #[cfg(test)]
 mod tests {
-    use snakepit_machine::{Payload, Value, stored};
+    use snakepit_machine::{Payload, stored};
 
     use super::*;
 
-    fn event(session: &str, items: usize) -> StoredEvent {
+    fn event(session: &str, version: u64, items: usize) -> StoredEvent {
         let items: Vec<_> = (0..items)
             .map(|number| format!("message {number}"))
             .collect();
         let payload = Payload::VariableSet(stored::VariableSet {
             name: "chat".into(),
             value: Some(Value::List(serde_json::json!(items).to_string())),
-            version: 7,
+            version,
             ..Default::default()
         });
         let event = Event {
@@ -100,16 +115,33 @@ mod tests {
         }
     }
 
+    /// The changes of events, which are given by session, version and number of items.
+    fn changes<const N: usize>(events: [(&str, u64, usize); N]) -> [String; N] {
+        let mut values = LongValues::default();
+        events.map(|(session, version, items)| {
+            let compared = values.compare(&event(session, version, items)).unwrap();
+            compared.change().unwrap_or_default()
+        })
+    }
+
     #[test]
     fn the_previous_value_of_the_same_variable_is_compared() {
-        let mut values = LongValues::default();
-        let mut change = |session: &str, items| {
-            let compared = values.compare(event(session, items));
-            compared.change(&decode(&compared.stored).unwrap())
-        };
-        assert_eq!(change("a", 50), None);
-        assert_eq!(change("b", 90), None);
-        assert_eq!(change("a", 51).unwrap(), "chat: + \"message 50\" (v7)");
-        assert_eq!(change("a", 1), None, "short values are shown completely");
+        assert_eq!(
+            changes([("a", 6, 50), ("b", 6, 90), ("a", 7, 51), ("a", 8, 1)]),
+            ["", "", "chat: + \"message 50\" (v7)", ""]
+        );
+    }
+
+    #[test]
+    fn an_older_value_is_never_compared() {
+        let short_between = [("a", 1, 50), ("a", 2, 1), ("a", 3, 51)];
+        assert_eq!(changes(short_between), ["", "", ""]);
+        let registered_again = [("a", 1, 50), ("a", 1, 1), ("a", 2, 51)];
+        assert_eq!(changes(registered_again), ["", "", ""]);
+        let hidden_by_a_filter = [("a", 1, 50), ("a", 3, 52), ("a", 4, 53)];
+        assert_eq!(
+            changes(hidden_by_a_filter),
+            ["", "", "chat: + \"message 52\" (v4)"]
+        );
     }
 }

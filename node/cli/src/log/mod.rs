@@ -17,7 +17,7 @@ mod verify;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::StreamExt as _;
 use snakepit_client::EventQuery;
 use snakepit_evidence::event::{self, EventJson};
 use snakepit_evidence::format::cut_middle;
@@ -158,18 +158,17 @@ async fn print_events(context: &Context, events: Events) -> Result {
     }
     let is_wide = context.globals.wide;
     let mut values = LongValues::default();
-    let events = events.map_ok(move |stored| values.compare(stored));
-    let row = move |compared: &_| row(compared, is_wide);
+    let events = events.map(move |stored| values.compare(&stored?));
+    let row = move |compared: &_| Ok(row(compared, is_wide));
     printing::table(event::HEADERS, flexible(is_wide), events, row).await
 }
 
 /// The cells of an event. Without --wide, the time has no milliseconds, and the cause is only the tool.
-fn row(compared: &Compared, is_wide: bool) -> Result<[String; 7]> {
-    let event = &decode(&compared.stored)?;
-    let [position, time, session, kind, change, who, cause] = event::row(event);
-    let change = match compared.change(event) {
-        Some(change) => cut_middle(&change, CHANGE_CHARS),
-        None => change,
+fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
+    let event = &compared.event;
+    let [position, time, session, kind, change, who, cause] = match compared.change() {
+        Some(change) => event::row_with(event, cut_middle(&change, CHANGE_CHARS)),
+        None => event::row(event),
     };
     let (time, cause) = match is_wide {
         true => (time, cause),
@@ -179,7 +178,7 @@ fn row(compared: &Compared, is_wide: bool) -> Result<[String; 7]> {
             format!("tool {}", event.cause.tool),
         ),
     };
-    Ok([position, time, session, kind, change, who, cause])
+    [position, time, session, kind, change, who, cause]
 }
 
 /// The column that is shortened if the table is too wide.

@@ -54,7 +54,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     } else {
         let is_wide = context.globals.wide;
         let mut values = LongValues::default();
-        let rows = events.map(|stored| row(&values.compare(stored?), is_wide));
+        let rows = events.map(|stored| Ok(row(&values.compare(&stored?)?, is_wide)));
         columns::follow(event::HEADERS.to_vec(), flexible(is_wide), rows).await
     };
     if let Some(next) = next {

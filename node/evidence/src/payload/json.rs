@@ -174,5 +174,8 @@ fn document(text: &str) -> Json {
 
 /// A value as JSON.
 pub fn value_json(value: &Value) -> Json {
-    json::read(&values::to_json_text(value)).unwrap_or(Json::Null)
+    match value {
+        Value::String(text) => Json::String(text.clone()),
+        _ => json::read(&values::to_json_text(value)).unwrap_or(Json::Null),
+    }
 }

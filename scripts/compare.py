@@ -2,25 +2,29 @@
 
 usage: .venv/bin/python scripts/compare.py [--rounds N] [--op set,get] … VARIANT VARIANT …
 
-A variant is NAME=BINARY[,VARIABLE=VALUE…]. The variables are passed to the nodes and their workers, for
-example `direct=target/release/snakepit,SNAKEPIT_LISTEN__BATCH_RESPONSES=false`. The first variant is the
-reference. The load always comes from the first binary. SNAKEPIT_NODE__KEY=FILE encrypts all connections.
+A variant is NAME=BINARY[,VARIABLE=VALUE…]. The variables are passed to the nodes, for example
+`direct=target/release/snakepit,SNAKEPIT_LISTEN__BATCH_RESPONSES=false`. Workers do not inherit SNAKEPIT_*
+variables; env.VARIABLE=VALUE sets one for them. SNAKEPIT_NODE__KEY=FILE encrypts all connections. The first
+variant is the reference. The load always comes from the first binary.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import math
 import subprocess
 import sys
 from collections import defaultdict
 from contextlib import ExitStack
 from itertools import product
+from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from snakepit import LocalCluster
+
+from bench_lib.ratios import ratio
 
 
 class Variant(NamedTuple):
@@ -38,6 +42,23 @@ def variant(text: str) -> Variant:
     return Variant(name, binary, dict(variable.split("=", 1) for variable in variables))
 
 
+def start(variant: Variant, adapter: str, running: ExitStack) -> LocalCluster:
+    """Start three nodes that run until `running` is closed."""
+    folder = running.enter_context(TemporaryDirectory(prefix="snakepit-"))
+    of_workers = {name: value for name, value in variant.environment.items() if name.startswith("env.")}
+    environment = dict(variant.environment.items() - of_workers.items())
+    cluster = LocalCluster(3, binary=variant.binary, dir=folder, adapter=adapter, environment=environment)
+    running.enter_context(cluster)
+    if adapter and of_workers:
+        lines = [f"{name} = {json.dumps(value)}\n" for name, value in of_workers.items()]
+        cluster.stop()
+        # The pool is the last table of each file.
+        for path in Path(folder).glob("node-*/node.toml"):
+            path.write_text("".join([path.read_text(), "\n", *lines]))
+        cluster.start()
+    return cluster
+
+
 def rates(load: list[str], variant: Variant, cluster: LocalCluster) -> dict[str, float]:
     """Run the load once. Returns the operations per second of each measurement."""
     target = ["--endpoints", ",".join(cluster.endpoints)]
@@ -45,16 +66,6 @@ def rates(load: list[str], variant: Variant, cluster: LocalCluster) -> dict[str,
         target += ["--node-key", key]
     output = subprocess.run([*load, *target], check=True, capture_output=True).stdout
     return {f"{run['op']}, {run['clients']} clients": run["operations_per_s"] for run in json.loads(output)}
-
-
-def ratio(values: list[float], references: list[float]) -> str:
-    """The median of the ratios within each round, with its confidence interval of 95 %.
-
-    In some rounds, the speed of a virtual machine changes by half. This would blur a mean.
-    """
-    ratios = sorted(value / reference for value, reference in zip(values, references, strict=True))
-    outside = max(0, math.floor(len(ratios) / 2 - 0.98 * math.sqrt(len(ratios))) - 1)
-    return f"{median(ratios):.3f} ({ratios[outside]:.3f} to {ratios[-1 - outside]:.3f})"
 
 
 def main() -> None:
@@ -73,10 +84,7 @@ def main() -> None:
     adapter = "snakepit.demo.showcase" if "call" in options.op else ""
     results: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     with ExitStack() as running:
-        clusters = []
-        for each in options.variants:
-            cluster = LocalCluster(3, binary=each.binary, adapter=adapter, environment=each.environment)
-            clusters.append((each, running.enter_context(cluster)))
+        clusters = [(each, start(each, adapter, running)) for each in options.variants]
         cells = product(range(options.rounds), options.op.split(","), options.clients.split(","))
         for turn, op, clients in cells:
             # The speed of a machine changes within seconds, so the variants follow each other closely. A

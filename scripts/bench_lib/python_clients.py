@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from bench_lib import processes
 from bench_lib.cells import Cell
+from bench_lib.ratios import ratio
 from bench_lib.ray import Ray
 from bench_lib.redis import Redis
 from bench_lib.report import Results
@@ -83,7 +84,7 @@ def measure(binary: Path, flags: argparse.Namespace, results: Results) -> None:
 def table(results: Results, flags: argparse.Namespace) -> list[str]:
     """Return the medians. A ratio is the median of the ratios within each round."""
     lines = [
-        "| op | callers | client | op/s | speedup of snakepit (range) | client's CPU time | p50 | p99 |",
+        "| op | callers | client | op/s | speedup of snakepit (95 % interval) | client's CPU time | p50 | p99 |",
         "|---|---|---|---|---|---|---|---|",
     ]
     names = dict.fromkeys([REFERENCE, *(run["system"] for run in results.runs)])
@@ -136,9 +137,8 @@ def _checkout(commit: str, folder: Path) -> Path:
 
 
 def _speedup(ours: list[dict[str, Any]], theirs: list[dict[str, Any]]) -> str:
-    pairs = ((a["operations_per_s"], b["operations_per_s"]) for a, b in zip(ours, theirs, strict=False))
-    ratios = [a / b for a, b in pairs if b]
-    return f"{statistics.median(ratios):.2f} x ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else "-"
+    values, references = ([result["operations_per_s"] for result in rounds] for rounds in (ours, theirs))
+    return ratio(values, references)
 
 
 def _median(rounds: list[dict[str, Any]], key: str) -> float:

@@ -22,9 +22,8 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from snakepit import LocalCluster
-
 from bench_lib.ratios import ratio
+from snakepit import LocalCluster
 
 
 class Variant(NamedTuple):

@@ -50,6 +50,7 @@ pub(crate) fn summary(before: &Json, after: &Json) -> Option<String> {
     if before == after || (is_short(before) && is_short(after)) {
         return None;
     }
+    // The excerpt of a text is never empty, so that of the old text is not needed.
     if let (Json::String(before), Json::String(after)) = (before, after) {
         return Some(excerpt(after, before));
     }
@@ -66,6 +67,7 @@ pub(crate) fn cell(before: &Json, after: &Json) -> Cell {
 }
 
 pub(crate) fn is_short(value: &Json) -> bool {
+    // The first check saves the conversion of a long text to JSON.
     value.as_str().is_none_or(|text| fits(text, SHORT_CHARS))
         && fits(&value.to_string(), SHORT_CHARS)
 }

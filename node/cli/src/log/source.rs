@@ -150,6 +150,7 @@ pub(crate) fn online(events: EventStream) -> Events {
 /// If the filter is invalid.
 pub(crate) fn offline(log: impl EventLog + Send + 'static, query: EventQuery) -> Result<Events> {
     let selection = selection::Selection::new(query.into()).map_err(CliError::usage)?;
+    // Reading begins only when the caller asks for the first event.
     let batches = stream::once(async move {
         stream::unfold(Some(read_batch(log, selection)), |reading| async move {
             let (log, selection, batch) = reading?

@@ -84,7 +84,7 @@ def measure(binary: Path, flags: argparse.Namespace, results: Results) -> None:
 def table(results: Results, flags: argparse.Namespace) -> list[str]:
     """Return the medians. A ratio is the median of the ratios within each round."""
     lines = [
-        "| op | callers | client | op/s | speedup of snakepit (95 % CI) | client's CPU time | p50 | p99 |",
+        "| op | callers | client | op/s | speedup of snakepit (interval) | client's CPU time | p50 | p99 |",
         "|---|---|---|---|---|---|---|---|",
     ]
     names = dict.fromkeys([REFERENCE, *(run["system"] for run in results.runs)])

@@ -11,7 +11,7 @@ from typing import Final
 
 import grpc
 
-from snakepit import _status
+from snakepit import _installation, _status
 from snakepit.errors import Unavailable
 
 # A node opens its ports when its process starts. So if they refuse connections for this long, no node is
@@ -42,7 +42,7 @@ class Absence:
                 return
             raise Unavailable(
                 f"no cluster runs here: nothing listens at {', '.join(self._targets)}",
-                hint="start one with `snakepit cluster up`",
+                hint=_installation.how_to_start_a_cluster(),
             ) from error
 
 

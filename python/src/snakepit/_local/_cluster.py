@@ -32,9 +32,9 @@ class LocalCluster:
     All its processes end when this process ends, for any reason. The `workers` of each node serve `adapter`:
     a path, a module or a class. Without an adapter there are no workers. Workers can import what this process
     can import. `dir` keeps the data for the next start; the default is a temporary folder. `binary` is the
-    program `snakepit`; the default is SNAKEPIT_BIN, or the program on the path. If `base_port` is 0, free
-    ports are chosen. `environment` is passed to the nodes and their workers, and can contain settings of the
-    nodes, such as SNAKEPIT_LIMITS__SESSIONS_MAX.
+    program `snakepit`; the default is SNAKEPIT_BIN, the program of this Python environment, or the one on the
+    path. If `base_port` is 0, free ports are chosen. `environment` is passed to the nodes and their workers,
+    and can contain settings of the nodes, such as SNAKEPIT_LIMITS__SESSIONS_MAX.
     """
 
     def __init__(

@@ -9,7 +9,6 @@ import select
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -17,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from snakepit import _importing
+from snakepit import _importing, _installation
 from snakepit._local import _keeper, _ports
 from snakepit.errors import Invalid, Refused, Unavailable
 
@@ -211,15 +210,11 @@ def binary(given: str) -> str:
 
     Raises Invalid if there is none.
     """
-    name = given or os.environ.get("SNAKEPIT_BIN", "")
-    own_path = str(Path(sysconfig.get_path("scripts"), "snakepit"))
-    program = shutil.which(name) if name else shutil.which(own_path) or shutil.which("snakepit")
-    if program is None:
-        raise Invalid(
-            f"there is no program {name or 'snakepit'}",
-            hint="install the wheels that scripts/package builds, give binary=, or set SNAKEPIT_BIN",
-        )
-    return str(Path(program).resolve())
+    if program := _installation.find_program(given):
+        return str(Path(program).resolve())
+    if name := given or os.environ.get("SNAKEPIT_BIN", ""):
+        raise Invalid(f"there is no program {name}", hint=f"correct {'binary=' if given else 'SNAKEPIT_BIN'}")
+    raise Invalid("there is no program snakepit", hint=_installation.how_to_get_the_program())
 
 
 def _environment(program: str, extra: Mapping[str, str]) -> dict[str, str]:

@@ -3,7 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Iterator
+from typing import Final
+
+# The same as in pyproject.toml. Hints name these packages, because no index has this one with its extras.
+REQUIREMENTS: Final = {
+    "fastmcp": ("fastmcp>=4.2,<5", "py-key-value-aio>=0.5,<1"),
+    "google-adk": ("google-adk>=2.17,<3",),
+    "langgraph": ("langgraph>=1.3,<2", "langgraph-checkpoint>=4.4,<5"),
+    "openai-agents": ("openai-agents>=0.28,<1",),
+}
 
 
 @contextlib.contextmanager
@@ -12,5 +22,5 @@ def needs_extra(extra: str) -> Iterator[None]:
     try:
         yield
     except ImportError as error:
-        error.add_note(f"hint: install the framework with: pip install 'snakepit-cluster[{extra}]'")
+        error.add_note(f"hint: install the framework with: pip install {shlex.join(REQUIREMENTS[extra])}")
         raise

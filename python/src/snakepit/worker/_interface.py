@@ -37,7 +37,7 @@ def interface_of(host: Host) -> Interface:
         return interface
     raise Invalid(
         f"{host.name} expects a context object, and no installed package provides one",
-        hint="install the wheel snakepit_cluster again",
+        hint="uninstall snakepit-cluster, and install it again from its repository or its wheel",
     )
 
 

@@ -135,9 +135,9 @@ class Tools:
             raise TimeoutError("over")
 
         previous_handler = signal.signal(signal.SIGALRM, ring)
-        signal.setitimer(signal.ITIMER_REAL, 0.05)
         try:
-            time.sleep(5)
+            signal.setitimer(signal.ITIMER_REAL, 0.05)
+            time.sleep(600)
         except TimeoutError as error:
             return str(error)
         finally:
@@ -145,14 +145,14 @@ class Tools:
         return "no limit"
 
     @tool
-    def late_alarm(self) -> None:
-        """Set an alarm whose handler raises after the call."""
+    def late_alarm(self, rung: str) -> None:
+        """Leave a handler that raises. The test sends the alarm, so that it never rings during a call."""
 
         def ring(number: int, frame: FrameType | None) -> None:
+            Path(rung).touch()
             raise TimeoutError("nobody waits")
 
         signal.signal(signal.SIGALRM, ring)
-        signal.setitimer(signal.ITIMER_REAL, 0.05)
 
     @tool
     def break_runtime(self) -> None:

@@ -85,7 +85,7 @@ def change(session: Transaction) -> None:
 @tool
 async def change_slowly(session: AsyncTransaction) -> None:
     session["x"] = 1
-    await asyncio.sleep(60)
+    await asyncio.sleep(600)
 
 
 @tool
@@ -94,7 +94,7 @@ def leave_thread(session: Transaction) -> None:
     session["x"] = 1
 
     def work() -> None:
-        ENDED.wait(10)
+        ENDED.wait(60)
         try:
             session["y"] = 1
         except errors.Refused as error:
@@ -110,7 +110,7 @@ ENDED, WRITTEN = threading.Event(), threading.Event()
 @tool
 def end_thread() -> list[str]:
     ENDED.set()
-    WRITTEN.wait(10)
+    WRITTEN.wait(60)
     return RAN
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,15 +14,34 @@ from hypothesis import HealthCheck, settings
 
 import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
+from snakepit._local import _ports
+from tests import skips
 from tests.fake_bridge import FakeBridge
 from tests.fake_node import FakeNode, Link
 from tests.mcp_node import snakepit
+from tests.waiting import Gate
 
 # Tests must not fail on a slow machine, and a failure must print how to repeat it.
 settings.register_profile(
     "snakepit", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("snakepit")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    skips.guard(config)
+
+
+@pytest.fixture
+def reserve_port() -> Iterator[Callable[[], int]]:
+    """Gives ports for other processes, which no other test gets meanwhile. Each can be the base of a node."""
+    with contextlib.ExitStack() as reservations:
+        yield lambda: _ports.reserve_base(1, reservations)
+
+
+@pytest.fixture
+def gate(tmp_path: Path) -> Gate:
+    return Gate(tmp_path / "gate")
 
 
 @pytest.fixture(scope="session")

@@ -21,8 +21,7 @@ from snakepit import _values
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_bridge import FakeBridge
-
-WAIT_S = 10.0
+from tests.waiting import FOREVER_MS, WAIT_S
 
 
 class Link:
@@ -103,6 +102,20 @@ class Link:
     def wait(self, condition: Callable[[], Any], seconds: float = WAIT_S) -> bool:
         with self.changed:
             return bool(self.changed.wait_for(condition, seconds))
+
+    def runs(self, count: int = 1) -> bool:
+        """Wait until a new heartbeat says that this number of calls is running."""
+        seen = len(self.messages)
+        return self.wait(lambda: any(m.heartbeat.running == count for m in self.messages[seen:]))
+
+    def beats(self, count: int) -> bool:
+        """Wait for this number of new heartbeats."""
+        last = self.heartbeats + count
+        return self.wait(lambda: self.heartbeats >= last)
+
+    def synchronize(self) -> None:
+        """Wait until the worker has read all earlier messages. This needs no free slot."""
+        assert self.error(self.call("no_such_tool")).type == "ToolNotFound"
 
     def result(self, sequence: int) -> wire.Result:
         assert self.wait(lambda: sequence in self.results), f"no result for {sequence}"
@@ -332,4 +345,4 @@ def _hang_up(connection: socket.socket) -> None:
 
 def drain(link: Link) -> None:
     """Ask a worker to end after its calls."""
-    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=10_000)))
+    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=FOREVER_MS)))

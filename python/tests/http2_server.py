@@ -15,11 +15,12 @@ class Http2Server:
     """Answers each request with the HTTP status 502, and counts connections and requests.
 
     It takes `delay_s` seconds to accept a connection. A `frozen` server reads requests and never answers.
+    All requests but the first get the status `later`.
     """
 
-    def __init__(self, *, delay_s: float = 0, frozen: bool = False) -> None:
+    def __init__(self, *, delay_s: float = 0, frozen: bool = False, later: int = 502) -> None:
         self.connections = self.requests = 0
-        self._delay_s, self._frozen = delay_s, frozen
+        self._delay_s, self._frozen, self._later = delay_s, frozen, later
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.target = f"127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -45,15 +46,16 @@ class Http2Server:
             while head := stream.read(9):
                 payload = stream.read(int.from_bytes(head[:3], "big"))
                 self.requests += head[3] == HEADERS
-                answer = _answer(head[3], head[4], int.from_bytes(head[5:], "big"), payload)
+                status = self._later if self.requests > 1 else 502
+                answer = _answer(head[3], head[4], int.from_bytes(head[5:], "big"), payload, status)
                 if not self._frozen:
                     connection.sendall(answer)
 
 
-def _answer(kind: int, flags: int, number: int, payload: bytes) -> bytes:
+def _answer(kind: int, flags: int, number: int, payload: bytes, status: int) -> bytes:
     if kind == HEADERS:
         # The name `:status` has the number 8 in the static table of HPACK.
-        return _frame(HEADERS, END, number, b"\x08\x03502")
+        return _frame(HEADERS, END, number, b"\x08\x03%d" % status)
     if kind in (SETTINGS, PING) and not flags & ACK:
         return _frame(kind, ACK, 0, payload if kind == PING else b"")
     return b""

@@ -12,17 +12,17 @@ from snakepit import tool
 
 
 @tool(idempotent=True)
-def slow_count(to: int, ms: float = 5.0) -> Iterator[int]:
+def slow_count(to: int, gate: str = "") -> Iterator[int]:
+    """With a gate, wait after ten numbers until the test opens it."""
     for number in range(to):
-        time.sleep(ms / 1000)
+        while number == 10 and gate and not os.path.exists(gate):
+            time.sleep(0.005)
         yield number
 
 
 @tool
-def count_once(to: int, ms: float = 5.0) -> Iterator[int]:
-    for number in range(to):
-        time.sleep(ms / 1000)
-        yield number
+def count_once(to: int, gate: str = "") -> Iterator[int]:
+    yield from slow_count(to, gate)
 
 
 @tool

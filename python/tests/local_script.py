@@ -70,7 +70,8 @@ def hold() -> None:
             # A child that outlives its parent keeps the parent's pipes open.
             if os.fork() == 0:
                 print("child", os.getpid(), flush=True)
-                os.execvp("sleep", ["sleep", "8"]) if len(sys.argv) > 2 else time.sleep(8)
+                time.sleep(600)
+                os._exit(0)
             wait_for_signal()
         case "raise-holding":
             raise RuntimeError("as asked")

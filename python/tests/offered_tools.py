@@ -54,6 +54,7 @@ def counts(to: int) -> Iterator[int]:
 
 
 async def waits(seconds: float) -> str:
+    EVENTS.append("waits began")
     try:
         await asyncio.sleep(seconds)
     except asyncio.CancelledError:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import snakepit
+from tests.waiting import WAIT_S
 
 
 class Loop:
@@ -20,7 +21,7 @@ class Loop:
         self._thread.start()
 
     def run(self, coroutine: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(3 * WAIT_S)
 
     def close(self) -> None:
         self._loop.call_soon_threadsafe(self._loop.stop)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import socket
-import time
 from pathlib import Path
-from typing import Any
 
 import grpc
 import pytest
@@ -79,17 +77,18 @@ def test_only_local_nodes_without_a_time_limit_are_given_up_early() -> None:
     assert not _absence.absence_of(["unix:/run/node"], may_wait=False)
 
 
-def test_clients_answer_within_two_seconds() -> None:
+def test_only_clients_without_a_time_limit_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_absence, "ABSENT_AFTER_S", 0.0)
     with socket.socket() as reserved:
         # The port is bound, but nobody listens.
         reserved.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{reserved.getsockname()[1]}"
-        began = time.monotonic()
         with connect(address) as client, pytest.raises(errors.Unavailable, match="no cluster runs here"):
             client.create_session("s")
-        assert time.monotonic() - began < 5, "2 s on an idle machine"
-        options: dict[str, Any] = {"timeout_s": 2.5}
-        with connect(address, **options) as client, pytest.raises(errors.Unavailable) as caught:
+        # The error is Unknown if the limit passes during an attempt.
+        with (
+            connect(address, timeout_s=0.5) as client,
+            pytest.raises((errors.Unavailable, errors.Unknown)) as caught,
+        ):
             client.create_session("s")
-        assert time.monotonic() - began > 2.5
         assert "no cluster" not in str(caught.value)

@@ -14,7 +14,8 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit.worker import _host
 from tests import atomic_tools
-from tests.fake_node import WAIT_S, FakeNode, Link
+from tests.fake_node import FakeNode, Link
+from tests.waiting import WAIT_S
 
 MODULE = "tests.atomic_tools"
 

@@ -17,7 +17,7 @@ import snakepit_bridge_pb2 as pb
 from snakepit import LocalCluster, _values
 from snakepit_bridge import SessionContext, VariableNotFoundError, VariableType
 from tests.real_nodes import bridge_stub, needs_nodes
-from tests.waiting import eventually
+from tests.waiting import WAIT_S, eventually
 
 pytestmark = needs_nodes
 
@@ -40,7 +40,7 @@ def session() -> str:
 
 
 def create_context(stub: Any, session: str) -> SessionContext:
-    response = stub.InitializeSession(pb.InitializeSessionRequest(session_id=session), timeout=20)
+    response = stub.InitializeSession(pb.InitializeSessionRequest(session_id=session), timeout=WAIT_S)
     assert response.success
     return SessionContext(stub, session)
 
@@ -63,7 +63,7 @@ def value_of(response: Any) -> Any:
 
 
 def execute(stub: Any, tool: str, session: str = "", /, **arguments: Any) -> Any:
-    return value_of(stub.ExecuteTool(request(tool, session, **arguments), timeout=20))
+    return value_of(stub.ExecuteTool(request(tool, session, **arguments), timeout=WAIT_S))
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_script_for_0_4(old: LocalCluster, session: str) -> None:
         ctx.delete_variable("none")
         assert "none" not in ctx
     with pytest.raises(grpc.RpcError) as caught:
-        bridge_stub(old.endpoints[1]).GetSession(pb.GetSessionRequest(session_id=session), timeout=20)
+        bridge_stub(old.endpoints[1]).GetSession(pb.GetSessionRequest(session_id=session), timeout=WAIT_S)
     error: Any = caught.value
     assert error.code() is grpc.StatusCode.NOT_FOUND
 
@@ -143,7 +143,7 @@ def test_adapter_for_0_4(old: LocalCluster, session: str) -> None:
         heated = execute(stub, "heat", session, to=20 + number)
         assert heated == {"temperature": 20.0 + number, "heated": True, "session": session}
     assert SessionContext(stubs[2], session)["temperature"] == 22.0
-    failed = stubs[1].ExecuteTool(request("heat", session, to=99), timeout=20)
+    failed = stubs[1].ExecuteTool(request("heat", session, to=99), timeout=WAIT_S)
     assert not failed.success
     assert "above maximum" in failed.error_message
     assert execute(stubs[1], "missing", session).startswith("caught: ")
@@ -157,7 +157,7 @@ def test_streams_for_0_4(old: LocalCluster, session: str) -> None:
     stub = bridge_stub(old.endpoints[1])
     create_context(stub, session)
     eventually(lambda: execute(stub, "values", session))
-    chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=200), timeout=30))
+    chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=200), timeout=WAIT_S))
     data = [json.loads(chunk.data) for chunk in chunks if chunk.data]
     assert data == [{"n": number} for number in range(200)]
     assert chunks[-1].is_final
@@ -172,9 +172,9 @@ def test_adapter_for_0_13(new: LocalCluster, session: str) -> None:
     assert execute(stub, "just_bytes", session) == b"\0\xff"
     assert execute(stub, "just_object", session) == {"kind": "model", "when": "2024-01-02"}
     assert execute(stub, "remember", session, name="m", value={"a": [1, None]}) == {"a": [1, None]}
-    result = value_of(stub.ExecuteTool(request("whoami", session, {"correlation_id": "c1"}), timeout=20))
+    result = value_of(stub.ExecuteTool(request("whoami", session, {"correlation_id": "c1"}), timeout=WAIT_S))
     assert (result["session_id"], result["correlation"]) == (session, "c1")
-    failed = stub.ExecuteTool(request("fail", session), timeout=20)
+    failed = stub.ExecuteTool(request("fail", session), timeout=WAIT_S)
     assert (failed.success, failed.error.type, failed.error.message) == (False, "RuntimeError", "as asked")
 
 
@@ -182,7 +182,7 @@ def test_async_streams_for_0_13(new: LocalCluster, session: str) -> None:
     stub = bridge_stub(new.endpoints[2])
     create_context(stub, session)
     eventually(lambda: execute(stub, "add", session, a=1, b=1))
-    chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=3), timeout=20))
+    chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=3), timeout=WAIT_S))
     data = [json.loads(chunk.data) for chunk in chunks if chunk.data]
     assert data == [{"n": number, "point": {"x": number, "y": 0}} for number in range(3)]
 

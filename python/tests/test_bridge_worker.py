@@ -14,6 +14,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_bridge import FakeBridge
 from tests.fake_node import FakeNode, Link
+from tests.waiting import FOREVER_MS
 
 OLD = "tests.bridge_adapters.Thermostat"
 NEW = "tests.bridge_adapters_013.OnlyTools"
@@ -157,7 +158,7 @@ def test_request_can_be_thread_sensitive(node: FakeNode) -> None:
 
 def test_timeout_ms_limits_a_call(node: FakeNode) -> None:
     link, _ = node.start("tests.tools")
-    error = link.error(send(link, "nap_async", {"ms": 5000}, metadata={"timeout_ms": "50"}))
+    error = link.error(send(link, "nap_async", {"ms": FOREVER_MS}, metadata={"timeout_ms": "50"}))
     assert (error.type, error.message) == ("DeadlineExceeded", "the call's deadline of 50 ms has passed")
 
 

@@ -13,6 +13,7 @@ from snakepit import CallOptions, errors
 from snakepit._ops import tools
 from tests import surfaces
 from tests.fake_node import FakeNode
+from tests.waiting import FOREVER_S, WAIT_S
 
 TEXTS = {"pool": "gpu", "idempotency_key": "k", "correlation_id": "run-7"}
 SENT = {**TEXTS, "idempotent": "true", "unit": "m"}
@@ -21,7 +22,7 @@ SENT = {**TEXTS, "idempotent": "true", "unit": "m"}
 @pytest.fixture(params=["sync", "async"])
 def client(node: FakeNode, request: pytest.FixtureRequest) -> Iterator[Any]:
     node.bridge.tools["echo"] = lambda _, **arguments: arguments
-    yield from surfaces.connect(request.param, f"unix:{node.socket}", timeout_s=10)
+    yield from surfaces.connect(request.param, f"unix:{node.socket}", timeout_s=WAIT_S)
 
 
 def _sent(node: FakeNode) -> tuple[dict[str, str], str]:
@@ -30,7 +31,13 @@ def _sent(node: FakeNode) -> tuple[dict[str, str], str]:
 
 
 def test_options_by_name_are_no_arguments(node: FakeNode, client: Any) -> None:
-    options = {**TEXTS, "idempotent": True, "request_id": "r1", "metadata": {"unit": "m"}, "timeout_s": 5}
+    options = {
+        **TEXTS,
+        "idempotent": True,
+        "request_id": "r1",
+        "metadata": {"unit": "m"},
+        "timeout_s": WAIT_S,
+    }
     assert client.call("echo", "s1", **options, x=1).value == {"x": 1}
     assert _sent(node) == (SENT, "r1")
     assert client.call_with("echo", {"x": 1, "pool": 2}, "s1", **options).value == {"x": 1, "pool": 2}
@@ -47,10 +54,14 @@ def test_with_an_object_all_names_are_arguments(node: FakeNode, client: Any) -> 
 
 def test_time_limit_by_name(node: FakeNode, client: Any) -> None:
     ended = threading.Event()
-    node.bridge.tools["wait"] = lambda _: ended.wait(10)
-    with pytest.raises(errors.Unknown):
-        client.call("wait", timeout_s=0.2)
-    ended.set()
+    node.bridge.tools["wait"] = lambda _: ended.wait(FOREVER_S)
+    # A limit that passes while the client connects gives another error.
+    client.ping()
+    try:
+        with pytest.raises(errors.Unknown):
+            client.call("wait", timeout_s=0.2)
+    finally:
+        ended.set()
 
 
 def test_arguments_that_cannot_be_options(client: Any) -> None:
@@ -59,7 +70,7 @@ def test_arguments_that_cannot_be_options(client: Any) -> None:
 
 
 def test_options_of_streams(client: Any) -> None:
-    assert list(client.stream("count", pool="gpu", timeout_s=5)) == [0, 1, 2]
+    assert list(client.stream("count", pool="gpu", timeout_s=WAIT_S)) == [0, 1, 2]
     options, arguments = tools.separate_options(
         tools.DEFAULT_OPTIONS, {"pool": "gpu", "idempotency_key": "k", "x": 1}, stream=True
     )

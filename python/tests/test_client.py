@@ -16,11 +16,12 @@ from snakepit import CallOptions, errors
 from snakepit.demo import __main__ as demo
 from snakepit.demo import _search, digits
 from tests.fake_node import FakeNode
+from tests.waiting import WAIT_S, growing_limits
 
 
 @pytest.fixture
 def client(node: FakeNode) -> Iterator[snakepit.Client]:
-    with snakepit.connect(f"unix:{node.socket}", principal="ada", timeout_s=10) as client:
+    with snakepit.connect(f"unix:{node.socket}", principal="ada", timeout_s=WAIT_S) as client:
         yield client
 
 
@@ -174,10 +175,18 @@ def test_tool_call_is_not_retried_if_it_may_have_run(node: FakeNode, client: sna
 
 def test_dead_node_is_skipped(node: FakeNode) -> None:
     dead_node = f"unix:{node.socket}.dead"
-    with snakepit.connect([dead_node, f"unix:{node.socket}"], timeout_s=10) as client:
+    with snakepit.connect([dead_node, f"unix:{node.socket}"], timeout_s=WAIT_S) as client:
         assert client.ping("1") == "1"
-    with snakepit.connect(dead_node, timeout_s=0.3) as client, pytest.raises(errors.Unavailable) as caught:
-        client.ping()
+    for limit_s in growing_limits(0.1):
+        with (
+            snakepit.connect(dead_node, timeout_s=limit_s) as client,
+            pytest.raises(errors.SnakepitError) as caught,
+        ):
+            client.ping()
+        # The error is Unknown if the limit passes before the last attempt has begun to connect.
+        if caught.type is not errors.Unknown:
+            break
+    assert caught.type is errors.Unavailable
     assert not caught.value.maybe_done
 
 

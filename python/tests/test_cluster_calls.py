@@ -17,7 +17,7 @@ import snakepit
 from snakepit import CallOptions, LocalCluster, _arrays, _tool_values, _values, errors
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from tests.real_nodes import PATIENT, bridge_stub, needs_nodes
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
 ADAPTER = "tests.journal_tools"
@@ -86,13 +86,15 @@ def test_chunk_numbers(client: snakepit.Client, session: snakepit.Session) -> No
 
 @pytest.mark.parametrize("tool", ["slow_count", "count_once"])
 def test_stream_continues_on_another_node(
-    nodes: LocalCluster, client: snakepit.Client, session: snakepit.Session, tool: str
+    nodes: LocalCluster, client: snakepit.Client, session: snakepit.Session, gate: Gate, tool: str
 ) -> None:
     ready(client, "full")
     with snakepit.connect(nodes.endpoints, timeout_s=180) as own_client:
-        stream = own_client.stream(tool, session.id, options=FULL, to=100, ms=20)
+        stream = own_client.stream(tool, session.id, options=FULL, to=100, gate=gate.path)
         values = [next(stream) for _ in range(10)]
         nodes.kill(1)
+        # A worker can outlive its node for a moment, but nobody receives its chunks.
+        gate.open()
         try:
             if tool == "slow_count":
                 values += list(stream)
@@ -107,10 +109,10 @@ def test_stream_continues_on_another_node(
             nodes.start(1)
 
 
-def test_stream_without_journal_fails(nodes: LocalCluster, client: snakepit.Client) -> None:
+def test_stream_without_journal_fails(nodes: LocalCluster, client: snakepit.Client, gate: Gate) -> None:
     ready(client, "default")
     with snakepit.connect(nodes.endpoints[2:] + nodes.endpoints[:2], timeout_s=60) as own_client:
-        stream = own_client.stream("slow_count", options=DEFAULT, to=2000)
+        stream = own_client.stream("slow_count", options=DEFAULT, to=100, gate=gate.path)
         assert next(stream) == 0
         nodes.kill(3)
         try:
@@ -149,12 +151,12 @@ def _crash_until_refused(client: snakepit.Client) -> None:
 
 
 def test_open_circuit(client: snakepit.Client) -> None:
-    client.put_pool("brittle", definition(breaker_failures=1, breaker_reset_ms=60_000))
+    client.put_pool("brittle", definition(breaker_failures=1, breaker_reset_ms=600_000))
     ready(client, "brittle")
     start = time.monotonic()
     with pytest.raises(errors.CircuitOpen) as caught:
         _crash_until_refused(client)
-    assert 0 < caught.value.retry_after_s <= 60
+    assert 0 < caught.value.retry_after_s <= 600
     assert not caught.value.maybe_done
     # An open circuit refuses calls until its time is over.
     assert time.monotonic() - start < 100
@@ -207,7 +209,7 @@ def test_callers_without_raw_arrays_get_lists(nodes: LocalCluster, client: snake
     request.binary_parameters["value"] = payload or b""
     # Recorded answers, too.
     for node in range(3):
-        response = bridge_stub(nodes.endpoints[node]).ExecuteTool(request, timeout=30)
+        response = bridge_stub(nodes.endpoints[node]).ExecuteTool(request, timeout=WAIT_S)
         assert response.recorded
         assert (response.result.type_url, response.binary_result) == (
             "type.googleapis.com/snakepit.list",
@@ -217,7 +219,7 @@ def test_callers_without_raw_arrays_get_lists(nodes: LocalCluster, client: snake
     relayed = pb.ExecuteElixirToolRequest(tool_name="give_back", metadata={"pool": "full"})
     relayed.parameters["value"].CopyFrom(_values.encode([1, 2])[0])
     assert json.loads(
-        bridge_stub(nodes.endpoints[0]).ExecuteElixirTool(relayed, timeout=30).result.value
+        bridge_stub(nodes.endpoints[0]).ExecuteElixirTool(relayed, timeout=WAIT_S).result.value
     ) == [1, 2]
 
 

@@ -174,7 +174,7 @@ def test_dependencies(session: Any) -> None:
 
 def test_optimizations(client: Any, session: Any) -> None:
     session.register("t", 0.5)
-    with session.optimize("t", optimizer_id="me", lease_s=20, config={"trials": "3"}) as optimization:
+    with session.optimize("t", optimizer_id="me", lease_s=120, config={"trials": "3"}) as optimization:
         assert optimization.value == 0.5
         with pytest.raises(errors.Refused):
             session.set("t", 0.6)

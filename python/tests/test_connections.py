@@ -15,6 +15,7 @@ from snakepit import _attempts, _channels, errors
 from tests import surfaces
 from tests.fake_node import FakeNode
 from tests.http2_server import Http2Server
+from tests.waiting import WAIT_S
 
 Connect = Callable[[Http2Server], Any]
 pytestmark = pytest.mark.usefixtures("transport")
@@ -26,7 +27,9 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
 
         def connect(server: Http2Server) -> Any:
             stack.callback(server.close)
-            client = contextlib.contextmanager(surfaces.connect)(request.param, server.target, timeout_s=20)
+            client = contextlib.contextmanager(surfaces.connect)(
+                request.param, server.target, timeout_s=WAIT_S
+            )
             return stack.enter_context(client)
 
         yield connect
@@ -40,10 +43,11 @@ def test_tool_runs_once_if_a_proxy_reports_an_error(connect: Connect) -> None:
 
 
 def test_idempotent_tool_is_called_again(connect: Connect) -> None:
-    server = Http2Server()
-    with pytest.raises(errors.Unavailable):
-        connect(server).call("read", idempotent=True, timeout_s=1)
-    assert server.requests > 1
+    # No client repeats a request after the status 403.
+    server = Http2Server(later=403)
+    with pytest.raises(errors.Denied):
+        connect(server).call("read", idempotent=True)
+    assert server.requests == 2
 
 
 def test_slow_link_needs_one_connection(connect: Connect) -> None:
@@ -59,7 +63,7 @@ def test_frozen_node_is_noticed_before_the_time_limit(
     monkeypatch.setattr(_channels, "KEEPALIVE_MS", 100)
     monkeypatch.setattr(_channels, "KEEPALIVE_TIMEOUT_MS", 100)
     # After its time limit, the call would raise Unknown.
-    for timeout_s in (20, math.inf):
+    for timeout_s in (WAIT_S, math.inf):
         with pytest.raises(errors.Unavailable) as caught:
             connect(Http2Server(frozen=True)).call("pay", timeout_s=timeout_s)
         assert caught.value.maybe_done

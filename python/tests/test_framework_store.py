@@ -8,7 +8,7 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from key_value.aio.errors import InvalidTTLError, SerializationError
 from snakepit import LocalCluster, errors
 from snakepit.integrations.fastmcp import SnakepitStore
 from tests.frameworks import ODD_IDS, in_loop, new_prefix, text_of
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 EXAMPLE = Path(__file__).parents[1] / "examples/fastmcp_server.py"
 
@@ -94,14 +94,11 @@ async def test_three_writers(cluster: LocalCluster) -> None:
 
 
 @contextlib.contextmanager
-def example_server(cluster: LocalCluster) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+def example_server(cluster: LocalCluster, port: int) -> Iterator[subprocess.Popen[bytes]]:
     environment = os.environ | {"SNAKEPIT_ENDPOINTS": ",".join(cluster.endpoints)}
     with subprocess.Popen([sys.executable, EXAMPLE, str(port)], env=environment) as process:
         try:
-            yield process, port
+            yield process
         finally:
             process.kill()
 
@@ -116,9 +113,11 @@ def listens(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def test_two_servers_share_a_session(cluster: LocalCluster) -> None:
-    with example_server(cluster) as (process, first), example_server(cluster) as (_, second):
-        wait_until(lambda: listens(first) and listens(second))
+def test_two_servers_share_a_session(cluster: LocalCluster, reserve_port: Callable[[], int]) -> None:
+    first, second = reserve_port(), reserve_port()
+    with example_server(cluster, first) as process, example_server(cluster, second):
+        # To import FastMCP takes long.
+        wait_until(lambda: listens(first) and listens(second), 3 * WAIT_S)
         session_id = str(asyncio.run(call(first, "create_session")))
 
         def add(port: int, item: str) -> object:

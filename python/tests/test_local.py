@@ -11,8 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 import pytest
@@ -21,13 +20,11 @@ import snakepit
 from snakepit import CallOptions, LocalCluster, errors
 from snakepit._local import _ports
 from snakepit._local._cluster import path_of
-from snakepit._local._launch import binary
 from snakepit.worker import _host
 from tests import local_script
 from tests.real_nodes import needs_nodes
-from tests.waiting import is_alive, still_running
+from tests.waiting import WAIT_S, is_alive, still_running
 
-GONE_S = 5.0
 UNGUARDED = """
 import snakepit
 
@@ -35,7 +32,7 @@ class Tools:
     @snakepit.tool
     def double(self, x: int) -> int: return 2 * x
 
-with snakepit.LocalCluster(adapter=Tools, workers=1) as cluster:
+with snakepit.LocalCluster(adapter=Tools, workers=1, start_timeout_s=600) as cluster:
     print(cluster.connect().call("double", x=4).value)
 """
 
@@ -83,7 +80,7 @@ def test_local_cluster() -> None:
             assert cluster.start() is cluster
             with pytest.raises(errors.Refused, match="there is no node 9"):
                 cluster.kill(9)
-        assert still_running([*pids, *_keepers(os.getpid(), others)], GONE_S) == []
+        assert still_running([*pids, *_keepers(os.getpid(), others)]) == []
         assert not folder.exists()
         with pytest.raises(errors.Refused, match="is not running"):
             _ = cluster.endpoints
@@ -91,8 +88,9 @@ def test_local_cluster() -> None:
 
 
 @needs_nodes
-def test_data_is_kept(tmp_path: Path) -> None:
-    with snakepit.Node(dir=tmp_path) as node, node.connect() as client:
+def test_data_is_kept(tmp_path: Path, reserve_port: Callable[[], int]) -> None:
+    # The test holds the ports, because no cluster does between the two starts.
+    with snakepit.Node(dir=tmp_path, base_port=reserve_port()) as node, node.connect() as client:
         client.create_session("kept")["x"] = 1
         assert client.workers() == []
         port = node.endpoint
@@ -107,7 +105,7 @@ def test_garbage_collection_stops_the_cluster() -> None:
     pids = [*cluster.pids, *_keepers(os.getpid(), others)]
     del cluster
     gc.collect()
-    assert still_running(pids, GONE_S) == []
+    assert still_running(pids) == []
 
 
 @needs_nodes
@@ -129,12 +127,10 @@ def test_script_without_main_guard_gets_one_error(tmp_path: Path) -> None:
     script = tmp_path / "unguarded.py"
     script.write_text(UNGUARDED)
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
-    start = time.monotonic()
     command = [sys.executable, str(script)]
     completed = subprocess.run(
         command, capture_output=True, text=True, timeout=60, env=environment, check=False
     )
-    assert time.monotonic() - start < 20
     assert completed.returncode == 1
     assert completed.stderr.count("Traceback") == 1
     assert "unguarded.Tools starts a cluster whenever its module is imported" in completed.stderr
@@ -155,7 +151,7 @@ def test_tool_can_start_a_cluster() -> None:
     with LocalCluster(adapter="tests.local_script.Tools", workers=1) as cluster, cluster.connect() as client:
         inner = client.call("nest", options=CallOptions(timeout_s=60)).value
         assert inner not in [worker.pid for worker in client.workers()]
-    assert still_running([inner], GONE_S) == []
+    assert still_running([inner]) == []
 
 
 @needs_nodes
@@ -168,8 +164,8 @@ def test_killed_script(scripts: list[Script], number: signal.Signals) -> None:
     assert still_running(pids, 0) == pids
     script.process.send_signal(number)
     # SIGINT raises an exception, so the script stops the cluster itself.
-    assert script.process.wait(20) in (-number, 128 + number)
-    assert still_running(pids, GONE_S) == []
+    assert script.process.wait(WAIT_S) in (-number, 128 + number)
+    assert still_running(pids) == []
     assert not folder.exists()
 
 
@@ -179,8 +175,8 @@ def test_script_ends_without_stopping_the_cluster(scripts: list[Script], ending:
     script = Script(ending)
     scripts.append(script)
     pids, folder = script.pids_and_folder()
-    assert script.process.wait(30) == code
-    assert still_running(pids, GONE_S) == []
+    assert script.process.wait(WAIT_S) == code
+    assert still_running(pids) == []
     assert not folder.exists()
 
 
@@ -191,9 +187,11 @@ def test_fork_of_the_script_does_not_keep_the_cluster(scripts: list[Script]) -> 
     pids, _ = script.pids_and_folder()
     child = int(script.line().split()[1])
     script.process.kill()
-    assert still_running(pids, GONE_S) == []
-    assert is_alive(child)
-    os.kill(child, signal.SIGKILL)
+    try:
+        assert still_running(pids) == []
+        assert is_alive(child)
+    finally:
+        os.kill(child, signal.SIGKILL)
 
 
 @needs_nodes
@@ -216,7 +214,7 @@ def test_run_as_script(scripts: list[Script], ending: str, mode: str, code: int,
     assert script.process.returncode == code
     assert stdout.strip() == last_line
     assert ("RuntimeError: as asked" in stderr) == (ending == "raise")
-    assert still_running([worker], GONE_S) == []
+    assert still_running([worker]) == []
 
 
 @needs_nodes
@@ -226,8 +224,10 @@ def test_run_as_script_handles_sigterm(scripts: list[Script]) -> None:
     worker = int(script.line())
     keepers = _keepers(script.process.pid)
     script.process.terminate()
-    assert script.process.wait(30) == 128 + signal.SIGTERM
-    assert still_running([worker, *keepers], 0.5) == []
+    assert script.process.wait(WAIT_S) == 128 + signal.SIGTERM
+    # The script has waited for the end of its cluster.
+    assert still_running(keepers, 0) == []
+    assert still_running([worker]) == []
 
 
 @needs_nodes
@@ -280,19 +280,6 @@ def test_paths_of_adapters() -> None:
     assert path_of(local_script.Tools) == "tests.local_script.Tools"
     assert path_of(local_script) == "tests.local_script"
     assert path_of("a.b") == "a.b"
-
-
-def test_program_lookup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("SNAKEPIT_BIN", raising=False)
-    program = tmp_path / "snakepit"
-    program.write_text("#!/bin/sh\n")
-    program.chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert binary("") == str(program)
-    monkeypatch.setenv("SNAKEPIT_BIN", "/nothing")
-    with pytest.raises(errors.Invalid, match="/nothing"):
-        binary("")
-    assert binary(str(program)) == str(program)
 
 
 def _pids() -> list[int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import pytest
+import pandas as pd
 
 import snakepit
 from snakepit import LocalCluster, testing
@@ -73,11 +73,10 @@ def test_log(cluster: LocalCluster) -> None:
 
 
 def test_data_frames() -> None:
-    pandas = pytest.importorskip("pandas")
     with testing.connect(user_tools) as client:
         session = client.create_session("s")
         session["x"] = 1
         session["x"] = 2
-        frame = pandas.DataFrame(session.history("x"))
+        frame = pd.DataFrame(session.history("x"))
         assert (list(frame["value"]), list(frame["who"])) == ([2, 1], ["test", "test"])
-        assert list(pandas.DataFrame(session.list_variables())["name"]) == ["x"]
+        assert list(pd.DataFrame(session.list_variables())["name"]) == ["x"]

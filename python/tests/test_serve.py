@@ -28,7 +28,7 @@ from snakepit._proto import worker_v1_pb2 as wire
 from snakepit._proto import worker_v1_pb2_grpc
 from tests import offered_tools
 from tests.real_nodes import bridge_stub, needs_nodes
-from tests.waiting import wait_until
+from tests.waiting import FOREVER_S, WAIT_S, growing_limits, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -45,13 +45,13 @@ def service(nodes: LocalCluster) -> Iterator[Service]:
 
 @pytest.fixture(params=[0, 1])
 def client(request: Any, nodes: LocalCluster) -> Iterator[snakepit.Client]:
-    with snakepit.connect(nodes.endpoints[request.param], timeout_s=30) as client:
+    with snakepit.connect(nodes.endpoints[request.param], timeout_s=WAIT_S) as client:
         yield client
 
 
 def names(nodes: LocalCluster, node: int) -> set[str]:
     response = bridge_stub(nodes.endpoints[node]).GetExposedElixirTools(
-        pb.GetExposedElixirToolsRequest(), timeout=20
+        pb.GetExposedElixirToolsRequest(), timeout=WAIT_S
     )
     return {spec.name for spec in response.tools}
 
@@ -90,8 +90,12 @@ def test_cancellation(service: Service, client: snakepit.Client) -> None:
     assert next(stream) == 0
     stream.close()
     wait_until(lambda: "counts ended" in offered_tools.EVENTS)
-    with pytest.raises(errors.Unknown):
-        client.call("waits", options=CallOptions(timeout_s=0.5), seconds=60)
+    for limit_s in growing_limits(0.25):
+        with pytest.raises(errors.SnakepitError) as caught:
+            client.call("waits", options=CallOptions(timeout_s=limit_s), seconds=FOREVER_S)
+        if "waits began" in offered_tools.EVENTS:
+            break
+    assert caught.type is errors.Unknown
     wait_until(lambda: "waits cancelled" in offered_tools.EVENTS)
 
 
@@ -141,7 +145,7 @@ def test_new_service_replaces_the_earlier_one(nodes: LocalCluster) -> None:
     def answer_with(version: int) -> Callable[..., int]:
         def answer(wait: bool = False) -> int:
             if wait:
-                released.wait(20)
+                released.wait(WAIT_S)
             return version
 
         return answer
@@ -158,7 +162,7 @@ def test_new_service_replaces_the_earlier_one(nodes: LocalCluster) -> None:
         answers = pool.map(lambda _: client.call("answer", options=options).value, range(20))
         assert set(answers) == {3}
     for service in services[:2]:
-        assert service.wait(20)
+        assert service.wait(WAIT_S)
     services[2].stop()
 
 
@@ -176,12 +180,22 @@ def test_stop_withdraws_the_tools(nodes: LocalCluster) -> None:
 
 @needs_nodes
 def test_running_call_can_finish(nodes: LocalCluster) -> None:
-    service = snakepit.serve([offered_tools.at_once], nodes.endpoints, name="slow")
-    with snakepit.connect(nodes.endpoints[0]) as client, ThreadPoolExecutor(1) as pool:
-        future = pool.submit(client.call, "at_once", options=CallOptions(pool="slow"), ms=700)
-        time.sleep(0.3)
-        service.stop()
-        assert future.result().value >= 1
+    began, released = threading.Event(), threading.Event()
+
+    def linger() -> bool:
+        began.set()
+        return released.wait(WAIT_S)
+
+    service = snakepit.serve([linger], nodes.endpoints, name="slow")
+    with snakepit.connect(nodes.endpoints[0]) as client, ThreadPoolExecutor(2) as pool:
+        future = pool.submit(client.call, "linger", options=CallOptions(pool="slow"))
+        assert began.wait(WAIT_S)
+        stopped = pool.submit(service.stop, timeout_s=WAIT_S)
+        # Enough for the stop to begin. On a busy machine, the test only proves less.
+        assert not service.wait(0.2)
+        released.set()
+        assert future.result().value is True
+        stopped.result()
 
 
 @needs_nodes
@@ -200,7 +214,7 @@ def test_end_of_the_process_withdraws_the_tools(nodes: LocalCluster, number: sig
         with snakepit.connect(nodes.endpoints[1]) as client:
             assert client.call("served_by", options=CallOptions(pool=name)).value == process.pid
             process.send_signal(number)
-            output = process.communicate(timeout=30)[0]
+            output = process.communicate(timeout=WAIT_S)[0]
             expected = ("", -9) if number is signal.SIGKILL else ("stopped\n", 0)
             assert (output, process.returncode) == expected
             wait_until(lambda: _is_refused(client, name))
@@ -228,7 +242,7 @@ def test_output_and_telemetry_are_forwarded(nodes: LocalCluster) -> None:
             offered = [worker for worker in client.workers() if worker.pool == "says"]
             assert [worker.principal for worker in offered] == ["eve"]
             assert {worker.principal for worker in client.workers() if worker.pool == "default"} == {""}
-            ends = time.monotonic() + 20
+            ends = time.monotonic() + WAIT_S
             # After one heartbeat, the process knows that a node requests events.
             while events_received.empty():
                 assert time.monotonic() < ends
@@ -240,7 +254,7 @@ def test_output_and_telemetry_are_forwarded(nodes: LocalCluster) -> None:
         assert (event.measurements["letters"].int_value, event.correlation_id) == (1, "c-7")
         assert event.metadata["node_id"] == "2"
         process.send_signal(signal.SIGTERM)
-        printed = process.communicate(timeout=30)[0]
+        printed = process.communicate(timeout=WAIT_S)[0]
         assert printed.startswith("out a\n")
         assert printed.endswith("stopped\n")
     finally:
@@ -260,7 +274,7 @@ def test_async(nodes: LocalCluster) -> None:
             assert not await service.wait(0.01)
             again = snakepit.serve_async([offered_tools.counts], nodes.endpoints, name="async")
             async with again:
-                assert await service.wait(20)
+                assert await service.wait(WAIT_S)
         assert await service.wait()
         with pytest.raises(errors.Refused, match="before"):
             await service.start()
@@ -309,7 +323,7 @@ def test_restarted_node_gets_the_tools_again(nodes: LocalCluster) -> None:
                 assert client.call("double", options=CallOptions(pool="again"), value=1).value == 2
         finally:
             nodes.start(2)
-        wait_until(lambda: service.nodes == [1, 2], 30)
+        wait_until(lambda: service.nodes == [1, 2])
         with snakepit.connect(nodes.endpoints[1]) as client:
             assert client.call("double", options=CallOptions(pool="again"), value=2).value == 4
 

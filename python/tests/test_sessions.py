@@ -16,11 +16,12 @@ import snakepit
 from snakepit import errors
 from tests import surfaces
 from tests.fake_node import FakeNode
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture(params=["sync", "async"])
 def client(request: pytest.FixtureRequest, node: FakeNode) -> Iterator[Any]:
-    yield from surfaces.connect(request.param, f"unix:{node.socket}", principal="ada", timeout_s=10)
+    yield from surfaces.connect(request.param, f"unix:{node.socket}", principal="ada", timeout_s=WAIT_S)
 
 
 @pytest.fixture
@@ -352,7 +353,7 @@ def test_error_kind_of_the_node_overrides_the_status(node: FakeNode, session: An
 
 def test_options(node: FakeNode, session: Any) -> None:
     session.register("x", 1)
-    assert session.with_options(consistency="stale", timeout_s=5).get("x") == 1
+    assert session.with_options(consistency="stale", timeout_s=WAIT_S).get("x") == 1
     assert node.bridge.metadata[-1][1]["x-snakepit-consistency"] == "stale"
     session.get("x")
     assert "x-snakepit-consistency" not in node.bridge.metadata[-1][1]

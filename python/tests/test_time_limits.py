@@ -13,6 +13,7 @@ import pytest
 from snakepit import CallOptions, LocalCluster, errors
 from tests import surfaces
 from tests.real_nodes import needs_nodes
+from tests.waiting import FOREVER_S, WAIT_S
 
 pytestmark = needs_nodes
 SHORT = {"size": 1, "call_timeout_ms": 1000}
@@ -49,18 +50,18 @@ def client(node: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Any]:
 
 def test_pool_limits_calls_without_a_limit(client: Any) -> None:
     with pytest.raises(errors.Unknown, match="deadline has passed") as caught:
-        client.call("nap", s=20, pool="short")
+        client.call("doze", s=FOREVER_S, pool="short")
     assert "timeout_s" in caught.value.hint
     with pytest.raises(errors.Unknown, match="deadline has passed") as caught:
-        list(client.stream("naps", s=0.2, count=100, pool="short"))
+        list(client.stream("naps", s=0.05, count=100_000, pool="short"))
     assert "timeout_s" in caught.value.hint
 
 
 def test_own_limit_takes_precedence(client: Any) -> None:
-    assert client.call("nap", s=1.5, pool="short", timeout_s=30).value == 1.5
-    assert list(client.stream("naps", s=0.5, count=4, pool="short", timeout_s=30)) == [0, 1, 2, 3]
+    assert client.call("nap", s=1.2, pool="short", timeout_s=WAIT_S).value == 1.2
+    assert list(client.stream("naps", s=0.3, count=4, pool="short", timeout_s=WAIT_S)) == [0, 1, 2, 3]
     with pytest.raises(errors.Unknown) as caught:
-        client.call("nap", s=20, timeout_s=0.5)
+        client.call("doze", s=FOREVER_S, timeout_s=0.5)
     assert "timeout_s" in caught.value.hint
 
 

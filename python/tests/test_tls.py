@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from snakepit import errors
 from tests import offered_tools, surfaces
 from tests.authority import LOCALHOST, Authority
 from tests.fake_node import FakeNode
+from tests.waiting import FOREVER_S, WAIT_S, growing_limits
 
 TOKEN = "sp_ann_4K2NczG6e1G"
 BEARER = f"Bearer {TOKEN}"
@@ -50,7 +52,7 @@ def proxy(authority: Authority) -> Iterator[FakeNode]:
 @pytest.fixture(params=["sync", "async"])
 def client(request: pytest.FixtureRequest, node: FakeNode, authority: Authority) -> Iterator[Any]:
     string = f"snakepit://{TOKEN}@127.0.0.1:{node.port}/?key={authority.key}"
-    yield from surfaces.connect(request.param, string, timeout_s=20)
+    yield from surfaces.connect(request.param, string, timeout_s=WAIT_S)
 
 
 def test_all_requests_have_the_token(client: Any, node: FakeNode) -> None:
@@ -98,7 +100,7 @@ def test_offered_tools(node: FakeNode, authority: Authority) -> None:
     string = f"snakepit://{TOKEN}@127.0.0.1:{node.port}/?key={authority.key}"
     with snakepit.serve([offered_tools.double, offered_tools.keep], string, name="outside") as service:
         assert service.nodes == [7]
-        link = node.links.get(timeout=10)
+        link = node.links.get(timeout=WAIT_S)
         assert link.headers["authorization"] == BEARER
         assert link.ask("double", value=2) == 4
         node.bridge.metadata.clear()
@@ -116,8 +118,8 @@ def test_tools_are_not_offered_to_a_node_with_another_key(node: FakeNode) -> Non
     began = time.monotonic()
     # The whole message: it has no text of gRPC.
     with pytest.raises(errors.Unavailable, match=r"^the node's certificate does not match [a-z ;]+$"):
-        snakepit.serve([offered_tools.double], string, name="outside", timeout_s=60)
-    assert time.monotonic() - began < 30
+        snakepit.serve([offered_tools.double], string, name="outside", timeout_s=FOREVER_S)
+    assert time.monotonic() - began < WAIT_S
     assert node.links.empty()
 
 
@@ -159,17 +161,23 @@ def test_token_is_not_sent_in_plain_text(
 ) -> None:
     file = tmp_path / "ca.pem"
     file.write_bytes(authority.certificate())
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(10)
-        address = f"127.0.0.1:{server.getsockname()[1]}"
-        string = f"snakepit://{TOKEN}@{address}{query.format(key=authority.key, ca=file)}"
-        for client in surfaces.connect(surface, string, timeout_s=0.5):
-            with pytest.raises(errors.SnakepitError):
-                client.ping()
-        connection, _ = server.accept()
-        with connection:
-            connection.settimeout(10)
-            received = b"".join(iter(lambda: connection.recv(65_536), b""))
+
+    def sent_within(limit_s: float) -> bytes:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            address = f"127.0.0.1:{server.getsockname()[1]}"
+            string = f"snakepit://{TOKEN}@{address}{query.format(key=authority.key, ca=file)}"
+            for client in surfaces.connect(surface, string, timeout_s=limit_s):
+                with pytest.raises(errors.SnakepitError):
+                    client.ping()
+            if not select.select([server], [], [], 0)[0]:
+                return b""
+            with server.accept()[0] as connection:
+                connection.settimeout(WAIT_S)
+                # With its end, the client need not wait for the answer to its handshake.
+                connection.shutdown(socket.SHUT_WR)
+                return b"".join(iter(lambda: connection.recv(65_536), b""))
+
+    received = next(filter(None, map(sent_within, growing_limits(0.2))))
     # The first byte of a TLS handshake.
     assert received[0] == 0x16
     assert TOKEN.encode() not in received

@@ -14,11 +14,12 @@ import snakepit
 from snakepit import errors
 from snakepit._traces import shorten
 from tests.fake_node import FakeNode, Link
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture
 def client(node: FakeNode) -> Iterator[snakepit.Client]:
-    with snakepit.connect(f"unix:{node.socket}", timeout_s=10) as client:
+    with snakepit.connect(f"unix:{node.socket}", timeout_s=WAIT_S) as client:
         yield client
 
 

@@ -28,7 +28,7 @@ from tests import surfaces
 from tests.fake_node import FakeNode
 from tests.real_nodes import needs_nodes
 from tests.test_remote import nginx
-from tests.waiting import is_alive, wait_until
+from tests.waiting import FOREVER_MS, FOREVER_S, WAIT_S, growing_limits, is_alive, wait_until
 
 pytestmark = [needs_nodes, pytest.mark.usefixtures("transport")]
 # For what grpcio does not promise.
@@ -140,7 +140,7 @@ def test_many_threads_need_few_connections(node: FakeNode) -> None:
     count = CONNECTIONS_MAX + 16
 
     def meet(_: str, n: int) -> int:
-        assert node.bridge.state.changed.wait_for(lambda: len(node.bridge.requests) >= count, 30)
+        assert node.bridge.state.changed.wait_for(lambda: len(node.bridge.requests) >= count, WAIT_S)
         return n
 
     node.bridge.tools["meet"] = meet
@@ -152,10 +152,14 @@ def test_many_threads_need_few_connections(node: FakeNode) -> None:
 def test_time_limit_does_not_harm_the_next_call(connect: Any, real: LocalCluster) -> None:
     client = connect(real.endpoints)
     client.ping()
-    with pytest.raises(errors.Unknown, match="timeout_s") as caught:
-        client.call("async_sleep_ms", ms=60_000, timeout_s=0.1)
-    assert caught.value.maybe_done
-    assert client.call("echo", value=1, timeout_s=20).value == 1
+    for limit_s in growing_limits(0.1):
+        with pytest.raises(errors.SnakepitError) as caught:
+            client.call("async_sleep_ms", ms=FOREVER_MS, timeout_s=limit_s)
+        if caught.value.maybe_done:
+            break
+    caught.match("timeout_s")
+    assert caught.type is errors.Unknown
+    assert client.call("echo", value=1, timeout_s=WAIT_S).value == 1
 
 
 def test_cancelled_task_frees_its_worker(real: LocalCluster) -> None:
@@ -167,7 +171,7 @@ def test_cancelled_task_frees_its_worker(real: LocalCluster) -> None:
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            assert (await client.call("echo", value=1, timeout_s=20)).value == 1
+            assert (await client.call("echo", value=1, timeout_s=WAIT_S)).value == 1
 
     asyncio.run(main())
 
@@ -177,7 +181,7 @@ def test_ctrl_c_does_not_harm_the_next_call(node: FakeNode) -> None:
 
     def interrupt(_: str) -> str:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
-        interrupted.wait(60)
+        interrupted.wait(WAIT_S)
         return "late"
 
     node.bridge.tools["interrupt"] = interrupt
@@ -197,16 +201,18 @@ def test_close_ends_running_calls(node: FakeNode) -> None:
 
     def wait(_: str) -> None:
         began.set()
-        ended.wait(60)
+        ended.wait(FOREVER_S)
 
     node.bridge.tools["wait"] = wait
     with ThreadPoolExecutor(1) as threads:
-        with snakepit.connect(f"unix:{node.socket}") as client:
-            call = threads.submit(client.call, "wait")
-            assert began.wait(60)
-        with pytest.raises(errors.Unknown) as caught:
-            call.result(30)
-    ended.set()
+        try:
+            with snakepit.connect(f"unix:{node.socket}") as client:
+                call = threads.submit(client.call, "wait")
+                assert began.wait(WAIT_S)
+            with pytest.raises(errors.Unknown) as caught:
+                call.result(WAIT_S)
+        finally:
+            ended.set()
     assert caught.value.maybe_done
 
 

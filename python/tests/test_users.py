@@ -11,7 +11,7 @@ import pytest
 from snakepit import CallOptions, LocalCluster, errors
 from tests import surfaces
 from tests.real_nodes import needs_nodes
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 pytestmark = needs_nodes
 
@@ -30,7 +30,7 @@ def service(node: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Any]
 
 def test_log_names_the_user_of_each_change(service: Any) -> None:
     session = service.create_session(f"s-{uuid.uuid4().hex}")
-    ann = session.with_options(principal="ann").with_options(timeout_s=30)
+    ann = session.with_options(principal="ann").with_options(timeout_s=WAIT_S)
     session.put("a", 1)
     ann.put("b", 1)
     service.call("write", session, options=CallOptions(principal="Zoë"), name="c")

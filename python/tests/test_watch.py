@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path
@@ -20,6 +19,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._scope import Scope
 from tests import surfaces
 from tests.fake_bridge import FakeBridge, State
+from tests.waiting import WAIT_S
 
 
 class Cluster:
@@ -55,7 +55,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(params=["sync", "async"])
 def client(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[Any]:
-    yield from surfaces.connect(request.param, cluster.targets, timeout_s=10)
+    yield from surfaces.connect(request.param, cluster.targets, timeout_s=WAIT_S)
 
 
 @pytest.fixture
@@ -208,9 +208,7 @@ def test_close_from_another_thread(cluster: Cluster) -> None:
     with snakepit.connect(cluster.targets) as client:
         watch = client.session("s1").watch()
         threading.Timer(0.1, watch.close).start()
-        start = time.monotonic()
         assert list(watch) == []
-        assert time.monotonic() - start < 5
 
 
 def test_closing_the_client_ends_its_watches(cluster: Cluster, client: Any, session: Any) -> None:

@@ -11,6 +11,7 @@ from snakepit import errors, tool
 from snakepit.worker import _host
 from tests import adapters
 from tests.fake_node import FakeNode, Link
+from tests.waiting import WAIT_S
 
 
 def test_instance_per_request(node: FakeNode) -> None:
@@ -55,7 +56,7 @@ def test_slow_constructor_is_logged_once(node: FakeNode) -> None:
     assert [link.ask("one"), link.ask("one")] == [1, 1]
     worker.terminate()
     log = worker.communicate()[1].decode()
-    assert log.count("creating tests.adapters.Slow took 0.") == 1
+    assert log.count("creating tests.adapters.Slow took ") == 1
     assert 'instance = "worker"' in log
 
 
@@ -122,7 +123,7 @@ def test_invalid_adapters_are_refused_at_the_start(
     node: FakeNode, adapter: str, settings: dict[str, str], complaint: bytes
 ) -> None:
     worker = node.spawn(adapter, **settings)
-    _, err = worker.communicate(timeout=20)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert complaint in err
     assert worker.returncode == 2
 

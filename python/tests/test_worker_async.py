@@ -8,51 +8,55 @@ import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_node import FakeNode, Link
+from tests.waiting import FOREVER_MS, WAIT_S, Gate, wait_until
 
 
-def test_blocked_loop_does_not_block_the_worker(node: FakeNode) -> None:
+def test_blocked_loop_does_not_block_the_worker(node: FakeNode, gate: Gate) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="3")
-    block = link.call("block_async", seconds=3)
-    assert link.wait(lambda: any(m.heartbeat.running for m in link.messages))
-    start, heartbeats = time.monotonic(), link.heartbeats
+    block = link.call("block_async", gate=gate.path)
     # Sync calls are answered, and calls that have not started are cancelled.
-    assert link.ask("echo", value=1) == 1
-    queued = link.call_many([("nap", {"ms": 600})] * 2 + [("echo", {"value": 2})])
-    link.cancel(queued[2])
-    assert link.error(queued[2]).type == "Cancelled"
-    # A call that waits for the loop is cancelled too, and its deadline applies when the loop is free.
-    assert time.monotonic() - start < 2
-    link.wait(lambda: False, 0.5)
-    assert link.heartbeats >= heartbeats + 5
+    wait_until(lambda: "blocks" in link.ask("ran"))
+    link.call_many([("hold", {"gate": gate.path})] * 2)
+    queued = link.call("echo", value=2)
+    link.cancel(queued)
+    assert link.error(queued).type == "Cancelled"
+    assert link.beats(5)
     assert block not in link.results
-    assert link.value(block) == 3
-    expired = link.call("block_async", seconds=0.3, deadline_ms=100)
-    assert expired in link.results or link.wait(lambda: expired in link.results)
+    gate.open()
+    assert link.value(block)
+
+
+def test_call_that_blocks_the_loop_beyond_its_deadline_is_answered(node: FakeNode, gate: Gate) -> None:
+    link, _ = node.start(SNAKEPIT_WORKER_SLOTS="3")
+    expired = link.call("block_async", gate=gate.path, deadline_ms=100)
+    link.synchronize()
+    time.sleep(0.11)
+    gate.open()
+    link.result(expired)
 
 
 def test_immediately_cancelled_async_call_is_answered(node: FakeNode) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="50", SNAKEPIT_WORKER_CREDITS="100")
     for _ in range(10):
-        sequences = link.call_many([("nap_async", {"ms": 60_000})] * 5)
+        sequences = link.call_many([("nap_async", {"ms": FOREVER_MS})] * 5)
         link.cancel(*sequences)
         assert {link.error(sequence).type for sequence in sequences} == {"Cancelled"}
 
 
-def test_async_calls_wait_for_slots(node: FakeNode) -> None:
+def test_async_calls_wait_for_slots(node: FakeNode, gate: Gate) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="2")
-    naps = link.call_many([("nap_async", {"ms": 300})] * 5)
-    sync_call = link.call("nap", ms=1)
-    assert link.wait(lambda: naps[1] in link.results)
-    assert not any(n in link.results for n in (*naps[2:], sync_call))
-    # Calls that wait for a slot can be cancelled, although the loop already has them.
-    link.cancel(naps[4])
-    assert link.error(naps[4]).type == "Cancelled"
-    assert link.value(naps[3])
-    assert link.value(sync_call)
-    expired = link.call_many(
-        [("block_async", {"seconds": 0.5})] * 2 + [("nap_async", {"ms": 1})], deadline_ms=200
-    )
-    assert link.error(expired[2]).type == "DeadlineExceeded"
+    held = link.call_many([("hold_async", {"gate": gate.path})] * 2)
+    naps = link.call_many([("nap_async", {"ms": 0})] * 3)
+    expired = link.call("nap_async", ms=0, deadline_ms=20)
+    sync_call = link.call("nap", ms=0)
+    assert link.runs(2)
+    # Calls that wait for a slot can expire and be cancelled, although the loop already has them.
+    assert link.error(expired).type == "DeadlineExceeded"
+    link.cancel(naps[2])
+    assert link.error(naps[2]).type == "Cancelled"
+    assert not any(n in link.results for n in (*held, *naps[:2], sync_call))
+    gate.open()
+    assert all(link.result(n).success for n in (*held, *naps[:2], sync_call))
 
 
 def test_async_tools_share_a_separate_loop(node: FakeNode) -> None:
@@ -61,21 +65,18 @@ def test_async_tools_share_a_separate_loop(node: FakeNode) -> None:
     assert names == {"snakepit-async"}
 
 
-def test_concurrency_asyncio(node: FakeNode) -> None:
+def test_concurrency_asyncio(node: FakeNode, gate: Gate) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="4", SNAKEPIT_WORKER_CONCURRENCY="asyncio")
     assert (link.hello.concurrency, link.hello.slots, link.hello.gil) == ("asyncio", 4, True)
-    start = time.monotonic()
-    naps = link.call_many([("nap_async", {"ms": 400})] * 4)
+    held = link.call_many([("hold_async", {"gate": gate.path})] * 4)
+    fifth = link.call("nap_async", ms=0)
+    assert link.runs(4)
     # All slots are occupied, but sync tools have a separate thread.
-    names = {link.value(n) for n in link.call_many([("nap", {"ms": 100})] * 3)}
+    names = {link.value(n) for n in link.call_many([("nap", {"ms": 20})] * 3)}
     assert len(names) == 1
-    assert not any(n in link.results for n in naps) or time.monotonic() - start >= 0.4
-    for nap in naps:
-        link.value(nap)
-    assert time.monotonic() - start < 1.5
-    five = link.call_many([("nap_async", {"ms": 300})] * 5)
-    assert link.wait(lambda: sum(n in link.results for n in five) == 4)
-    assert link.value(five[4])
+    assert not any(n in link.results for n in (*held, fifth))
+    gate.open()
+    assert all(link.result(n).success for n in (*held, fifth))
 
 
 @pytest.mark.parametrize(
@@ -104,7 +105,7 @@ def test_adapters_for_other_concurrencies_are_refused(
     node: FakeNode, adapter: str, concurrency: str, slots: str, complaint: bytes
 ) -> None:
     worker = node.spawn(adapter, SNAKEPIT_WORKER_CONCURRENCY=concurrency, SNAKEPIT_WORKER_SLOTS=slots)
-    _, err = worker.communicate(timeout=20)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode == 2
     assert complaint in err
 

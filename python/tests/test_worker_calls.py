@@ -9,6 +9,7 @@ import pytest
 
 import snakepit
 from tests.fake_node import FakeNode, Link, drain
+from tests.waiting import WAIT_S, Gate
 
 
 def test_hello_describes_the_worker(link: Link) -> None:
@@ -48,12 +49,12 @@ def test_batch_results_are_sent_in_batches(link: Link) -> None:
     assert all(len(m.results.results) <= 64 for m in result_messages)
 
 
-def test_heartbeats_continue_during_a_sync_tool(link: Link) -> None:
-    nap = link.call("nap", ms=400)
+def test_heartbeats_continue_during_a_sync_tool(link: Link, gate: Gate) -> None:
+    held = link.call("hold", gate=gate.path)
     assert link.wait(lambda: any(m.heartbeat.running == 1 for m in link.messages))
-    heartbeats = link.heartbeats
-    link.value(nap)
-    assert link.heartbeats >= heartbeats + 2
+    assert link.beats(2)
+    gate.open()
+    link.value(held)
     assert any(m.heartbeat.rss_bytes > 1_000_000 for m in link.messages)
 
 
@@ -116,23 +117,26 @@ def test_result_is_too_large() -> None:
 
 def test_more_calls_than_credits_are_refused(node: FakeNode) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_CREDITS="2")
-    sequences = link.call_many([("nap", {"ms": 100})] * 3)
+    sequences = link.call_many([("nap", {"ms": 0})] * 3)
     assert link.error(sequences[2]).type == "Exhausted"
     assert link.value(sequences[1])
 
 
 def test_slots_run_in_parallel(node: FakeNode) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="3")
-    names = {link.value(sequence) for sequence in link.call_many([("nap", {"ms": 300})] * 3)}
+    names = {link.value(sequence) for sequence in link.call_many([("meet", {})] * 3)}
     assert len(names) == 3
 
 
-def test_async_tools_share_the_slots(node: FakeNode) -> None:
+def test_async_tools_share_the_slots(node: FakeNode, gate: Gate) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="2")
-    calls = [("nap_async", {"ms": 200}), ("nap_async", {"ms": 200}), ("echo", {"value": 1})]
-    first, second, third = link.call_many(calls)
+    link.call_many([("hold_async", {"gate": gate.path})] * 2)
+    third = link.call("echo", value=1)
+    assert link.runs(2)
+    assert link.beats(2)
+    assert third not in link.results
+    gate.open()
     assert link.value(third) == 1
-    assert first in link.results or second in link.results
 
 
 def test_thread_sensitive_tools_share_a_thread(node: FakeNode) -> None:
@@ -141,11 +145,11 @@ def test_thread_sensitive_tools_share_a_thread(node: FakeNode) -> None:
     assert names == {"MainThread"}
 
 
-def test_result_is_sent_before_a_slow_call_ends(link: Link) -> None:
+def test_result_is_sent_before_a_slow_call_ends(link: Link, gate: Gate) -> None:
     quick = [("echo", {"value": n}) for n in range(20)]
     for sequence in link.call_many(quick):
         link.value(sequence)
-    *sequences, slow = link.call_many([*quick, ("nap", {"ms": 1500})])
+    *sequences, slow = link.call_many([*quick, ("hold", {"gate": gate.path})])
     for sequence in sequences:
         link.value(sequence)
     assert slow not in link.results
@@ -155,6 +159,6 @@ def test_printed_text_goes_to_standard_error(node: FakeNode) -> None:
     link, worker = node.start()
     link.ask("say", text="hello from the tool")
     drain(link)
-    stdout, stderr = worker.communicate(timeout=10)
+    stdout, stderr = worker.communicate(timeout=WAIT_S)
     assert stdout == b""
     assert b"hello from the tool" in stderr

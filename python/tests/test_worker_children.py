@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.fake_node import FakeNode
+from tests.waiting import WAIT_S
 from tests.zygote import Zygote, subreaper
 
 NAME = "SNAKEPIT_WORKER_PID"
@@ -23,7 +24,7 @@ def test_child_of_a_forked_worker(node: FakeNode) -> None:
         try:
             assert zygote.ready()
             worker = zygote.fork("w1")
-            link = node.links.get(timeout=20)
+            link = node.links.get(timeout=WAIT_S)
             assert link.ask("child_environment", name=NAME) == str(worker.pid)
         finally:
             zygote.close()

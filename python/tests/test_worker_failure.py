@@ -12,6 +12,7 @@ import pytest
 
 from snakepit.worker import _failure
 from tests.fake_node import FakeNode
+from tests.waiting import WAIT_S, wait_until
 
 _RAISES = """
 def load():
@@ -30,7 +31,7 @@ def _output_lines(node: FakeNode, folder: Path, source: str, adapter: str = "bro
     """The output of a worker that tries to serve this source."""
     (folder / "broken.py").write_text(source)
     worker = node.spawn(adapter, PYTHONPATH=str(folder))
-    _, err = worker.communicate(timeout=20)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode == 2
     lines: list[str] = err.decode().splitlines()
     return lines
@@ -93,7 +94,7 @@ def test_worker_without_its_model_says_so(node: FakeNode, tmp_path: Path, method
 def test_file_that_hides_a_module_is_named(node: FakeNode, tmp_path: Path, name: str) -> None:
     (tmp_path / f"{name}.py").write_text("x = 1\n")
     worker = node.spawn("broken", PYTHONPATH=os.pathsep.join((str(tmp_path), *sys.path)))
-    _, err = worker.communicate(timeout=20)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode
     kind = "the installed package" if name == "grpc" else "Python's module"
     last_line = err.decode().splitlines()[-1]
@@ -145,10 +146,15 @@ def test_missing_dependency_is_reported(node: FakeNode, tmp_path: Path, argument
 
 
 def test_slow_import_logs_its_stack(tmp_path: Path) -> None:
-    (tmp_path / "slow.py").write_text("import time\ntime.sleep(2)\n")
+    (tmp_path / "slow.py").write_text("import sys\nsys.stdin.read()\n")
     source = "from snakepit.worker._host import log_stacks\nwith log_stacks(0.2):\n    import slow\n"
-    completed = subprocess.run(
-        [sys.executable, "-c", source], cwd=tmp_path, capture_output=True, text=True, check=True
-    )
-    *_, last_line = completed.stderr.split("(most recent call first):\n")
-    assert last_line.splitlines()[0].strip() == f'File "{tmp_path}/slow.py", line 2 in <module>'
+    log = tmp_path / "log"
+    stack = f'(most recent call first):\n  File "{tmp_path}/slow.py", line 2 in <module>\n'
+    with (
+        log.open("w") as file,
+        subprocess.Popen(
+            [sys.executable, "-c", source], cwd=tmp_path, stdin=subprocess.PIPE, stderr=file
+        ) as process,
+    ):
+        wait_until(lambda: stack in log.read_text())
+    assert process.returncode == 0

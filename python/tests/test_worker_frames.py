@@ -11,6 +11,7 @@ import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Goodbye, Refusal, ToWorker, Welcome
 from snakepit.worker._frames import FrameStream
+from tests.waiting import WAIT_S
 
 LIMIT = 64 * 1024
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -40,7 +41,7 @@ async def node(path: Path, serve: Serve) -> AsyncIterator[FrameStream]:
 
 def run(tmp_path: Path, serve: Serve, act: Callable[[FrameStream], Awaitable[None]]) -> None:
     async def main() -> None:
-        async with asyncio.timeout(20), node(tmp_path / "n.sock", serve) as stream:
+        async with asyncio.timeout(WAIT_S), node(tmp_path / "n.sock", serve) as stream:
             await act(stream)
 
     asyncio.run(main())

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_node import FakeNode, Link
+from tests.waiting import FOREVER_MS, WAIT_S, Gate
 
 
 @pytest.fixture(params=["inline calls", "no inline calls"])
@@ -61,28 +63,37 @@ def test_single_calls_are_answered_in_order(node: FakeNode) -> None:
     assert answered == sorted(answered)
 
 
-def test_messages_are_read_during_an_unexpectedly_slow_call(node: FakeNode) -> None:
+def quick_until_now(node: FakeNode, gate: Gate) -> Link:
+    """A worker that knows `hold` as a quick tool. Its next call waits for the gate."""
     link = quick(node)
-    # `nap` is known as a quick tool when it takes longer.
+    gate.open()
     for _ in range(10):
-        link.ask("nap", ms=0)
-    slow = link.call("nap", ms=500)
-    time.sleep(0.05)
+        link.ask("hold", gate=gate.path)
+    gate.close()
+    return link
+
+
+def test_messages_are_read_during_an_unexpectedly_slow_call(node: FakeNode, gate: Gate) -> None:
+    link = quick_until_now(node, gate)
+    slow = link.call("hold", gate=gate.path)
+    assert link.runs()
     next_call = link.call("echo", value=1)
     link.cancel(next_call)
     assert link.error(next_call).type == "Cancelled"
     assert slow not in link.results
-    assert link.ask("nap_async", ms=0) is not None
+    async_call = link.call("nap_async", ms=0)
+    gate.open()
+    assert link.value(async_call) == 0
     assert link.value(slow) == "MainThread"
 
 
-def test_results_are_sent_before_a_slow_call_ends(node: FakeNode) -> None:
-    link = quick(node)
-    for _ in range(10):
-        link.ask("nap", ms=0)
-    first, slow, last = link.call_many([("echo", {"value": 1}), ("nap", {"ms": 500}), ("echo", {"value": 2})])
+def test_results_are_sent_before_a_slow_call_ends(node: FakeNode, gate: Gate) -> None:
+    link = quick_until_now(node, gate)
+    calls: list[tuple[str, dict[str, Any]]] = [("echo", {"value": 1}), ("hold", {"gate": gate.path})]
+    first, slow, last = link.call_many([*calls, ("echo", {"value": 2})])
     assert link.value(first) == 1
     assert slow not in link.results
+    gate.open()
     assert link.value(last) == 2
 
 
@@ -101,18 +112,19 @@ def test_other_calls_use_the_loop(node: FakeNode) -> None:
 def test_heartbeats_and_drain(node: FakeNode) -> None:
     link = quick(node)
     beats = link.heartbeats
-    ends = time.monotonic() + 0.4
-    while time.monotonic() < ends:
+    ends = time.monotonic() + WAIT_S
+    # Without a pause, because the heartbeats must come while calls keep the thread busy.
+    while link.heartbeats < beats + 2:
+        assert time.monotonic() < ends
         link.ask("echo", value=1)
-    assert link.heartbeats > beats
-    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=5000)))
+    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=FOREVER_MS)))
     assert link.wait(lambda: link.goodbye)
 
 
 def test_worker_reconnects(node: FakeNode) -> None:
     link = quick(node)
     link.hang_up()
-    new_link = node.links.get(timeout=10)
+    new_link = node.links.get(timeout=WAIT_S)
     new_link.continue_from(link)
     for number in range(50):
         assert new_link.ask("echo", value=number) == number

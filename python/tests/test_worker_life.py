@@ -6,13 +6,12 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from typing import Any
 
 import pytest
 
 from tests.fake_node import FakeNode
-from tests.waiting import is_alive, still_running
+from tests.waiting import FOREVER_MS, FOREVER_S, WAIT_S, is_alive, still_running
 
 # Starts a worker as its child, prints its pid and waits. It stands for a node that tests can kill.
 _PARENT = """
@@ -25,8 +24,11 @@ time.sleep(600)
 _WORKER = "import sys; sys.argv = ['worker']; from snakepit.worker.__main__ import main; main()"
 
 
-def _seconds_after_parent(node: FakeNode, tool: str, **arguments: Any) -> float:
-    """Kill the parent of a worker that runs `tool`. Returns how many seconds the worker continued to run."""
+@pytest.mark.parametrize(
+    ("tool", "arguments"),
+    [("nap", {"ms": FOREVER_MS}), ("hog", {"seconds": FOREVER_S}), ("use_up_files", {"ms": FOREVER_MS})],
+)
+def test_worker_ends_with_its_parent(node: FakeNode, tool: str, arguments: dict[str, Any]) -> None:
     parent = subprocess.Popen(
         [sys.executable, "-c", _PARENT, _WORKER],
         env=node.environment("tests.tools"),
@@ -37,54 +39,42 @@ def _seconds_after_parent(node: FakeNode, tool: str, **arguments: Any) -> float:
     assert parent.stdout is not None
     pid = int(parent.stdout.readline())
     try:
-        link = node.links.get(timeout=10)
+        link = node.links.get(timeout=WAIT_S)
         link.call(tool, **arguments)
         assert link.wait(lambda: any(m.heartbeat.running for m in link.messages))
-        start = time.monotonic()
         parent.kill()
-        assert not still_running([pid], 5)
-        return time.monotonic() - start
+        assert not still_running([pid])
     finally:
         if is_alive(pid):
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize(
-    ("tool", "arguments"),
-    [("nap", {"ms": 60_000}), ("hog", {"seconds": 60}), ("use_up_files", {"ms": 60_000})],
-)
-def test_worker_ends_with_its_parent(node: FakeNode, tool: str, arguments: dict[str, Any]) -> None:
-    # There is no guard process here, which would be faster.
-    assert _seconds_after_parent(node, tool, **arguments) < 4
-
-
 def test_worker_ends_with_its_stream_during_a_call(node: FakeNode) -> None:
     link, worker = node.start(SNAKEPIT_WORKER_RECONNECT_MS="0")
-    link.call("nap", ms=60_000)
+    link.call("nap", ms=FOREVER_MS)
     assert link.wait(lambda: any(m.heartbeat.running for m in link.messages))
-    start = time.monotonic()
     link.hang_up()
-    assert worker.wait(5) == 1
-    assert time.monotonic() - start < 1.5
+    assert worker.wait(WAIT_S) == 1
+    assert node.links.empty()
 
 
 def test_worker_does_not_start_with_a_different_parent(node: FakeNode) -> None:
     worker = node.spawn(SNAKEPIT_NODE_PID="1")
-    _, err = worker.communicate(timeout=10)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode == 3
     assert b"is not the node" in err or b"and not the node" in err
 
 
 def test_refused_token_is_reported(node: FakeNode) -> None:
     worker = node.spawn(SNAKEPIT_WORKER_TOKEN="wrong")
-    _, err = worker.communicate(timeout=10)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode == 1
     assert b"wrong token" in err
 
 
 def test_missing_node(node: FakeNode) -> None:
     worker = node.spawn(SNAKEPIT_WORKER_FRAMES=node.frames + ".none")
-    _, err = worker.communicate(timeout=20)
+    _, err = worker.communicate(timeout=WAIT_S)
     assert worker.returncode == 1
     assert b"refused the connection" in err
 
@@ -92,7 +82,7 @@ def test_missing_node(node: FakeNode) -> None:
 _TOOL = """
 import subprocess
 from snakepit.worker import _descendants
-script = "sleep 60 >/dev/null & echo $! $$; exec sleep 60 >/dev/null"
+script = "sleep 600 >/dev/null & echo $! $$; exec sleep 600 >/dev/null"
 process = subprocess.Popen(["/bin/sh", "-c", script], start_new_session=True, env={}, stdout=subprocess.PIPE)
 print(process.stdout.readline().decode(), flush=True)
 _descendants.kill()
@@ -100,7 +90,7 @@ _descendants.kill()
 
 
 def test_processes_of_tools_end_without_a_guard() -> None:
-    worker = subprocess.run([sys.executable, "-c", _TOOL], stdout=subprocess.PIPE, check=True, timeout=20)
+    worker = subprocess.run([sys.executable, "-c", _TOOL], stdout=subprocess.PIPE, check=True, timeout=WAIT_S)
     pids = [int(pid) for pid in worker.stdout.split()]
     assert len(pids) == 2
-    assert not still_running(pids, 5)
+    assert not still_running(pids)

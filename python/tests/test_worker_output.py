@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.fake_node import FakeNode, Link, drain
+from tests.waiting import WAIT_S
 
 LinkAndLog = tuple[Link, Callable[[], list[str]]]
 
@@ -23,7 +24,7 @@ def link_and_log(node: FakeNode, tmp_path: Path) -> Iterator[LinkAndLog]:
 
         def lines() -> list[str]:
             drain(link)
-            assert worker.wait(20) == 0
+            assert worker.wait(WAIT_S) == 0
             assert worker.stdout is not None
             assert worker.stdout.read() == b""
             return path.read_text().splitlines()
@@ -121,5 +122,5 @@ def test_call_names_cannot_forge_a_line(node: FakeNode) -> None:
     link, worker = node.start("tests.adapters.Talker")
     link.result(link.call("a]: x\nERROR b"))
     drain(link)
-    err = worker.communicate(timeout=20)[1].decode()
+    err = worker.communicate(timeout=WAIT_S)[1].decode()
     assert "INFO tool.a?: x?ERROR b [c1]: said" in err

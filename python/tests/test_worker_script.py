@@ -16,6 +16,7 @@ import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_node import FakeNode, Link
+from tests.waiting import FOREVER_MS, WAIT_S, growing_limits, wait_until
 
 # The documented variable with which the node finds orphans.
 MARKS = ["SNAKEPIT_WORKER_PID"]
@@ -65,22 +66,35 @@ def test_thread_bound_objects_can_be_used(tools: Link) -> None:
     assert tools.ask("affine") == [1, 2, "set at import"]
 
 
-def test_signals_reach_the_tool(tools: Link) -> None:
+def wait_until_idle(tools: Link) -> None:
+    """Wait until the main thread sleeps."""
+    assert tools.beats(2)
+    wait_until(lambda: ") S " in Path(f"/proc/{tools.hello.pid}/stat").read_text())
+
+
+def ring_between_calls(tools: Link, rung: Path) -> None:
+    os.kill(tools.hello.pid, signal.SIGALRM)
+    wait_until(rung.exists)
+
+
+def test_signals_reach_the_tool(tools: Link, tmp_path: Path) -> None:
     assert tools.ask("time_limit") == "over"
-    tools.ask("late_alarm")
-    time.sleep(0.2)
+    tools.ask("late_alarm", rung=str(tmp_path / "rung"))
+    wait_until_idle(tools)
+    ring_between_calls(tools, tmp_path / "rung")
     assert tools.ask("time_limit") == "over"
 
 
-def idle_after_quick_calls(tools: Link, tool: str) -> None:
+def idle_after_quick_calls(tools: Link, tool: str, **arguments: Any) -> None:
     """Let the main thread read the stream itself, and wait."""
     for _ in range(20):
-        tools.ask(tool)
-    time.sleep(0.2)
+        tools.ask(tool, **arguments)
+    wait_until_idle(tools)
 
 
-def test_signal_handler_can_raise_between_calls(tools: Link) -> None:
-    idle_after_quick_calls(tools, "late_alarm")
+def test_signal_handler_can_raise_between_calls(tools: Link, tmp_path: Path) -> None:
+    idle_after_quick_calls(tools, "late_alarm", rung=str(tmp_path / "rung"))
+    ring_between_calls(tools, tmp_path / "rung")
     assert tools.ask("affine") == [1, 2, "set at import"]
 
 
@@ -88,14 +102,14 @@ def test_interrupt_ends_an_idle_worker(node: FakeNode) -> None:
     link, worker = node.start("tests.as_script.Tools")
     idle_after_quick_calls(link, "affine")
     worker.send_signal(signal.SIGINT)
-    assert worker.wait(10) == -signal.SIGINT
+    assert worker.wait(WAIT_S) == -signal.SIGINT
 
 
 def test_worker_ends_if_its_main_thread_fails(node: FakeNode) -> None:
     link, worker = node.start("tests.as_script.Tools")
     link.ask("break_runtime")
     link.call("affine")
-    assert worker.wait(10) == 1
+    assert worker.wait(WAIT_S) == 1
 
 
 def test_forked_children_end_as_in_a_script(tools: Link) -> None:
@@ -128,8 +142,8 @@ def test_each_call_finds_an_event_loop(tools: Link) -> None:
 def test_atexit_functions_are_called(node: FakeNode, tmp_path: Path) -> None:
     link, worker = node.start("tests.as_script.Tools")
     link.ask("at_exit", path=str(tmp_path / "exit"))
-    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=5000)))
-    assert worker.wait(10) == 0
+    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=FOREVER_MS)))
+    assert worker.wait(WAIT_S) == 0
     assert (tmp_path / "exit").read_text() == "done"
 
 
@@ -138,8 +152,12 @@ def test_async_tasks_continue_between_calls(node: FakeNode) -> None:
     assert link.ask("begin") is True
     assert link.ask("affine_async") == 2
     tick_count = link.ask("count")
-    time.sleep(0.2)
-    assert link.ask("count") > tick_count + 5
+    # A task that ran only during calls could tick once or twice for each of them.
+    for pause_s in growing_limits(0.1):
+        time.sleep(pause_s)
+        before, tick_count = tick_count, link.ask("count")
+        if tick_count > before + 5:
+            break
     stream = link.call("rows", n=3, stream=True)
     assert link.result(stream).success
     assert len(link.chunks[stream]) == 3

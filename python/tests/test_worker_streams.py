@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import time
 
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_node import FakeNode, Link
+from tests.waiting import wait_until
 
 
 def _credit(link: Link, sequence: int, credits: int) -> None:
@@ -20,7 +20,8 @@ def test_chunks_wait_for_credits(node: FakeNode, tool: str) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="2")
     stream = link.call(tool, n=10, stream=True)
     assert link.wait(lambda: len(link.chunks.get(stream, [])) == 4)
-    time.sleep(0.2)
+    wait_until(lambda: link.ask("yielded") >= 5)
+    assert link.beats(2)
     assert len(link.chunks[stream]) == 4
     # The tool is at most one chunk ahead of its credits.
     assert link.ask("yielded") == 5

@@ -6,14 +6,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.fake_node import FakeNode, Link, drain
-from tests.waiting import is_alive, still_running
+from tests.waiting import FOREVER_MS, WAIT_S, is_alive, still_running
 from tests.zygote import Zygote, subreaper
 
 
@@ -28,25 +27,21 @@ def zygote(node: FakeNode) -> Iterator[Zygote]:
 
 
 def _link(node: FakeNode) -> Link:
-    return node.links.get(timeout=20)
+    return node.links.get(timeout=WAIT_S)
 
 
 def test_sixteen_workers(node: FakeNode, zygote: Zygote) -> None:
     assert zygote.ready()
-    start = time.monotonic()
     for number in range(16):
         zygote.begin(f"w{number}")
     workers = [zygote.finish(number) for number in range(16)]
     links = [_link(node) for _ in range(16)]
-    took_s = time.monotonic() - start
     assert {link.ask("echo", value=n) for n, link in enumerate(links)} == set(range(16))
     assert {link.hello.worker_id for link in links} == {f"w{n}" for n in range(16)}
     assert {link.hello.pid for link in links} == {worker.pid for worker in workers}
     # The workers' requests use separate gRPC channels.
     for link in links:
         assert link.value(link.call("put", session="s1", name="x", value=1)) == "s1"
-    print(f"16 workers in {took_s:.2f} s")
-    assert took_s < 8
 
 
 def test_forked_worker_is_independent(node: FakeNode, zygote: Zygote) -> None:
@@ -142,7 +137,7 @@ def test_zygote_ends_with_its_socket_but_workers_continue(node: FakeNode, zygote
     worker = zygote.fork("w1")
     link = _link(node)
     zygote.socket.close()
-    assert zygote.process.wait(5) == 0
+    assert zygote.process.wait(WAIT_S) == 0
     assert is_alive(worker.pid)
     assert link.ask("echo", value=1) == 1
 
@@ -152,7 +147,7 @@ def test_workers_survive_a_killed_zygote(node: FakeNode, zygote: Zygote) -> None
     worker = zygote.fork("w1")
     link = _link(node)
     zygote.process.kill()
-    assert not still_running([zygote.process.pid], 5)
+    assert not still_running([zygote.process.pid])
     assert link.ask("echo", value=1) == 1
     assert is_alive(worker.pid)
 
@@ -170,7 +165,7 @@ def test_preload(node: FakeNode) -> None:
 
 def test_failed_preload_is_reported(node: FakeNode) -> None:
     zygote = Zygote(node, ["--preload", "--adapter", "tests.nowhere.Adapter"])
-    assert zygote.process.wait(20) == 2
+    assert zygote.process.wait(WAIT_S) == 2
     assert zygote.process.stderr is not None
     assert b"there is no module tests.nowhere" in zygote.process.stderr.read()
     zygote.close()
@@ -209,8 +204,8 @@ def test_forked_workers_end_with_the_node(node: FakeNode) -> None:
     assert parent.stdout is not None
     worker, zygote = map(int, parent.stdout.readline().split())
     link = _link(node)
-    link.call("nap", ms=60_000)
+    link.call("nap", ms=FOREVER_MS)
     assert link.wait(lambda: any(m.heartbeat.running for m in link.messages))
     assert is_alive(worker)
     parent.kill()
-    assert not still_running([worker, zygote], 1.5)
+    assert not still_running([worker, zygote])

@@ -22,6 +22,8 @@ from snakepit import AsyncSession, Session, StreamChunk, telemetry, tool
 
 RAN: list[str] = []
 YIELDED = [0]
+THREE = threading.Barrier(3)
+_POLL_S = 0.005
 
 
 @tool("Give it back.", idempotent=True, cost="low")
@@ -30,12 +32,12 @@ def echo(value: Any = None, factor: int = 1) -> Any:
 
 
 @tool
-def spin(loops: int) -> int:
-    """Run only Python code, which needs its own core, or the global lock."""
-    count = 0
-    while count < loops:
-        count += 1
-    return count
+def spin(calls: int) -> None:
+    """Run only Python code until this number of calls does so. With a global lock, no other call begins."""
+    sys.setswitchinterval(3600)
+    RAN.append("spin")
+    while len(RAN) < calls:
+        pass
 
 
 @tool
@@ -58,13 +60,36 @@ async def nap_async(ms: int) -> int:
 
 
 @tool
-async def clean_up(ms: int) -> None:
-    """Wait until cancelled, then need some time to release what the tool has used."""
+def hold(gate: str, mark: str = "") -> str:
+    """Wait until the test opens the gate."""
+    RAN.append(mark)
+    while not os.path.exists(gate):
+        time.sleep(_POLL_S)
+    return threading.current_thread().name
+
+
+@tool
+async def hold_async(gate: str) -> bool:
+    while not os.path.exists(gate):  # noqa: ASYNC110, ASYNC240
+        await asyncio.sleep(_POLL_S)
+    return True
+
+
+@tool
+def meet() -> str:
+    """Wait until three calls run at the same time."""
+    THREE.wait()
+    return threading.current_thread().name
+
+
+@tool
+async def clean_up(gate: str) -> None:
+    """Wait until cancelled, then release what the tool has used, until the gate opens."""
     try:
-        await asyncio.sleep(60)
+        await asyncio.Event().wait()
     finally:
         RAN.append("cancelled")
-        await asyncio.sleep(ms / 1000)
+        await hold_async(gate)
         RAN.append("cleaned up")
 
 
@@ -241,9 +266,9 @@ def fail_with(text: str) -> None:
 
 
 @tool
-async def block_async(seconds: float) -> float:
-    time.sleep(seconds)  # noqa: ASYNC251
-    return seconds
+async def block_async(gate: str) -> str:
+    """Block the event loop until the gate opens."""
+    return hold(gate, "blocks")
 
 
 @tool
@@ -252,10 +277,10 @@ async def thread_async() -> str:
 
 
 @tool
-def count_slowly(n: int, ms: int) -> Iterator[int]:
-    for i in range(n):
-        yield i
-        time.sleep(ms / 1000)
+def count_slowly(gate: str) -> Iterator[int]:
+    yield 0
+    hold(gate)
+    yield 1
 
 
 @tool

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterator
 
@@ -50,6 +51,12 @@ def greet(principal: str) -> str:
 def nap(s: float) -> float:
     time.sleep(s)
     return s
+
+
+@tool
+async def doze(s: float) -> None:
+    """Unlike `nap`, this frees its worker when its call is cancelled."""
+    await asyncio.sleep(s)
 
 
 @tool

@@ -3,14 +3,43 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TypeVar
 
 import grpc
 
 T = TypeVar("T")
+# The limit for everything that must happen. A correct run stays far below it, also on a busy machine.
 WAIT_S = 60.0
+# The duration of everything that must be interrupted. If it is not, the test reaches its limit first.
+FOREVER_S = 600
+FOREVER_MS = 1000 * FOREVER_S
+
+
+class Gate:
+    """Holds tools in any process until the test opens it. They wait for a file."""
+
+    def __init__(self, file: Path) -> None:
+        self.path = str(file)
+
+    def open(self) -> None:
+        Path(self.path).touch()
+
+    def close(self) -> None:
+        Path(self.path).unlink()
+
+
+def growing_limits(first_s: float) -> Iterator[float]:
+    """Time limits for a test in which something must begin before its limit ends it.
+
+    On a busy machine, a short limit can pass before this. Only then may the test take the next one.
+    """
+    limit_s = first_s
+    while limit_s < WAIT_S:
+        yield limit_s
+        limit_s *= 2
+    raise AssertionError("it has not begun within any limit")
 
 
 def eventually(function: Callable[[], T], seconds: float = WAIT_S) -> T:
@@ -43,7 +72,7 @@ def is_alive(pid: int) -> bool:
     return fields[0] not in "ZX" or int(fields[17]) > 1
 
 
-def still_running(pids: Iterable[int], seconds: float) -> list[int]:
+def still_running(pids: Iterable[int], seconds: float = WAIT_S) -> list[int]:
     """The processes that are still running after this time."""
     ends = time.monotonic() + seconds
     while (remaining := [pid for pid in pids if is_alive(pid)]) and time.monotonic() < ends:

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from tests.fake_node import FakeNode
+from tests.waiting import WAIT_S
 
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -50,7 +51,7 @@ class Zygote:
         self._node = node
         own_socket, zygote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.socket = own_socket
-        own_socket.settimeout(30)
+        own_socket.settimeout(WAIT_S)
         environment = {k: v for k, v in node.environment("").items() if not k.startswith("SNAKEPIT_")}
         self.process: subprocess.Popen[bytes] = subprocess.Popen(
             [sys.executable, "-m", "snakepit.worker", "--zygote", *arguments],

@@ -12,8 +12,9 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from snakepit import Client, LocalCluster, Session
 from tests.console.finding import console
 from tests.real_nodes import PATIENT
+from tests.waiting import WAIT_S
 
-expect.set_options(timeout=30_000)
+expect.set_options(timeout=1000 * WAIT_S)
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +49,7 @@ def session(client: Client) -> Session:
 def page(browser: Browser, nodes: LocalCluster) -> Iterator[Page]:
     """A tab for the console of node 1. The test fails if the script of a page does."""
     context = browser.new_context(base_url=console(nodes))
+    context.set_default_timeout(1000 * WAIT_S)
     errors = []
     context.on("weberror", lambda error: errors.append(error.error))
     yield context.new_page()

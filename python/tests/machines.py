@@ -72,7 +72,9 @@ if [ -e "$MACHINE/pid" ]; then
     pid=$(cat "$MACHINE/pid")
     kill "$pid"
     while kill -0 "$pid" 2>/dev/null; do sleep 0.05; done
+    rm "$MACHINE/pid"
 fi
+[ "$1" != stop ] || exit 0
 command=$(sed -n 's/^ExecStart=//p' "$unit")
 setsid ${command/\/usr\/bin\//} >> "$MACHINE/log" 2>&1 < /dev/null &
 echo $! > "$MACHINE/pid"
@@ -165,6 +167,7 @@ class Machine:
     def __init__(self, network: Network, name: str, address: str) -> None:
         self.name = name
         self.address = address
+        self.network = network
         self.folder = network.folder / name
         self._processes = network.processes
         self.home = self.folder / "home"

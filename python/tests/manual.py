@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from tests.machines import Machine
 
-_BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _PROMPT = re.compile(r"(\w*)\$ (.*)")
 _CONNECTION_STRING = re.compile(r"snakepit://[^\s']+")
 # A page shows only the beginning of a token.
@@ -29,13 +27,6 @@ class Command:
         """Compare the output. `…` stands for any text."""
         lines = [re.escape(line).replace("…", ".*") for line in self.output]
         assert re.search("\n".join(lines), output), f"{self.text} printed:\n{output}"
-
-
-def blocks(page: Path, title: str) -> Iterator[tuple[str, str]]:
-    """The language and the text of each code block below a heading."""
-    _, found, rest = page.read_text().partition(f"\n## {title}\n")
-    assert found, f"{page.name} has no title {title!r}"
-    yield from _BLOCK.findall(rest.partition("\n## ")[0])
 
 
 def commands(block: str) -> list[Command]:

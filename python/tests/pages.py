@@ -7,16 +7,33 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
-_BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+from tests import examples, page_interpreter
+
+# It has a test of its own, because it begins without an installation.
+README = "README.md"
+_SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
-_END = "end-of-block"
-_PAGE_S = 300.0
+_END = page_interpreter.END
+_PAGE_S = 900.0
+
+
+def runnable_blocks(page: str) -> list[examples.Block]:
+    """The blocks of a page that `Page` runs, or writes to a file for later blocks."""
+    return [block for block in examples.read(page) if _is_runnable(block)]
+
+
+def runnable() -> list[str]:
+    """The pages of the manual that have such blocks, except for `README`."""
+    manual = [page for page in examples.pages() if page.startswith("docs/") or page == "python/README.md"]
+    return [page for page in manual if runnable_blocks(page)]
+
+
+def _is_runnable(block: examples.Block) -> bool:
+    return block.language in (*_SHELLS, "python")
 
 
 class Page:
@@ -59,21 +76,20 @@ class Page:
 
     def _run_blocks(self) -> str:
         output = []
-        for match in _BLOCK.finditer(self._path.read_text()):
-            language, block = match.groups()
-            line = self._path.read_text()[: match.start()].count("\n") + 1
+        for example in filter(_is_runnable, examples.parse(self._path.name, self._path.read_text())):
+            block, line = example.text, example.line
             file = _FILE.match(block)
             if file is not None:
                 (self._folder / file[1]).write_text(block)
-            elif language in ("sh", "bash"):
+            elif example.language in _SHELLS:
                 output.append(self._send(self._shell, f"{block}\necho {_END}\n", line))
-            elif language == "python":
+            else:
                 output.append(self._send(self._interpret(), f"{block}\n{_END}\n", line))
         return "".join(output)
 
     def _interpret(self) -> subprocess.Popen[str]:
         if self._interpreter is None:
-            self._interpreter = self._start(str(self._python), "-u", __file__)
+            self._interpreter = self._start(str(self._python), "-u", page_interpreter.__file__)
         return self._interpreter
 
     def _start(self, *command: str) -> subprocess.Popen[str]:
@@ -99,21 +115,3 @@ class Page:
                 return "".join(printed)
             printed.append(line_of_output)
         raise AssertionError(f"{self._path.name}:{line}: the block fails:\n{''.join(printed)}")
-
-
-def _run_blocks() -> None:
-    """The interpreter's side: run each received block, in one namespace."""
-    sys.path.insert(0, os.getcwd())
-    names: dict[str, Any] = {"__name__": "__main__"}
-    block: list[str] = []
-    for line in sys.stdin:
-        if line != f"{_END}\n":
-            block.append(line)
-            continue
-        exec(compile("".join(block), "the block", "exec"), names)
-        block.clear()
-        print(_END, flush=True)
-
-
-if __name__ == "__main__":
-    _run_blocks()

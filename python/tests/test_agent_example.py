@@ -7,14 +7,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.examples import Block, examples_of
 from tests.real_nodes import needs_nodes
 
-MAIN = Path(__file__).parents[1] / "examples" / "agent" / "main.py"
+FOLDER = Path(__file__).parents[1] / "examples" / "agent"
 
 
 @needs_nodes
-def test_agent_continues_after_the_death_of_its_node(tmp_path: Path) -> None:
-    command = [sys.executable, str(MAIN), "--model", "scripted"]
+@examples_of("python/examples/agent/README.md", count=2)
+def test_agent_continues_after_the_death_of_its_node(tmp_path: Path, examples: list[Block]) -> None:
+    [commands, table] = examples
+    # The tests have the package that the first line installs.
+    _, run = commands.text.splitlines()
+    _, script, *arguments = run.split()
+    command = [sys.executable, str(FOLDER / script), *arguments]
     output = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=300)
     work, plan, chat, file = output.split("\n$ snakepit var blame ")
     assert work.splitlines()[:5] == [
@@ -28,5 +34,7 @@ def test_agent_continues_after_the_death_of_its_node(tmp_path: Path) -> None:
     # The last two columns of each version.
     authors = sorted(re.findall(r"(\w+) +(\d)$", plan, re.MULTILINE))
     assert authors == [("finish_step", "1"), ("finish_step", "2"), ("finish_step", "2"), ("make_plan", "1")]
+    assert authors == sorted(re.findall(r"(\w+) +(\d)$", table.text, re.MULTILINE))
+    assert table.text.splitlines()[0].split() in [line.split() for line in plan.splitlines()]
     assert set(re.findall(r"(\w+) +(\d)$", chat, re.MULTILINE)) == set(authors)
     assert re.search(r"finish_step +1$", file, re.MULTILINE)

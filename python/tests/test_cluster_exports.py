@@ -19,6 +19,7 @@ import pytest
 
 import snakepit
 from snakepit import LocalCluster
+from tests.examples import Block, examples_of
 
 EVIDENCE = (Path(__file__).parents[2] / "docs" / "evidence.md").read_text(encoding="utf-8")
 
@@ -108,9 +109,13 @@ def test_jq_reads_exports(export: Path, session_id: str) -> None:
     assert completed.stdout.split() == [str(value) for value in range(20)]
 
 
-def test_duckdb_reads_exports_and_writes_parquet(export: Path, session_id: str) -> None:
+@examples_of("docs/evidence.md", language="sql")
+def test_duckdb_reads_exports_and_writes_parquet(
+    export: Path, session_id: str, examples: list[Block]
+) -> None:
     assert export.exists()
-    query, conversion = documented_example("sql").split(";")[:2]
+    [sql] = examples
+    query, conversion, _ = sql.text.split(";")
     assert dict(duckdb.execute(query).fetchall())["ada"] >= 19
     duckdb.execute(conversion)
     rows = duckdb.execute(

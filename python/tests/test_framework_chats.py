@@ -30,6 +30,7 @@ from snakepit.integrations.fastmcp import SnakepitStore
 from snakepit.integrations.google_adk import SnakepitSessionService
 from snakepit.integrations.langgraph import SnakepitSaver
 from snakepit.integrations.openai_agents import SnakepitSession
+from tests.examples import Block, examples_of
 from tests.frameworks import in_loop, log_bytes, new_prefix, text_of
 from tests.real_nodes import needs_nodes
 
@@ -157,16 +158,17 @@ def test_example(
     assert capsys.readouterr().out == "You began with: My name is Ann.\n" * 2
 
 
+@examples_of("docs/frameworks.md", language="py")
 def test_manual(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    examples: list[Block],
+    cluster: LocalCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     """The blocks have the language `py`, so that test_pages.py need not install the frameworks again."""
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
-    blocks = re.findall(
-        r"^```py\n(.*?)^```$", (ROOT / "docs/frameworks.md").read_text(), re.DOTALL | re.MULTILINE
-    )
-    assert len(blocks) == 4
-    for block in blocks:
+    assert len(examples) == 4
+    for block in (example.text for example in examples):
         exec(compile(block, "docs/frameworks.md", "exec"), {"__name__": "manual"})
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)
 
@@ -202,7 +204,7 @@ async def test_user_with_a_pattern(limited_user: str) -> None:
             await SnakepitStore(client, prefix="team/").put("key", {})
 
 
-def test_missing_framework_names_its_extra() -> None:
+def test_missing_framework_names_its_package() -> None:
     program = "import sys; sys.modules['agents'] = None; import snakepit.integrations.openai_agents"
     completed = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert "pip install 'snakepit-cluster[openai-agents]'" in completed.stderr
+    assert "pip install 'openai-agents>=" in completed.stderr

@@ -1,7 +1,11 @@
-"""Runs every code block of the documentation unchanged, in order, with the wheels of `scripts/package`."""
+"""Runs the shell and Python blocks of each page unchanged, in order, with the wheels of `scripts/package`.
+
+test_examples.py makes sure that other tests take the other blocks.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 import subprocess
@@ -12,7 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.pages import Page
+from tests.pages import Page, runnable
+from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 # Prerequisites of the pages, in addition to the cluster in README.md.
@@ -43,7 +48,21 @@ def installed(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path]) -> P
 
 
 @pytest.fixture
-def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
+def default_ports() -> Iterator[None]:
+    """Waits until no page in another process uses the ports 7001 and following, and reserves them."""
+    with socket.socket(socket.AF_UNIX) as reservation:
+
+        def reserve() -> bool:
+            with contextlib.suppress(OSError):
+                reservation.bind("\0snakepit-ports-7001")
+            return bool(reservation.getsockname())
+
+        wait_until(reserve, 3600)
+        yield
+
+
+@pytest.fixture
+def environment(tmp_path: Path, default_ports: None) -> Iterator[dict[str, str]]:
     """The environment of a new user. A cluster that a page leaves running is stopped afterwards."""
     for port in (7001, 7002, 7003):
         with socket.socket() as probe:
@@ -82,13 +101,8 @@ def test_readme(environment: dict[str, str], tmp_path: Path, wheels: list[Path])
     assert '"best": 0.3' in output.replace("'", '"')
 
 
-@pytest.mark.parametrize(
-    "name", ["python/README.md", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*.md"))]
-)
+@pytest.mark.parametrize("name", runnable())
 def test_page(environment: dict[str, str], tmp_path: Path, installed: Path, name: str) -> None:
-    text = (ROOT / name).read_text()
-    if not any(f"```{language}\n" in text for language in ("sh", "bash", "python")):
-        return
     (tmp_path / "env").symlink_to(installed)
     environment["PATH"] = f"{installed}/bin{os.pathsep}{environment['PATH']}"
     environment["PYTHONPATH"] = str(tmp_path)

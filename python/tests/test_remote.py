@@ -14,15 +14,17 @@ import yaml
 from cryptography import x509
 
 from tests.authority import Authority
-from tests.machines import ROOT, Machine, Network
-from tests.manual import Reader, blocks, commands
+from tests.examples import Block, examples_of, read
+from tests.machines import Machine, Network
+from tests.manual import Reader, commands
 from tests.pods import Platform, environment
 from tests.real_nodes import needs_nodes
 from tests.waiting import wait_until
 
 pytestmark = needs_nodes
 
-PAGE = ROOT / "docs/remote.md"
+PAGE = "docs/remote.md"
+THREE_SERVERS = "Three servers, a laptop and a colleague"
 SERVERS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 ADD = "import snakepit; print(snakepit.connect().call('add', a=2, b=40).value)"
 # Writes and calls until its input ends. Each request must succeed.
@@ -33,7 +35,7 @@ threading.Thread(target=lambda: (sys.stdin.read(), ended.set())).start()
 client = snakepit.connect(sys.argv[1])
 session = client.create_session(sys.argv[2])
 written = 0
-while not ended.is_set():
+while not ended.is_set() or written <= 10:
     written += 1
     session.put("text", f"readable {written}")
     assert client.call("add", a=written, b=1).value == written + 1
@@ -78,24 +80,26 @@ def write_settings(servers: Sequence[Machine], settings: str) -> None:
         (server.folder / path).write_text(text)
 
 
-def test_two_machines_and_a_laptop(network: Network) -> None:
+@examples_of(PAGE, "Two machines and a laptop")
+def test_two_machines_and_a_laptop(network: Network, examples: list[Block]) -> None:
     machines = [network.add(name, f"10.0.0.{number}") for number, name in enumerate(("a", "b", "laptop"), 1)]
-    [(_, block)] = blocks(PAGE, "Two machines and a laptop")
+    [block] = [example.text for example in examples]
     assert len(commands(block)) == 5
     Reader({machine.name: machine for machine in machines}, []).type(block)
 
 
-def test_three_servers_a_laptop_and_a_colleague(network: Network) -> None:
+@examples_of(PAGE, THREE_SERVERS)
+def test_three_servers_a_laptop_and_a_colleague(network: Network, examples: list[Block]) -> None:
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     ann = network.add("ann", "10.0.0.12")
     others = [network.add("laptop", "10.0.0.11"), ann]
     reader = Reader({machine.name: machine for machine in (*servers, *others)}, servers)
     packets = network.record()
-    for language, block in blocks(PAGE, "Three servers, a laptop and a colleague"):
-        if language == "toml":
-            write_settings(servers, block)
+    for block in examples:
+        if block.language == "toml":
+            write_settings(servers, block.text)
         else:
-            reader.type(block)
+            reader.type(block.text)
     wait_until(lambda: "the token" in ann.run("snakepit session ls || true"))
     sent = packets.read_bytes()
     assert len(sent) > 100_000
@@ -103,13 +107,14 @@ def test_three_servers_a_laptop_and_a_colleague(network: Network) -> None:
         assert text not in sent
 
 
-def test_container_platform(network: Network) -> None:
+@examples_of(PAGE, "A container platform")
+def test_container_platform(network: Network, examples: list[Block]) -> None:
     platform = Platform(network)
-    for language, block in blocks(PAGE, "A container platform"):
-        if language == "yaml":
-            [variable] = yaml.safe_load(block)["env"]
+    for block in examples:
+        if block.language == "yaml":
+            [variable] = yaml.safe_load(block.text)["env"]
             continue
-        for command in commands(block):
+        for command in commands(block.text):
             if "cluster init" in command.text:
                 wait_until(lambda: all(platform.probe(pod, "livenessProbe") for pod in platform.pods))
                 assert not any(platform.probe(pod, "readinessProbe") for pod in platform.pods)
@@ -138,13 +143,12 @@ def end_load(load: subprocess.Popen[str]) -> None:
     assert int(output) > 10
 
 
-def test_from_insecure_to_encryption(network: Network) -> None:
+@examples_of(PAGE, "From `insecure` to encryption")
+def test_from_insecure_to_encryption(network: Network, examples: list[Block]) -> None:
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     clients = [network.add("plain", "10.0.0.11"), network.add("encrypted", "10.0.0.12")]
     reader = Reader({machine.name: machine for machine in (*servers, *clients)}, servers)
-    [create, move, settings, *_] = [
-        text for _, text in blocks(PAGE, "Three servers, a laptop and a colleague")
-    ]
+    [create, move, settings, *_] = [block.text for block in read(PAGE, THREE_SERVERS)]
     write_settings(servers, re.sub('key = ".*"', "insecure = true", settings))
     reader.type("each$ sudo systemctl enable --now snakepit")
     addresses = ",".join(f"{address}:7001" for address in SERVERS.values())
@@ -155,7 +159,7 @@ def test_from_insecure_to_encryption(network: Network) -> None:
     wait_until(lambda: b"readable" in packets.read_bytes())
     reader.type(create)
     reader.type(move)
-    [use_key, add_user, count, refuse] = [text for _, text in blocks(PAGE, "From `insecure` to encryption")]
+    [use_key, add_user, count, refuse] = [block.text for block in examples]
     reader.type(use_key)
     reader.type(add_user)
     encrypted = begin_load(clients[1], reader.connection_string)
@@ -175,10 +179,10 @@ def start_encrypted(network: Network) -> Reader:
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     laptop = network.add("laptop", "10.0.0.11")
     reader = Reader({machine.name: machine for machine in (*servers, laptop)}, servers)
-    [create, move, settings, start, *_] = blocks(PAGE, "Three servers, a laptop and a colleague")
-    write_settings(servers, settings[1])
-    for _, block in (create, move, start):
-        reader.type(block)
+    [create, move, settings, start, *_] = read(PAGE, THREE_SERVERS)
+    write_settings(servers, settings.text)
+    for block in (create, move, start):
+        reader.type(block.text)
     reader.type("laptop$ snakepit login")
     return reader
 
@@ -193,7 +197,8 @@ def nginx(folder: Path) -> str:
     return str(folder / "usr/sbin/nginx")
 
 
-def test_proxies(network: Network) -> None:
+@examples_of(PAGE, "A proxy in front")
+def test_proxies(network: Network, examples: list[Block]) -> None:
     reader = start_encrypted(network)
     laptop = reader.machines["laptop"]
     reader.type("laptop$ snakepit user add ann")
@@ -203,13 +208,9 @@ def test_proxies(network: Network) -> None:
     balancer = network.add("balancer", "192.168.7.1", "10.0.0.9")
     proxy = network.add("snakepit.example.com", "192.168.7.3", "10.0.0.8")
     ann.run(f"ip route add default via {balancer.address}")
-    [certificate, settings, *_] = [
-        block for language, block in blocks(PAGE, "A proxy in front") if language != "text"
-    ]
+    [balanced, certificate, settings, proxied] = [block.text for block in examples]
     strings = [
-        block.strip().replace("sp_ann_…", token).replace("key=…", f"key={key}")
-        for language, block in blocks(PAGE, "A proxy in front")
-        if language == "text"
+        text.strip().replace("sp_ann_…", token).replace("key=…", f"key={key}") for text in (balanced, proxied)
     ]
 
     balancer.run(f'python -c {shlex.quote(BALANCE)} > "$MACHINE/log" 2>&1 &')

@@ -1,17 +1,17 @@
-"""Tests with tables of pandas, if it is installed: what a tool gets, and what its caller gets."""
+"""Tests with tables of pandas: what a tool gets, and what its caller gets."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
+import pandas as pd
 import pytest
 
-from snakepit import _tool_values, _values
+from snakepit import Content, _tool_values, _values
 from snakepit.errors import Invalid
 from tests.arguments import received
-
-pd = pytest.importorskip("pandas")
+from tests.examples import Block, examples_of
 
 PLAIN = pd.DataFrame({"amount": [10, 20], "by": ["ada", "bob"]})
 DAYS = pd.to_datetime(["2026-03-28T12:00", "2026-03-29T12:00", None])
@@ -84,6 +84,15 @@ def test_other_callers_send_maps_and_lists() -> None:
 def test_other_tools_get_maps() -> None:
     assert received(Any, PLAIN) == {"amount": {"0": 10, "1": 20}, "by": {"0": "ada", "1": "bob"}}
     assert type(received(dict[str, dict[str, Any]], PLAIN)) is dict
+
+
+@examples_of("docs/values.md", language="json")
+def test_documented_forms(examples: list[Block]) -> None:
+    table, content = (json.loads(block.text.replace("iVBORw0…", "iVBORw0KGgo=")) for block in examples)
+    frame = pd.concat([pd.DataFrame({"amount": [amount]}) for amount in (10, 20)])
+    assert _values.decode(*_tool_values.encode_result(frame)) == table
+    encoded, _ = _values.encode(Content("A plot", Content.image(b"\x89PNG\r\n\x1a\n")))
+    assert json.loads(encoded.value) == content
 
 
 def test_caller_can_create_the_table_again() -> None:

@@ -2,9 +2,9 @@
 
 Usage: examples.py FORMAT
 
-SNAKEPIT_BIN is the program, and this Python needs today's package, numpy and cryptography. `failing.txt`
-lists the examples that fail today. It may only get shorter: the exit code is 1 if another example fails, and
-also if an example of the list passes and is still listed.
+SNAKEPIT_BIN is the program, and this Python needs today's package with its dependencies for development.
+`failing.txt` lists the examples that fail today. It may only get shorter: the exit code is 1 if another
+example fails, if an example of the list passes and is still listed, or if an example does not run.
 """
 
 import re
@@ -13,6 +13,8 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+# The number of examples. A program that ends early, or skips an example, reports no failure for it.
+EXAMPLES = {"format-0": 114, "format-1": 96, "format-2": 175}
 # Parts of an example's name that are different in each run.
 CHANGING = {
     r"demo-\d+": "demo",
@@ -42,9 +44,10 @@ def main(format_name: str) -> int:
         print(f"This example of an earlier release no longer works: {example}")
     for example in sorted(listed - failed):
         print(f"This example works again, so remove it from failing.txt: {example}")
-    if not results:
-        print("The examples did not run, see above.")
-    return not results or failed != listed
+    is_complete = len(results) == EXAMPLES[format_name]
+    if not is_complete:
+        print(f"{len(results)} examples have run instead of {EXAMPLES[format_name]}, see above.")
+    return not is_complete or failed != listed
 
 
 def name(result: str) -> str:

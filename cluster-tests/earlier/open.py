@@ -28,30 +28,46 @@ NOT_COMPARED = {
     "status.json",
     "verify.json",
 }
-# `repeat.py` writes to these sessions.
-WRITTEN = {"calls", "requests", "types"}
+# A restored cluster has other members.
+NOT_RESTORED = {"members.json"}
+# The scripts that use the opened data change these answers, and sessions whose ids begin like this.
+WRITTEN_ANSWERS = {"blame.json", "blame-commits.json", "last-backup.json"}
+WRITTEN_SESSIONS = (
+    *("calls", "requests", "types", "commits", "free", "lists"),
+    *("team-a/", "adk/", "langgraph/", "openai-agents/"),
+)
+# The content of these fields belongs to users, so a release adds nothing to it.
+OF_USERS = (".value", ".json", ".metadata")
 
 
 def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
     """Open the data, compare all answers, write, and open the data again."""
     expected = HERE / format_name / "expected" / name
-    endpoints = unpack(HERE / format_name / f"{name}.tar.xz", folder, name)
+    unpack(HERE / format_name / f"{name}.tar.xz", folder, name)
     os.chdir(folder)  # Workers look for adapters here.
 
-    source = []
-    if is_restored:
-        Path(name).rename("old")
-        source = ["--from", "old"]
-    snakepit("cluster", "up", "--detach", "--dir", name, *source)
+    left_out = NOT_COMPARED | NOT_RESTORED if is_restored else NOT_COMPARED
+
     try:
-        differences = compare(expected, ask(name, endpoints, expected, "first"), written=set())
+        if is_restored:
+            restore(name)
+        else:
+            snakepit("cluster", "up", "--detach", "--dir", name)
+        record = json.loads(Path(name, "cluster.json").read_text("utf-8"))
+        endpoints = ",".join(node["client"] for node in record["nodes"])
+        differences = compare(expected, ask(name, endpoints, expected, "first"), left_out, written=())
         snakepit("log", "verify", "--endpoints", endpoints)
-        repeat = [sys.executable, HERE / "repeat.py", endpoints, expected]
-        if subprocess.run(repeat, check=False).returncode != 0:
-            differences.append("repeat.py: see above")
+        scripts = {"repeat.py": [endpoints, str(expected)]}
+        # How the cluster has got its data makes no difference to files and frameworks.
+        if int(format_name.removeprefix("format-")) >= 2 and not is_restored:
+            scripts["kept_files.py"] = [endpoints, str(expected)]
+            if name == "stopped":
+                scripts["frameworks.py"] = ["read", endpoints]
+        differences += run_together(scripts)
         snakepit("cluster", "down", "--dir", name)
         snakepit("cluster", "up", "--detach", "--dir", name)
-        differences += compare(expected, ask(name, endpoints, expected, "second"), WRITTEN)
+        second = ask(name, endpoints, expected, "second")
+        differences += compare(expected, second, left_out | WRITTEN_ANSWERS, WRITTEN_SESSIONS)
         snakepit("log", "verify", "--endpoints", endpoints)
         rate = snakepit(
             "var", "get", "rate", "--session", "types", "--endpoints", endpoints, "--principal", "root"
@@ -59,7 +75,9 @@ def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
         if float(rate) != 3 / 60:
             differences.append(f"the value that repeat.py wrote last is {rate}")
     finally:
-        snakepit("cluster", "down", "--dir", name)
+        # A failed restore leaves no cluster, and its error must stay the last one.
+        if Path(name, "cluster.json").exists():
+            snakepit("cluster", "down", "--dir", name)
     for difference in differences:
         print(f"DIFFERENT: {difference}")
     return bool(differences)
@@ -74,16 +92,40 @@ def snakepit(*arguments: str) -> str:
     return done.stdout
 
 
-def unpack(archive: Path, folder: Path, name: str) -> str:
-    """Unpack a recorded cluster, and replace the recorded folder in its settings. Returns its endpoints."""
+def unpack(archive: Path, folder: Path, name: str) -> None:
+    """Unpack a recorded cluster, and replace the recorded folder in its settings."""
     with tarfile.open(archive) as recording:
         recording.extractall(folder, filter="tar")
     shutil.copy(HERE / "recorded_tools.py", folder)
     for settings in folder.glob(f"{name}/node-*/node.toml"):
         recorded = f"/var/tmp/snakepit/{archive.parent.name}"
         settings.write_text(settings.read_text("utf-8").replace(recorded, str(folder)), "utf-8")
-    record = json.loads((folder / name / "cluster.json").read_text("utf-8"))
-    return ",".join(node["client"] for node in record["nodes"])
+
+
+def restore(name: str) -> None:
+    """Start a new cluster with the data of the unpacked one."""
+    Path(name).rename("old")
+    start = ["cluster", "up", "--detach", "--dir", name]
+    if not Path("old/node.key").exists():
+        snakepit(*start, "--from", "old")
+        return
+    # A restore brings no settings. Tokens need the node key, and the recorded pools need the label.
+    snakepit(*start, "--from", "old", "--nodes", "1")
+    snakepit("cluster", "down", "--dir", name)
+    key = Path(shutil.copy("old/node.key", name)).resolve()
+    settings = Path(name, "node-1/node.toml")
+    added = f'[node]\nkey = "{key}"\nlabels = {{ node = "first" }}\n'
+    settings.write_text(settings.read_text("utf-8").replace("[node]\n", added), "utf-8")
+    snakepit(*start)
+
+
+def run_together(scripts: dict[str, list[str]]) -> list[str]:
+    """Run scripts of this folder, which write to different sessions. Returns a line for each that fails."""
+    started = {
+        script: subprocess.Popen([sys.executable, HERE / script, *arguments])
+        for script, arguments in scripts.items()
+    }
+    return [f"{script}: see above" for script, process in started.items() if process.wait() != 0]
 
 
 def ask(name: str, endpoints: str, expected: Path, out: str) -> Path:
@@ -93,11 +135,11 @@ def ask(name: str, endpoints: str, expected: Path, out: str) -> Path:
     return Path(out)
 
 
-def compare(expected: Path, answers: Path, written: set[str]) -> list[str]:
+def compare(expected: Path, answers: Path, left_out: set[str], written: tuple[str, ...]) -> list[str]:
     """All differences between recorded and today's answers, except in sessions that were written to since."""
     differences = []
     for file in sorted(expected.iterdir()):
-        if file.name not in NOT_COMPARED:
+        if file.name not in left_out:
             old, new = (
                 essential(read(folder / file.name), file.name, written) for folder in (expected, answers)
             )
@@ -110,11 +152,11 @@ def read(file: Path) -> Any:
     data = file.read_bytes()
     text = (gzip.decompress(data) if file.suffix == ".gz" else data).decode()
     if ".jsonl" in file.name and ".manifest" not in file.name:
-        return [json.loads(line) for line in text.splitlines()]
+        return [json.loads(line) for line in text.split("\n") if line]
     return json.loads(text) if ".json" in file.name else text
 
 
-def essential(answer: Any, name: str, written: set[str]) -> Any:
+def essential(answer: Any, name: str, written: tuple[str, ...]) -> Any:
     """The part of an answer that every release must give. README.md says which one it is."""
     if name == "events.jsonl.gz":
         return [{key: event[key] for key in ("position", "bytes", "hash")} for event in answer]
@@ -123,13 +165,15 @@ def essential(answer: Any, name: str, written: set[str]) -> Any:
     if name == "pools.json":
         of_cluster = [pool for pool in answer if pool["origin"] == "cluster"]
         return {pool["name"]: {key: pool[key] for key in ("version", "definition")} for pool in of_cluster}
-    if name == "blame.json" and written:
-        return None  # It describes the session `calls`.
     if name == "sessions.json":
         # The recorded lock ends after a day.
-        return {session["id"]: session | {"locks": 0} for session in answer if session["id"] not in written}
+        return {
+            session["id"]: session | {"locks": 0}
+            for session in answer
+            if not session["id"].startswith(written)
+        }
     if name in {"exports.json.gz", "variables.json.gz"}:
-        return {session: value for session, value in answer.items() if session not in written}
+        return {session: value for session, value in answer.items() if not session.startswith(written)}
     if name == "replay.jsonl.gz":
         for event in answer:
             for call in event["change"].get("calls", []):
@@ -141,6 +185,8 @@ def lost(old: Any, new: Any, place: str = "") -> list[str]:
     """The places where something recorded is missing or different. Later releases may add fields."""
     if isinstance(old, dict) and isinstance(new, dict):
         gone = [f"{place}.{key} is missing" for key in old.keys() - new.keys()]
+        if place.endswith(OF_USERS):
+            gone += [f"{place}.{key} is new" for key in new.keys() - old.keys()]
         return gone + [
             line for key in old.keys() & new.keys() for line in lost(old[key], new[key], f"{place}.{key}")
         ]
@@ -152,7 +198,9 @@ def lost(old: Any, new: Any, place: str = "") -> list[str]:
         ]
     if place.endswith(".expires") and old and new and new >= old:
         return []  # After an outage, sessions and programs get their whole time to live again.
-    return [] if old == new else [f"{place} is {str(new)[:200]} instead of {str(old)[:200]}"]
+    # In Python, 1, 1.0 and True are equal.
+    is_same = type(old) is type(new) and old == new
+    return [] if is_same else [f"{place} is {new!r:.200} instead of {old!r:.200}"]
 
 
 if __name__ == "__main__":

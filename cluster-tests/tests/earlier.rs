@@ -62,6 +62,22 @@ fn killed_nodes_are_restored() {
     opens("format-1", "cluster", &["restore"]);
 }
 
+/// This also uses the backup, the exports, the tokens, and the data of the frameworks.
+#[test]
+fn a_stopped_node_of_format_2_opens() {
+    opens("format-2", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_2_open() {
+    opens("format-2", "cluster", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_2_are_restored() {
+    opens("format-2", "cluster", &["restore"]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -116,6 +132,18 @@ fn each_single_disk_can_be_restored() {
     assert_eq!(applied["events"], 778);
 }
 
+#[test]
+fn each_single_disk_of_format_2_can_be_restored() {
+    // Each node had log entries that it had not applied. Only node 1 had the last one. Node 5 has no vote.
+    for (node, events) in [(1, 934), (2, 933), (4, 933), (5, 933)] {
+        let restored = restore("format-2", node, &[]).unwrap();
+        assert_eq!(restored["events"], events, "node {node}");
+        assert_eq!(restored["may_lack_writes"], true, "node {node}");
+    }
+    let earlier = restore("format-2", 2, &["--at", "300"]).unwrap();
+    assert_eq!(earlier["events"], 300);
+}
+
 /// Nodes do not convert data by themselves, because the old release could not read it any more.
 #[test]
 fn data_of_format_0_is_refused_without_a_change() {
@@ -166,5 +194,11 @@ fn documented_examples_of_format_0_work() {
 #[test]
 fn documented_examples_of_format_1_work() {
     let status = script("examples.py").arg("format-1").status();
+    assert!(status.unwrap().success(), "see the output above");
+}
+
+#[test]
+fn documented_examples_of_format_2_work() {
+    let status = script("examples.py").arg("format-2").status();
     assert!(status.unwrap().success(), "see the output above");
 }

@@ -32,6 +32,8 @@ pub struct Node {
     faults: Option<Faults>,
     /// A command that starts the node, such as `prlimit --nofile=1024`. It must replace itself by the node.
     pub launcher: Vec<String>,
+    /// The program for the next start, if it is not today's.
+    pub program: Option<PathBuf>,
     child: Option<Child>,
     paused: bool,
 }
@@ -51,6 +53,7 @@ impl Node {
             dir,
             mark: mark.to_owned(),
             launcher: Vec::new(),
+            program: None,
             child: None,
             paused: false,
         };
@@ -112,7 +115,7 @@ impl Node {
     }
 
     fn command(&self) -> Command {
-        let program = programs::snakepit();
+        let program = self.program.clone().unwrap_or_else(programs::snakepit);
         let mut command = match self.launcher.split_first() {
             None => Command::new(program),
             Some((launcher, arguments)) => {

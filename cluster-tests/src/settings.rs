@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::programs;
 
@@ -23,6 +23,8 @@ pub struct Spec {
     /// Further settings of the pools: key, value as TOML.
     pool: Vec<(String, String)>,
     adapter: String,
+    /// The Python of the workers, if it is not today's.
+    python: Option<PathBuf>,
     /// Whether tests can simulate faults of the machines.
     pub(crate) faulty: bool,
     /// Whether the nodes have a node key.
@@ -40,6 +42,7 @@ impl Spec {
             workers: BTreeMap::new(),
             pool: Vec::new(),
             adapter: "snakepit.demo.showcase".into(),
+            python: None,
             faulty: false,
             encrypted: false,
         }
@@ -98,6 +101,13 @@ impl Spec {
         self
     }
 
+    /// Set the Python of the workers. The default is [`programs::python`].
+    #[must_use]
+    pub fn python(mut self, python: &Path) -> Self {
+        self.python = Some(python.to_owned());
+        self
+    }
+
     /// Add a setting of the pool on all nodes; the value is TOML.
     #[must_use]
     pub fn pool(mut self, key: &str, value: impl ToString) -> Self {
@@ -133,12 +143,13 @@ impl Spec {
             let _ = write!(text, "[{section}]\n{lines}\n");
         }
         if self.workers_of(id) > 0 {
+            let python = self.python.clone().unwrap_or_else(programs::python);
             let _ = write!(
                 text,
                 "[[pool]]\nname = \"default\"\nadapter = {}\nsize = {}\npython = {}\n",
                 quoted(&self.adapter),
                 self.workers_of(id),
-                quoted(&programs::python().display().to_string()),
+                quoted(&python.display().to_string()),
             );
             for (key, value) in &self.pool {
                 let _ = writeln!(text, "{key} = {value}");

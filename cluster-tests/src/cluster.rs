@@ -3,7 +3,6 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +14,7 @@ use tempfile::TempDir;
 use crate::deadline::{eventually, within};
 use crate::network::Network;
 use crate::node::Node;
+use crate::ports::own_address;
 use crate::processes;
 use crate::settings::{Spec, quoted};
 
@@ -24,9 +24,6 @@ const STATUS: Duration = Duration::from_secs(2);
 const READY: Duration = Duration::from_secs(60);
 /// All processes that a node started must end within this time after the node.
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Number of clusters that this process has created.
-static CLUSTERS: AtomicU8 = AtomicU8::new(0);
 
 /// A cluster. Dropping it kills its nodes, and fails the test if other processes of the cluster do not end then.
 #[derive(Debug)]
@@ -44,14 +41,6 @@ pub struct Cluster {
     initialized: bool,
     // Must be the last field, so that it is dropped last.
     _dir: TempDir,
-}
-
-/// A loopback address that no other cluster of this or another test process uses: all of 127.0.0.0/8 is loopback.
-pub fn own_address() -> Ipv4Addr {
-    let pid = std::process::id();
-    let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
-    let [_, _, high, low] = pid.to_be_bytes();
-    Ipv4Addr::new(127, 1 + number % 250, high, low.max(1))
 }
 
 impl Cluster {

@@ -86,7 +86,7 @@ int connect(int socket, const struct sockaddr *address, socklen_t length) {
     if (faults->peer_ports && address->sa_family == AF_INET && length >= sizeof target) {
         memcpy(&target, address, sizeof target);
         in_port_t port = ntohs(target.sin_port);
-        if (port > 7100 && port < 7200) target.sin_port = htons(port + faults->peer_ports);
+        if (port > 1600 && port < 1700) target.sin_port = htons(port + faults->peer_ports);
         address = (struct sockaddr *)&target;
     }
     return REAL(connect)(socket, address, length);

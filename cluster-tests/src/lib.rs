@@ -19,11 +19,13 @@ pub mod isolated;
 pub mod load;
 pub mod network;
 pub mod node;
+pub mod ports;
 pub mod processes;
 pub mod programs;
 pub mod raw;
 pub mod seed;
 pub mod settings;
+mod skip;
 pub mod tools;
 pub mod users;
 
@@ -31,3 +33,4 @@ pub use cluster::Cluster;
 pub use deadline::{eventually, within};
 pub use load::Load;
 pub use settings::Spec;
+pub use skip::skip;

@@ -20,7 +20,7 @@ pub fn snakepit() -> PathBuf {
     };
     assert!(
         path.is_file(),
-        "{} does not exist; run `cargo build` first, or set SNAKEPIT_BIN",
+        "{} does not exist; use `scripts/test NAME`, which builds it, or set SNAKEPIT_BIN",
         path.display()
     );
     path
@@ -38,7 +38,7 @@ pub fn example(name: &str) -> PathBuf {
     }
     assert!(
         path.is_file(),
-        "{} does not exist; run `cargo build --workspace --examples` first",
+        "{} does not exist; use `scripts/test NAME`, which builds it",
         path.display()
     );
     path

@@ -165,7 +165,7 @@ impl Spec {
 }
 
 /// The peer port of a node is this number plus its id. `faults.c` depends on this range.
-pub(crate) const PEER_PORTS: u64 = 7_100;
+pub(crate) const PEER_PORTS: u64 = 1_600;
 
 /// The addresses of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,13 +179,14 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The addresses of a node. No other cluster uses this IP address, so the ports are fixed.
+    /// The addresses of a node. No other cluster uses this IP address, so the ports are fixed. They differ
+    /// from the default ports and the reserved ranges, because nodes of other tests may listen there on all addresses.
     pub fn of(address: Ipv4Addr, id: u64) -> Self {
         let with_port = |base: u64| format!("{address}:{}", base + id);
         Self {
-            client: with_port(7_000),
+            client: with_port(1_500),
             peer: with_port(PEER_PORTS),
-            http: with_port(7_200),
+            http: with_port(1_700),
         }
     }
 

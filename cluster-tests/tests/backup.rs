@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{NewSession, Registration};
 use snakepit_cluster_tests::faults::Faults;

@@ -11,7 +11,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 const POOL: &str = "typo";
 const REASON: &str = "there is no module my_tolls";
 /// Much less than the time that calls wait for a worker.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const AT_ONCE: Duration = Duration::from_secs(20);
 
 /// Check that a node reports the reason, on its status page and to callers.
 async fn reports_reason(cluster: &Cluster, id: u64) {
@@ -37,7 +37,7 @@ async fn reports_reason(cluster: &Cluster, id: u64) {
 async fn a_cluster_with_a_broken_pool_serves_everything_else() {
     let mut cluster = Cluster::start(Spec::nodes(3).workers(1).adapter("busy")).await;
     cluster.session("precious").await;
-    let broken = definition("my_tolls", 2, json!({}));
+    let broken = definition("my_tolls", 2, json!({"queue_timeout_ms": 60_000}));
     cluster
         .client()
         .put_pool(POOL, &broken, 0, true)

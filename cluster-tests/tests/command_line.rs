@@ -1,6 +1,5 @@
 //! The command line, from `snakepit cluster up` to `snakepit cluster down`.
 
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -11,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 use snakepit_cluster_tests::cluster::CLEANUP_TIMEOUT;
 use snakepit_cluster_tests::processes::{self, MARK};
-use snakepit_cluster_tests::programs;
+use snakepit_cluster_tests::{ports, programs, skip};
 
 /// A folder, a range of ports, and a mark for one test. Dropping it kills all processes that the test has started.
 pub(crate) struct Sandbox {
@@ -27,7 +26,7 @@ impl Sandbox {
         let dir = tempfile::Builder::new().prefix("spt-").tempdir().unwrap();
         Self {
             dir,
-            base_port: free_ports(),
+            base_port: ports::own_range(),
             nodes: 3,
             mark: format!("cli-{}", uuid::Uuid::new_v4().simple()),
         }
@@ -97,22 +96,6 @@ impl Drop for Sandbox {
             processes::signal(process.pid, Signal::KILL);
         }
     }
-}
-
-/// The first of three free ports whose ports 100, 200 and 300 above are free, too. They are below the range from which the
-/// kernel takes ports for outgoing connections.
-fn free_ports() -> u16 {
-    let first = 10_000 + u16::try_from(std::process::id() % 1_000).unwrap() * 20;
-    let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let all = |base: &u16| {
-        [0, 100, 200, 300]
-            .iter()
-            .all(|offset| (0..3).all(|node| free(base + offset + node)))
-    };
-    (0..50)
-        .map(|step| first + step * 3)
-        .find(all)
-        .expect("free ports")
 }
 
 fn text(path: &Path) -> String {
@@ -405,8 +388,7 @@ fn as_nobody(command: &mut Command) -> (bool, String) {
 #[test]
 fn other_users_of_the_machine_are_refused() {
     if !rustix::process::geteuid().is_root() {
-        println!("not tested: only root can run programs as another user");
-        return;
+        return skip("only root can run programs as another user");
     }
     let sandbox = Sandbox::new();
     let port = sandbox.base_port.to_string();

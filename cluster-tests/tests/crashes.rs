@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use snakepit_cluster_tests::history::{Action, Operation, Outcome};
 use snakepit_cluster_tests::{Cluster, Load, Spec, seed};
@@ -100,11 +100,7 @@ async fn nodes_are_killed_at_random() {
     for round in 0..4 {
         load.progress(random.random_range(1..WRITES)).await;
         let count = random.random_range(1..=3);
-        let killed: Vec<u64> = cluster
-            .ids()
-            .choose_multiple(&mut random, count)
-            .copied()
-            .collect();
+        let killed: Vec<u64> = cluster.ids().sample(&mut random, count).copied().collect();
         println!("round {round}: kill {killed:?}");
         cluster.kill(&killed);
         tokio::time::sleep(Duration::from_millis(random.random_range(0..800))).await;

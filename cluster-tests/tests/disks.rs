@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 use snakepit_client::{Client, ClientError, Consistency, EventQuery, Moment, Registration};
 use snakepit_cluster_tests::settings::quoted;

@@ -8,7 +8,10 @@ use snakepit_client::{Client, Consistency, Moment, PutProgram, Registration, Ses
 use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_machine::{Payload, stored};
 
-/// The time of the nodes, which have the same clock as the test.
+/// How far the cluster's time may be from the wall clock, which it follows only through delayed readings.
+const SKEW_MS: u64 = 500;
+
+/// The wall clock, which the nodes share with the test.
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     u64::try_from(since.as_millis()).unwrap()
@@ -43,10 +46,20 @@ async fn session_in_list(client: &Client) -> Option<Session> {
         .find(|session| session.id == "s")
 }
 
+async fn wait_for_end(client: &Client) {
+    eventually("the session has ended", || async {
+        match session_in_list(client).await {
+            None => Ok(()),
+            some => Err(some),
+        }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_session_ends_on_every_node_at_its_deadline() {
     let cluster = Cluster::start(Spec::nodes(3)).await;
-    create_session(&cluster.client(), Duration::from_secs(2)).await;
+    create_session(&cluster.client(), Duration::from_secs(4)).await;
     let nodes: Vec<_> = cluster
         .ids()
         .into_iter()
@@ -63,22 +76,27 @@ async fn a_session_ends_on_every_node_at_its_deadline() {
             break session.expires_ms;
         }
     };
-    while now_ms() < deadline {
-        for node in &nodes {
-            let exists = session_in_list(node).await.is_some();
-            assert!(
-                exists || now_ms() >= deadline,
-                "it has ended before its deadline"
-            );
+    for node in nodes.iter().cycle() {
+        let asked_ms = now_ms();
+        if session_in_list(node).await.is_none() {
+            assert!(now_ms() + SKEW_MS >= deadline, "it has ended too early");
+            break;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(asked_ms < deadline + SKEW_MS, "it has not ended in time");
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
+    // One node has seen the end, so no later read may find the session.
     for (id, node) in cluster.ids().into_iter().zip(&nodes) {
+        let stale = node.clone().with_consistency(Consistency::Stale);
         for consistency in [
             Consistency::Linearizable,
             Consistency::Lease,
             Consistency::Stale,
         ] {
+            if consistency == Consistency::Stale {
+                // These reads use the time of their own node, which may be a heartbeat behind.
+                wait_for_end(&stale).await;
+            }
             let node = node.clone().with_consistency(consistency);
             let kind = node.get_session("s").await.map_err(|error| error.kind());
             assert_eq!(
@@ -186,14 +204,8 @@ async fn use_extends_a_session() {
 async fn a_new_session_with_the_same_id_is_empty() {
     let cluster = Cluster::start(Spec::nodes(3)).await;
     let client = cluster.client();
-    create_session(&client, Duration::from_secs(1)).await;
-    eventually("the session has ended", || async {
-        match session_in_list(&client).await {
-            None => Ok(()),
-            some => Err(some),
-        }
-    })
-    .await;
+    create_session(&client, Duration::from_secs(3)).await;
+    wait_for_end(&client).await;
     assert!(
         client
             .create_session("s", None, BTreeMap::new())

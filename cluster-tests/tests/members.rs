@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
 use snakepit_client::Member;
-use snakepit_cluster_tests::cluster::own_address;
+use snakepit_cluster_tests::ports::own_address;
 use snakepit_cluster_tests::programs;
 use snakepit_cluster_tests::settings::Addresses;
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed};

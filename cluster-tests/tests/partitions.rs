@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use snakepit_cluster_tests::network::Direction;
 use snakepit_cluster_tests::{Cluster, Load, Spec, seed};
 

@@ -119,7 +119,7 @@ async fn data_folders_of_other_nodes_are_refused() {
 
     // The folder is in use by a process with other addresses.
     let address = cluster.address().to_string();
-    let other = snakepit_cluster_tests::cluster::own_address().to_string();
+    let other = snakepit_cluster_tests::ports::own_address().to_string();
     change_settings(&cluster, |text| text.replace(&address, &other));
     assert_refuses_to_start(
         &cluster,

@@ -107,8 +107,7 @@ async fn connections_leave_files_for_the_node() {
 #[tokio::test]
 async fn a_volume_may_belong_to_root() {
     if !rustix::process::geteuid().is_root() {
-        println!("not tested: only root can run programs as another user");
-        return;
+        return snakepit_cluster_tests::skip("only root can run programs as another user");
     }
     for (group, mode) in [(0, 0o770), (NOBODY, 0o2775)] {
         let mut cluster = Cluster::prepare(Spec::nodes(1));

@@ -36,7 +36,7 @@ async fn write_versions(
     writer: usize,
     mut random: rand::rngs::StdRng,
 ) -> Record {
-    use rand::Rng as _;
+    use rand::RngExt as _;
     let (mut record, mut known) = (Record::new(), 1);
     for number in 0..WRITES {
         let request_id = format!("{writer}-{number}");

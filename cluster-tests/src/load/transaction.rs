@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
@@ -21,7 +21,7 @@ pub(super) fn choose(random: &mut StdRng, value: i64) -> Action {
         .map(|name| ((*name).to_owned(), None))
         .collect();
     let count = random.random_range(1..=2);
-    let written = REGISTERS.choose_multiple(random, count);
+    let written = REGISTERS.sample(random, count);
     Action::Transaction {
         seen,
         values: written

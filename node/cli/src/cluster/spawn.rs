@@ -262,7 +262,7 @@ mod tests {
             error.starts_with(&format!("error: node 1 needs port {port} for other nodes")),
             "{error}"
         );
-        drop(listener);
+        node.peer = "127.0.0.1:0".into();
         check_ports(&node).unwrap();
     }
 

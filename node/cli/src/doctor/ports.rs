@@ -71,7 +71,7 @@ mod tests {
         check_node(&mut checks, &node, None, Some("own"));
         check_node(&mut checks, &node, Some("other"), Some("own"));
         check_node(&mut checks, &node, Some("own"), Some("own"));
-        drop(listener);
+        node.client = "127.0.0.1:0".into();
         check_node(&mut checks, &node, None, Some("own"));
         let verdicts: Vec<_> = checks.checks.iter().map(|c| c.verdict).collect();
         use Verdict::{Fail, Ok};

@@ -207,25 +207,15 @@ async fn a_slow_reader_slows_the_stream_and_dropping_it_ends_the_call() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_slots_run_several_calls() {
     let node = TestNode::new(|settings| {
+        settings.adapter = "test_tools".into();
         settings.slots = 4;
         settings.concurrency = Concurrency::Thread;
     })
     .await;
-    let started = Instant::now();
-    let calls: Vec<_> = (0..4)
-        .map(|_| {
-            let pools = node.pools.clone();
-            tokio::spawn(async move { pools.call(call("sleep_ms", &[("ms", "500")])).await })
-        })
-        .collect();
-    for call in calls {
-        assert!(call.await.unwrap().unwrap().result.success);
+    let calls = (0..4).map(|_| node.call("meet", &[]));
+    for outcome in futures_util::future::join_all(calls).await {
+        assert!(outcome.unwrap().result.success);
     }
-    assert!(
-        started.elapsed() < Duration::from_millis(1_500),
-        "{:?}",
-        started.elapsed()
-    );
     node.stop().await;
 }
 

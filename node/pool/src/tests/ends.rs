@@ -114,13 +114,11 @@ async fn a_stop_kills_workers_that_do_not_finish_in_time() {
     });
     // Wait until the tool has begun. Before that, the call would count as not done.
     wait_for("the start of the tool", || mark.exists().then_some(())).await;
-    let started = Instant::now();
+    // Neither the tool nor the node ends the wait.
+    let never = Instant::now() + 10 * TIMEOUT;
+    let stopped = tokio::time::timeout(TIMEOUT, node.pools.drain_and_stop(never)).await;
+    stopped.expect("the stop waits only for drain_timeout_ms");
     node.stop().await;
-    assert!(
-        started.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        started.elapsed()
-    );
     assert!(running.await.unwrap().unwrap_err().maybe_done());
 }
 

@@ -30,7 +30,7 @@ const STRING: &str = "type.googleapis.com/snakepit.string";
 const INTEGER: &str = "type.googleapis.com/snakepit.integer";
 
 const TEST_TOOLS: &str = "
-import os, subprocess, time
+import os, subprocess, threading, time
 from snakepit import tool
 
 @tool('Start a child process and return its id.')
@@ -44,6 +44,12 @@ def share() -> str:
     from multiprocessing.shared_memory import SharedMemory
     shared_memory.append(SharedMemory(create=True, size=4096))
     return shared_memory[-1].name
+
+four_calls = threading.Barrier(4)
+
+@tool('Wait until four calls run at the same time.')
+def meet() -> int:
+    return four_calls.wait(20)
 
 @tool('Exit without a result.')
 def leave(code: int) -> None:

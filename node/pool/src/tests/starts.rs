@@ -20,6 +20,7 @@ async fn an_adapter_that_does_not_load_is_reported_at_once() {
         settings.size = 4;
         settings.backoff_min_ms = 60_000;
         settings.backoff_max_ms = 60_000;
+        settings.queue_timeout_ms = 60_000;
     });
     let reason = "ModuleNotFoundError: No module named 'no_such_library'";
     let started = Instant::now();
@@ -30,7 +31,7 @@ async fn an_adapter_that_does_not_load_is_reported_at_once() {
     assert!(error.to_string().starts_with(&message), "{error}");
     assert!(!error.maybe_done());
     assert!(
-        started.elapsed() < Duration::from_secs(9),
+        started.elapsed() < TIMEOUT,
         "it did not wait for the timeout"
     );
     let problem = node.pools.readiness().remove(0).problem.unwrap();
@@ -138,7 +139,7 @@ async fn an_import_that_hangs_is_killed_and_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_pool_does_not_delay_other_pools() {
-    let node = TestNode::new(|_| {}).await;
+    let node = TestNode::new(|settings| settings.queue_timeout_ms = 60_000).await;
     let test = node.pools.settings_for("echo", "").unwrap();
     let broken = PoolSettings {
         name: "broken".into(),
@@ -164,7 +165,7 @@ async fn a_broken_pool_does_not_delay_other_pools() {
             .contains("tools of pool broken are unknown"),
         "{error}"
     );
-    assert!(started.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed() < TIMEOUT);
     node.stop().await;
 }
 

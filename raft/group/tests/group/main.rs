@@ -5,6 +5,7 @@ mod faults;
 mod life;
 mod limits;
 mod members;
+mod openraft_suite;
 mod proxy;
 mod reads;
 mod snapshots;

@@ -1,7 +1,5 @@
 //! One test suite per trait, which runs against every implementation, and helpers for tests.
 
-#![allow(dead_code)]
-
 pub mod log;
 pub mod state;
 

@@ -1,13 +1,11 @@
 //! Watches that continue after failures, with fake nodes.
 
-mod fake;
-
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, ClientOptions, UpdateStream, WatchQuery};
 use snakepit_proto::bridge::{Variable, VariableUpdate, WatchVariablesRequest};
 use tonic::Status;
 
-use fake::{Fake, Script};
+use crate::fake::{Fake, Script};
 
 fn update(kind: &str, id: &str, version: i32, position: u64) -> Result<VariableUpdate, Status> {
     Ok(VariableUpdate {

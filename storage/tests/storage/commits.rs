@@ -1,10 +1,8 @@
 //! Earlier states of a session with commits.
 
-mod suite;
-
+use crate::suite::{apply, command, create, register, set};
 use snakepit_machine::{Body, ChangeAction, Commit, RowsExt as _, Value, VariableChange};
 use snakepit_storage::{StateStorage as _, StateStore};
-use suite::{apply, command, create, register, set};
 
 fn change(name: &str, value: i64) -> VariableChange {
     VariableChange {

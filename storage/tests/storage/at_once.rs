@@ -1,10 +1,8 @@
 //! Tests of `StateStorage::try_apply`: which entries can be applied without waiting, and which cannot.
 
-mod suite;
-
+use crate::suite::{apply, command, create, delete, register, set};
 use snakepit_machine::{Outcome, Value};
 use snakepit_storage::{ApplyEntry, StateStorage, StateStore};
-use suite::{apply, command, create, delete, register, set};
 
 /// Apply an entry, if possible without waiting. The result includes whether this was possible.
 fn apply_entry(state: &StateStore, entry: ApplyEntry) -> (Vec<Vec<Outcome>>, bool) {

@@ -1,5 +1,4 @@
 //! Fake nodes that return scripted responses.
-#![allow(dead_code)]
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

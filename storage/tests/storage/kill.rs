@@ -1,13 +1,11 @@
 //! Kills a process while it writes. All acknowledged data must still exist.
 
-mod suite;
-
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::suite::{apply, command, create, entry_of, wait};
 use snakepit_storage::{LogStorage, LogStore, StateStorage, StateStore};
-use suite::{apply, command, create, entry_of, wait};
 
 const CHILD: &str = "SNAKEPIT_STORAGE_KILL_CHILD";
 const ENTRIES: u64 = 300;
@@ -36,7 +34,7 @@ fn child() {
 fn acknowledged_writes_survive_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "kill::child", "--nocapture", "--test-threads=1"])
         .env(CHILD, dir.path())
         .stdout(Stdio::piped())
         .spawn()

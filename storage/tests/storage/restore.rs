@@ -1,10 +1,9 @@
 //! Restores from the data directories of stopped nodes.
 
-mod suite;
-
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::suite::{apply, command, create, history, id, members, put_pool, wait};
 use snakepit_machine::{
     Body, EraseSubject, Payload, PutSubject, PutUser, RemoveUser, RowsExt as _, VERSIONS,
 };
@@ -18,7 +17,6 @@ use snakepit_storage::{
     ApplyEntry, EntryPayload, Identity, LogEntry, LogStorage as _, LogStore, StateStorage as _,
     StateStore, VoteRecord, codec,
 };
-use suite::{apply, command, create, history, id, members, put_pool, wait};
 use tempfile::TempDir;
 
 /// The data directories of a cluster with three nodes, which were killed. Each has all entries, and has applied the given

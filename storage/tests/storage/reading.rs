@@ -1,7 +1,9 @@
 //! Tests of the read methods of the state, and of replays.
 
-mod suite;
-
+use crate::suite::{
+    apply, bind, command, create, delete, expire, history, put_pool, register, remove_pool, set,
+    start_call, touch,
+};
 use proptest::prelude::*;
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
@@ -13,10 +15,6 @@ use snakepit_storage::replay::{Replayed, in_threads};
 use snakepit_storage::tree::{Frontier, leaf_hash};
 use snakepit_storage::{
     ApplyEntry, MemoryStateStore, Replay, ReplayError, StateStorage, StateStore, StoredEvent,
-};
-use suite::{
-    apply, bind, command, create, delete, expire, history, put_pool, register, remove_pool, set,
-    start_call, touch,
 };
 
 fn replay_events(events: &[StoredEvent]) -> Replay {
@@ -342,7 +340,7 @@ fn body() -> impl Strategy<Value = Body> {
             13 => bind(session, "pool", &name),
             14 => start_call(if version == 0 { "" } else { session }, &name),
             16..=19 => change_list(session, &name, version, kind - 16),
-            _ => suite::delete_variable(session, &name),
+            _ => crate::suite::delete_variable(session, &name),
         }
     })
 }

@@ -1,11 +1,9 @@
 //! Deleting sessions removes exactly their rows, and does not read large ones.
 
-mod suite;
-
+use crate::suite::{apply, command, create, delete, register};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use snakepit_machine::Value;
 use snakepit_storage::{StateStorage, StateStore};
-use suite::{apply, command, create, delete, register};
 
 const SESSIONS: u64 = 20;
 const VALUE_BYTES: usize = 512 << 10;

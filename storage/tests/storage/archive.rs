@@ -1,16 +1,14 @@
 //! Archived events are deleted from the state only if a checked segment contains them, and can be read as before.
 
-mod suite;
-
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::suite::{apply, command, create, register, set};
 use snakepit_machine::{ArchiveEvents, Body, SegmentRow, Value};
 use snakepit_storage::state_store::{
     ArchivedSegment, EventCheck, SEGMENT_EVENTS_MAX, SegmentStanding,
 };
 use snakepit_storage::{Replay, StateStorage, StateStore, StoredEvent};
-use suite::{apply, command, create, register, set};
 
 const EVENTS: u64 = 3_004;
 

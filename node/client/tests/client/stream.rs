@@ -1,8 +1,6 @@
 //! Streaming calls whose node fails.
 
-mod fake;
-
-use fake::{Chunks, Fake};
+use crate::fake::{Chunks, Fake};
 use futures_util::StreamExt as _;
 use snakepit_client::{CallRequest, Client, ClientError, ClientOptions, parse_json};
 use snakepit_proto::bridge::ToolChunk;

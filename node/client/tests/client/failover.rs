@@ -1,16 +1,14 @@
 //! Failover, retries and their errors, with fake nodes.
 
-mod fake;
-
 use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::{CallRequest, Client, ClientError, ClientOptions, Endpoint, EventQuery};
 use snakepit_proto::headers;
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tonic::Code;
 
-use fake::{Fake, Reaction};
+use crate::fake::{Fake, Reaction};
 
 fn client(endpoints: &[&Endpoint]) -> Client {
     let options = ClientOptions {
@@ -22,9 +20,11 @@ fn client(endpoints: &[&Endpoint]) -> Client {
     Client::new(endpoints.iter().map(|&endpoint| endpoint.clone()), options).unwrap()
 }
 
-async fn closed_port() -> Endpoint {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string().parse().unwrap()
+/// A port that refuses connections. Its socket stays open, so that no other test gets the port.
+fn closed_port() -> Endpoint {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap().to_string().parse().unwrap()
 }
 
 const MAYBE: &[(&str, &str)] = &[(headers::DONE, "maybe")];
@@ -60,7 +60,7 @@ async fn writes_are_retried_with_the_same_request_id() {
 
 #[tokio::test]
 async fn a_failed_node_is_not_used_again() {
-    let dead = closed_port().await;
+    let dead = closed_port();
     let (fake, endpoint) = Fake::start([]).await;
     let client = client(&[&dead, &endpoint]);
     client
@@ -133,7 +133,7 @@ async fn a_tool_call_behind_a_failing_proxy_is_sent_once() {
 
 #[tokio::test]
 async fn the_final_error_names_the_reason_of_each_node() {
-    let dead = closed_port().await;
+    let dead = closed_port();
     let reasons = std::iter::repeat_n(Reaction::Fail(Code::Unavailable, NO), 2);
     let (_fake, endpoint) =
         Fake::start(reasons.chain(std::iter::repeat_n(Reaction::Hang, 9))).await;
@@ -195,12 +195,12 @@ async fn the_pool_limits_calls_that_have_no_limit() {
 
 #[tokio::test]
 async fn calls_respect_the_timeout_and_report_whether_they_may_be_done() {
-    let dead = closed_port().await;
+    let dead = closed_port();
     let client = client(&[&dead]).with_timeout(Duration::from_millis(400));
     let started = std::time::Instant::now();
     let error = client.delete_session("s").await.unwrap_err();
     assert!(matches!(error, ClientError::Unavailable(_)), "{error:?}");
-    assert!(started.elapsed() < Duration::from_secs(2));
+    assert!(started.elapsed() < ClientOptions::default().timeout);
 
     let reactions = std::iter::repeat_n(Reaction::Fail(Code::Unavailable, NO), 100);
     let reactions = [Reaction::Fail(Code::Unknown, MAYBE)]

@@ -1,7 +1,5 @@
 //! Runs both test suites against all implementations. The stores on disk must also survive a restart.
 
-mod suite;
-
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -10,10 +8,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::suite::{self, entry, entry_of, history, id, wait};
 use snakepit_storage::{
     LogStorage, LogStore, MemoryLogStore, MemoryStateStore, StateStorage, StateStore, VoteRecord,
 };
-use suite::{entry, entry_of, history, id, wait};
 
 #[test]
 fn memory_log() {

@@ -1,0 +1,12 @@
+//! The stores, on real disks and in memory. One program has all tests, so that RocksDB is linked once.
+
+mod archive;
+mod at_once;
+mod commits;
+mod deleting;
+mod identity;
+mod kill;
+mod reading;
+mod restore;
+mod stores;
+mod suite;

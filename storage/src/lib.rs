@@ -14,6 +14,7 @@
 pub mod backup;
 pub mod codec;
 pub mod error;
+mod file_digest;
 mod fold;
 mod head;
 pub mod identity;
@@ -33,6 +34,7 @@ pub mod tree;
 
 pub use backup::Backup;
 pub use error::CodecError;
+pub use file_digest::file_digest;
 pub use head::Head;
 pub use identity::{DataDir, Identity};
 pub use log_store::LogStore;

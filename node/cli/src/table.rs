@@ -52,7 +52,7 @@ pub(crate) fn is_marked(text: &str) -> bool {
 /// Render a table. Also returns whether it marks verified callers.
 pub(crate) fn render(titles: &[&str], rows: Vec<Vec<Cell>>, style: Style) -> (String, bool) {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     if style.has_colours {
         table.enforce_styling()
     } else {

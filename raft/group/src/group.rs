@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use snakepit_machine::{Body, Command, NodeRow};
 use snakepit_proto::peer::forward_server::ForwardServer;
@@ -92,7 +93,20 @@ pub struct Group {
 
 impl Group {
     /// Start Raft on this node. The caller must serve [`Group::services`] to the other nodes.
-    pub async fn start(
+    // An `async fn` is compiled in each crate that awaits it, and this one would take all of openraft along. As a box, it is
+    // compiled once, with the optimisation of this crate.
+    #[inline(never)]
+    pub fn start(
+        local: LocalNode,
+        options: RaftOptions,
+        log: Arc<LogBackend>,
+        store: Arc<StateBackend>,
+        clocks: Arc<dyn Clocks>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::assemble(local, options, log, store, clocks))
+    }
+
+    async fn assemble(
         local: LocalNode,
         options: RaftOptions,
         log: Arc<LogBackend>,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use simulated_raft::{GroupStatus, Role};
 use snakepit_machine::{Payload, Value, stored};
-use snakepit_raft::{GroupStatus, Role};
 use snakepit_storage::{MemoryStateStore, Replay};
 
 /// Maximum difference between the cluster's time and the true time, in milliseconds.

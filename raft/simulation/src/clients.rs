@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
+use simulated_raft::simulation::{Bug, is_planted, sleep, spawn};
+use simulated_raft::{Consistency, Instant, ProposeError};
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
     Answer, Body, Command, CreateSession, DeleteSession, Limits, Origin, RegisterVariable,
     RejectionKind, RowsExt as _, SetVariable, SetVariables, Value,
 };
-use snakepit_raft::simulation::{Bug, is_planted, sleep, spawn};
-use snakepit_raft::{Consistency, Instant, ProposeError};
 
 use crate::checks::Key;
 use crate::transfers;

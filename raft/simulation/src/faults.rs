@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use snakepit_raft::Instant;
-use snakepit_raft::simulation::sleep;
+use simulated_raft::Instant;
+use simulated_raft::simulation::sleep;
 
 use crate::clients::{self, Clients};
 use crate::world::World;

@@ -6,7 +6,11 @@
 //! ```
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
-//! after another, and the simulation must find each of them within `N` seeds.
+//! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
+//! same seed passes without it.
+
+// The output is the result of this program.
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod checks;
 mod clients;
@@ -18,13 +22,13 @@ mod transfers;
 mod world;
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use openraft_rt::AsyncRuntime as _;
-use snakepit_raft::simulation::{Bug, Runtime, plant, set_network};
-use tokio::runtime::RngSeed;
+use simulated_raft::simulation::{Bug, Runtime, plant, set_network};
 
 use crate::world::Report;
 
@@ -100,11 +104,21 @@ fn run(seed: u64) -> Result<Report, String> {
     }
 }
 
-fn simulate(seed: u64) -> Result<Report, String> {
-    let tokio = tokio::runtime::Builder::new_current_thread()
-        .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+#[cfg(tokio_unstable)]
+fn seeded_tokio(seed: u64) -> Result<tokio::runtime::Runtime, String> {
+    tokio::runtime::Builder::new_current_thread()
+        .rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| error.to_string())
+}
+
+#[cfg(not(tokio_unstable))]
+fn seeded_tokio(_: u64) -> Result<tokio::runtime::Runtime, String> {
+    Err("tokio cannot be seeded; hint: unset RUSTFLAGS, or add `--cfg tokio_unstable`".to_owned())
+}
+
+fn simulate(seed: u64) -> Result<Report, String> {
+    let tokio = seeded_tokio(seed)?;
     // tokio's runtime executes no tasks. It only seeds tokio's random numbers on this thread. Without `unconstrained`,
     // tokio's channels would soon wait for tokio's scheduler.
     let simulated = async {
@@ -122,15 +136,15 @@ fn find_bugs(options: &Options) -> ExitCode {
     let next = AtomicU64::new(0);
     let work = || {
         while let Some(bug) = BUGS.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-            plant(Some(*bug));
-            let mut seeds = options.from..options.from + options.seeds;
-            match seeds.find_map(|seed| Some((seed, run(seed).err()?))) {
-                Some((seed, violation)) => {
-                    let violation = violation.lines().next().unwrap_or_default().to_owned();
-                    println!("{bug:?}: found with seed {seed}: {violation}");
-                }
-                None => {
-                    println!("{bug:?}: not found");
+            let seeds = options.from..options.from + options.seeds;
+            let with_bug = |seed, is_planted: bool| {
+                plant(is_planted.then_some(*bug));
+                run(seed).map(drop)
+            };
+            match search(seeds, with_bug) {
+                Ok(finding) => println!("{bug:?}: {finding}"),
+                Err(reason) => {
+                    println!("{bug:?}: {reason}");
                     missed.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -144,6 +158,18 @@ fn find_bugs(options: &Options) -> ExitCode {
     let missed = missed.into_inner();
     println!("simulation: {} known bugs, {missed} not found", BUGS.len());
     ExitCode::from(u8::from(missed > 0))
+}
+
+/// Search for a seed that fails because of a bug. `run` takes a seed, and whether the bug is enabled.
+fn search(
+    mut seeds: Range<u64>,
+    run: impl Fn(u64, bool) -> Result<(), String>,
+) -> Result<String, String> {
+    let failure = seeds.find_map(|seed| Some((seed, run(seed, true).err()?)));
+    let (seed, violation) = failure.ok_or("not found")?;
+    run(seed, false).map_err(|fault| format!("seed {seed} also fails without the bug: {fault}"))?;
+    let violation = violation.lines().next().unwrap_or_default();
+    Ok(format!("found with seed {seed}: {violation}"))
 }
 
 fn threads() -> usize {
@@ -206,4 +232,24 @@ fn main() -> ExitCode {
         start.elapsed().as_secs_f64()
     );
     ExitCode::from(u8::from(failed > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bug_is_found_only_if_its_seed_passes_without_it() {
+        let search_in = |fails: fn(u64, bool) -> bool| {
+            search(1..10, |seed, is_planted| match fails(seed, is_planted) {
+                true => Err("lost".to_owned()),
+                false => Ok(()),
+            })
+        };
+        let found = search_in(|seed, is_planted| seed == 3 && is_planted);
+        assert_eq!(found.unwrap(), "found with seed 3: lost");
+        let real_fault = search_in(|seed, _| seed == 3).unwrap_err();
+        assert_eq!(real_fault, "seed 3 also fails without the bug: lost");
+        assert_eq!(search_in(|_, _| false).unwrap_err(), "not found");
+    }
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use simulated_raft::simulation::sleep;
+use simulated_raft::{Instant, MembershipError, Replacement, Role};
 use snakepit_machine::{ChangeNodes, Origin};
-use snakepit_raft::simulation::sleep;
-use snakepit_raft::{Instant, MembershipError, Replacement, Role};
 use snakepit_storage::StateStorage as _;
 
 use crate::faults::random_machines;

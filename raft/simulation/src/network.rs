@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use http_body::{Body as _, Frame};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use snakepit_raft::simulation::{Process, sleep};
+use rand::{RngExt as _, SeedableRng as _};
+use simulated_raft::simulation::{Process, sleep};
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
@@ -160,7 +160,7 @@ impl http_body::Body for TransferredBody {
     }
 }
 
-impl snakepit_raft::simulation::Network for Network {
+impl simulated_raft::simulation::Network for Network {
     fn call(
         &self,
         from: u64,

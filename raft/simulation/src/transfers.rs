@@ -1,10 +1,10 @@
 //! Clients that move amounts between accounts with commits. Each commit depends on the values that the client has read, so
 //! the sum of all accounts never changes.
 
+use simulated_raft::{Consistency, Instant};
 use snakepit_machine::{
     Body, ChangeAction, Commit, RowsExt as _, SeenVariable, Value, VariableChange,
 };
-use snakepit_raft::{Consistency, Instant};
 
 use crate::clients::{ATTEMPT_TIMEOUT, SESSION, propose};
 use crate::world::World;

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use snakepit_raft::simulation::{Bug, Process, is_planted, set_network, sleep, spawn, timeout};
-use snakepit_raft::{Clocks, Group, Instant, LocalNode, RaftOptions, Role};
+use rand::{RngExt as _, SeedableRng as _};
+use simulated_raft::simulation::{Bug, Process, is_planted, set_network, sleep, spawn, timeout};
+use simulated_raft::{Clocks, Group, Instant, LocalNode, RaftOptions, Role};
 use snakepit_storage::{
     Identity, LogStorage as _, MemoryLogStore, MemoryStateStore, NodeAddress, StateStorage as _,
     VoteRecord,

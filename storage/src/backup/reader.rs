@@ -1,15 +1,14 @@
 //! Reads the events of a backup, and checks them.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use sha2::{Digest as _, Sha256};
-
 use super::manifest::{Manifest, chain_after, log_head, manifests, names};
 use super::unusable;
+use crate::file_digest;
 use crate::segment::SegmentFile;
 use crate::state_store::LogHead;
 use crate::stored_event::StoredEvent;
@@ -212,10 +211,8 @@ fn open_file_of(
     before: Option<&Manifest>,
 ) -> io::Result<SegmentFile> {
     let path = dir.join(&manifest.file);
-    let mut sha256 = Sha256::new();
-    let read = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut sha256));
-    read.map_err(|error| unusable(&path, error))?;
-    if hex(&sha256.finalize().into()) != manifest.sha256 {
+    let (_, sha256) = file_digest(&path).map_err(|error| unusable(&path, error))?;
+    if hex(&sha256) != manifest.sha256 {
         return Err(unusable(&path, "its content has changed"));
     }
     let file = SegmentFile::open(&path)?;

@@ -3,7 +3,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value as Json, json};
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{Command, Limits, Proposal, VERSIONS};

@@ -152,7 +152,7 @@ fn installation(python: &str, is_managed: bool, checkout: Option<&Path>) -> Stri
     match checkout {
         Some(_) => command,
         None => format!(
-            "{command}; `scripts/package` in the source code of Snakepit builds these wheels"
+            "{command}; `scripts/package` in the source code of Snakepit builds these wheels, or install 'git+URL#subdirectory=python' with the URL of its repository"
         ),
     }
 }

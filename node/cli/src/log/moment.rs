@@ -45,7 +45,7 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
 fn time_before(text: &str, now: Timestamp) -> Result<u64, String> {
     let in_utc = || {
         let time = DateTime::from_str(text).ok()?;
-        Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
+        Some(time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp())
     };
     let ago = || {
         let is_number = text.parse::<u64>().is_ok();
@@ -54,11 +54,11 @@ fn time_before(text: &str, now: Timestamp) -> Result<u64, String> {
     };
     let day = || {
         let days_ago = ["today", "yesterday"].iter().position(|day| *day == text)?;
-        let day = now.to_zoned(TimeZone::UTC).date();
+        let day = now.to_zoned_datetime(TimeZone::UTC).date();
         let day = day
             .checked_sub(Span::new().days(i64::try_from(days_ago).ok()?))
             .ok()?;
-        Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp())
+        Some(day.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp())
     };
     let time = Timestamp::from_str(text).ok();
     let time = time.or_else(in_utc).or_else(ago).or_else(day).ok_or_else(|| {

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
-use rand::RngCore as _;
+use rand::Rng as _;
 use sha2::{Digest as _, Sha256};
 
 const KEY_BYTES: usize = 32;
@@ -124,7 +124,7 @@ impl Key {
         // The cipher fails only for data of 256 GiB and more.
         sealed.extend(
             self.cipher
-                .encrypt(XNonce::from_slice(&nonce), payload)
+                .encrypt(&XNonce::from(nonce), payload)
                 .unwrap_or_default(),
         );
         sealed
@@ -132,13 +132,13 @@ impl Key {
 
     /// Decrypt data that [`Self::seal`] has encrypted for the same place.
     pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
-        let (nonce, encrypted) = sealed.split_at_checked(NONCE_BYTES).ok_or(OpenError)?;
+        let (nonce, encrypted) = sealed.split_first_chunk::<NONCE_BYTES>().ok_or(OpenError)?;
         let payload = Payload {
             msg: encrypted,
             aad: place,
         };
         self.cipher
-            .decrypt(XNonce::from_slice(nonce), payload)
+            .decrypt(&XNonce::from(*nonce), payload)
             .map_err(|_| OpenError)
     }
 }

@@ -179,7 +179,7 @@ fn least_loaded(own: u64, loads: &[Load], failed_nodes: &[u64]) -> Option<Target
     if here.is_some_and(|here| here.free > 0) {
         return Some(Target::default());
     }
-    let two = elsewhere.choose_multiple(&mut rand::rng(), 2).copied();
+    let two = elsewhere.sample(&mut rand::rng(), 2).copied();
     let there = two.max_by(|one, other| compare_room(one, other));
     match (here, there) {
         (None, None) => None,

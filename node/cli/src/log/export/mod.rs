@@ -5,18 +5,14 @@ mod parquet;
 mod raw;
 mod writer;
 
-use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use futures_util::StreamExt as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value as Json, json};
-use sha2::{Digest as _, Sha256};
 use snakepit_client::{EventQuery, GetCheckpointResponse};
 use snakepit_evidence::checkpoint::origin;
-use snakepit_storage::Identity;
-use snakepit_storage::tree::Hash;
+use snakepit_storage::{Identity, file_digest};
 use tempfile::TempDir;
 
 use self::form::{Form, Line};
@@ -147,7 +143,7 @@ async fn write_file(
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
         parquet::pack(&lines, path)?;
-        (bytes, sha256) = digest(path).map_err(CliError::file("read", path))?;
+        (bytes, sha256) = file_digest(path).map_err(CliError::file("read", path))?;
         std::fs::remove_file(&lines).map_err(CliError::file("delete", &lines))?;
     }
     bar.finish_and_clear();
@@ -199,7 +195,7 @@ pub(super) fn unpacked(export: &Path) -> Result<Option<TempDir>> {
     if fields["form"] != Form::Parquet.name() {
         return Ok(None);
     }
-    let (bytes, sha256) = digest(export).map_err(CliError::file("read", export))?;
+    let (bytes, sha256) = file_digest(export).map_err(CliError::file("read", export))?;
     if fields["bytes"] != bytes || fields["sha256"] != hex(&sha256) {
         return Err(failed!("{} was changed or is damaged", export.display()));
     }
@@ -221,13 +217,6 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(suffix);
     PathBuf::from(path)
-}
-
-/// The size of a file, and its SHA-256.
-fn digest(path: &Path) -> io::Result<(u64, Hash)> {
-    let mut sha256 = Sha256::new();
-    let bytes = io::copy(&mut File::open(path)?, &mut sha256)?;
-    Ok((bytes, sha256.finalize().into()))
 }
 
 fn progress_bar(context: &Context, events: u64) -> ProgressBar {

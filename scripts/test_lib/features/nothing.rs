@@ -1,0 +1,3 @@
+//! A package must have a target.
+
+fn main() {}

@@ -4,9 +4,8 @@ name: snakepit
 
 x-node: &node
   image: snakepit
-  build:
-    context: ..
-    dockerfile: packaging/Containerfile
+  # Only the service `init` builds the image. Several builds of the same name would collide.
+  pull_policy: never
   command: [node, --config, /etc/snakepit/node.toml]
   restart: on-failure
   stop_grace_period: 30s
@@ -42,6 +41,9 @@ services:
   # Creates the cluster. Does nothing if it already exists.
   init:
     <<: *node
+    build:
+      context: ..
+      dockerfile: packaging/Containerfile
     command: [cluster, init, --endpoints, "node-1:7001,node-2:7001,node-3:7001"]
 
 volumes:

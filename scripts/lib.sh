@@ -4,11 +4,13 @@ set -euo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # Programs and libraries that take long to build, shared by all clones on this machine.
 # You can delete this folder at any time: the scripts rebuild what is missing.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/snakepit
 
-say() { printf '== %s\n' "$*" >&2; }
+# say MESSAGE: announce a step, with the seconds since the script began.
+say() { printf '== %4d s  %s\n' "$SECONDS" "$*" >&2; }
 # fail MESSAGE HINT
 fail() { printf 'error: %s\nhint: %s\n' "$1" "$2" >&2; exit 1; }
 have() { command -v "$1" >/dev/null; }
@@ -19,9 +21,11 @@ locked() {
     mkdir -p "$cache"
     (flock 9; shift; "$@") 9>"$cache/$1.lock"
 }
-# use_build debug|release: set the binary and the Python that tests, demo and benchmarks run.
+# together FIRST SECOND: run two commands at the same time, and fail if one fails. As parts of a pipe, both get Ctrl-C.
+together() { { "$1" >&2; } | "$2"; }
+# use_build dev|quick|release: set the binary and the Python that tests, demo and benchmarks run.
 use_build() {
-    export SNAKEPIT_BIN=${CARGO_TARGET_DIR:-$root/target}/$1/snakepit
+    export SNAKEPIT_BIN=$target/${1/dev/debug}/snakepit
     export SNAKEPIT_PYTHON=$root/.venv/bin/python
 }
 

@@ -43,7 +43,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path]) -> P
     venv.create(folder, with_pip=False)
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(folder / "bin/python")]
     packages = ["pip", "numpy", "cryptography", "duckdb", "pyarrow"]
-    subprocess.run([*pip, "install", "--quiet", *wheels, *packages], check=True)
+    subprocess.run([*pip, "install", "--quiet", "--no-compile", *wheels, *packages], check=True)
     return folder
 
 
@@ -87,9 +87,9 @@ def test_readme(environment: dict[str, str], tmp_path: Path, wheels: list[Path])
     # Replace these scripts, because they are running now: this test is part of `scripts/test`.
     for name in ("test", "package"):
         (scripts / name).write_text("#!/bin/sh\n")
-    # The demo builds with the tools that are already installed.
-    home = f'HOME="{os.environ["HOME"]}"'
-    (scripts / "demo").write_text(f'#!/bin/sh\n{home} exec "{ROOT}/scripts/demo" --trials 12\n')
+    # The demo runs without its build, which would wait for the lints. `scripts/test` checks that build.
+    demo = f'"{sys.executable}" "{ROOT}/scripts/demo.py" --trials 12'
+    (scripts / "demo").write_text(f'#!/bin/sh\nSNAKEPIT_BIN="{os.environ["SNAKEPIT_BIN"]}" exec {demo}\n')
     for script in scripts.iterdir():
         script.chmod(0o755)
     page = Page(ROOT / "README.md", tmp_path, environment, tmp_path / "snakepit-env/bin/python")

@@ -1,11 +1,20 @@
 # shellcheck shell=bash
-# RocksDB is compiled once per machine, and every cargo call (any profile, any clone) links that one library: .cargo/config.toml
-# names the link that `use_rocksdb` makes.
+# RocksDB is compiled once per machine, and every cargo call (any profile, any clone) links that one library:
+# .cargo/config.toml includes the file that `use_rocksdb` links.
 #
-# The crate librocksdb-sys would compile 342 source files one by one, which takes five times the processor time of
-# compiling eight files that each include 43 of them. The flags are those of the crate's build script.
+# The crate librocksdb-sys would compile each source file by itself, which takes five times the processor time of compiling
+# a few files that include all others. The flags are those of the crate's build script.
 
-rocksdb_sources_per_file=43
+rocksdb_sources_per_file=50
+# Parts that no node can reach. If the storage begins to use one, the linker names the missing symbols.
+rocksdb_omitted='^(tools/|test_util/transaction|table/sst_file_dumper|db/repair|utilities/(agg_merge|backup|blob_db|cache_dump|'
+rocksdb_omitted+='env_mirror|fault_injection|leveldb|option_change|persistent_cache|secondary_index|simulator|sorted_run|'
+rocksdb_omitted+='transactions/(lock|optimistic|pessimistic|transaction|write)))'
+# Parts that are linked, but that nodes do not use for reads, writes or compactions. They are not optimised.
+rocksdb_unoptimised='^(utilities/|trace_replay/|table/(adaptive|cuckoo|plain|external|sst_file)|memtable/(hash|vector|wbwi)|'
+rocksdb_unoptimised+='cache/(charged|clock|compressed|secondary|tiered)|env/(env_chroot|env_encryption|file_system_tracer|'
+rocksdb_unoptimised+='fs_on_demand|fs_remap|mock_env)|db/(blob/|experimental|external_sst|forward_iterator|import_column|'
+rocksdb_unoptimised+='compaction/compaction_(picker_fifo|picker_universal|service)|db_impl/(compacted|db_impl_follower)))'
 # One compiler process needs up to this much memory.
 rocksdb_compiler_kib=2500000
 
@@ -38,37 +47,45 @@ use_rocksdb() {
     local dir
     dir=$(rocksdb_dir)
     [ -f "$dir/librocksdb.a" ] || locked rocksdb build_rocksdb "$dir"
-    ln -sfn "$dir" .cargo/rocksdb
+    # As a link, the file disappears with the cache, and Cargo then builds without it.
+    [ "$(readlink .cargo/rocksdb.toml)" = "$dir/cargo.toml" ] || ln -sfn "$dir/cargo.toml" .cargo/rocksdb.toml
 }
 
 # build_rocksdb DIR. The caller holds the lock, so nothing else uses the build folder.
 build_rocksdb() {
     if [ -f "$1/librocksdb.a" ]; then return; fi # another run built it while this one waited
-    say 'compiling RocksDB: about five minutes on two cores, once per machine'
+    say 'compiling RocksDB: about three minutes on two cores, once per machine'
     cargo fetch --locked --quiet
-    local crate lz4 zstd flags work=$cache/rocksdb.building
+    local crate lz4 zstd flags sources work=$cache/rocksdb.building
     # One by one: of several assignments in one command, only the last decides whether it failed.
     crate=$(crate_dir librocksdb-sys)
     lz4=$(crate_dir lz4-sys)/liblz4/lib
     zstd=$(crate_dir zstd-sys)/zstd/lib
     rm -rf "$work" "$1" && mkdir -p "$work/out"
+    sources=$(grep -vE "$rocksdb_omitted" "$crate/rocksdb_lib_sources.txt")
     # The crate has its own build_version.cc.
-    grep -vxF util/build_version.cc "$crate/rocksdb_lib_sources.txt" | sed 's|.*|#include "&"|' |
-        split -l "$rocksdb_sources_per_file" -d -a 2 --additional-suffix=.cc - "$work/sources"
-    cp "$crate/build_version.cc" "$work/"
-    read -ra flags <<<"-std=c++20 -O2 -fPIC -ffunction-sections -fdata-sections -w -include cstdint $(rocksdb_target_flags) ${CXXFLAGS:-}"
+    sources=${sources/util\/build_version.cc/build_version.cc}
+    grep -vE "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/a"
+    grep -E "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/b"
+    read -ra flags <<<"-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint $(rocksdb_target_flags) ${CXXFLAGS:-}"
     flags+=(
         -DNDEBUG -DLZ4 -DZSTD -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
         -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
         -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
         -I"$crate/rocksdb" -I"$crate/rocksdb/include" -I"$crate" -I"$lz4" -I"$zstd"
     )
-    printf '%s\0' "$work"/*.cc |
-        xargs -0 -P "$(rocksdb_jobs)" -I{} "${CXX:-c++}" "${flags[@]}" -c {} -o {}.o ||
+    { printf -- '-O2\0%s\0' "$work"/a*.cc && printf -- '-O0\0%s\0' "$work"/b*.cc; } |
+        (cd "$work" && xargs -0 -n 2 -P "$(rocksdb_jobs)" "${CXX:-c++}" "${flags[@]}" -c) ||
         fail 'RocksDB did not compile' 'see the messages of the compiler above'
-    "${AR:-ar}" crs "$work/out/librocksdb.a" "$work"/*.o
-    sync "$work/out/librocksdb.a" && mv -T "$work/out" "$1" && rm -rf "$work"
+    # Of the copies of an inline function, the linker keeps the first. This order makes it an optimised one.
+    "${CXX:-c++}" -r -nostdlib -o "$work/rocksdb.o" "$work"/a*.o "$work"/b*.o
+    "${AR:-ar}" crs "$work/out/librocksdb.a" "$work/rocksdb.o"
+    printf "[env]\\nROCKSDB_LIB_DIR = '''%s'''\\nROCKSDB_STATIC = '1'\\n" "$1" >"$work/out/cargo.toml"
+    sync "$work"/out/* && mv -T "$work/out" "$1" && rm -rf "$work"
 }
+
+# include_in_files PREFIX: write source files that together include those named on standard input.
+include_in_files() { sed 's|.*|#include "&"|' | split -l "$rocksdb_sources_per_file" -d -a 2 --additional-suffix=.cc - "$1"; }
 
 # As many compilers as there are processors and memory for.
 rocksdb_jobs() {

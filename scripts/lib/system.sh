@@ -6,23 +6,21 @@ apt_install() {
     [ $# -gt 0 ] || return 0
     local as_root=(env)
     [ "$(id -u)" = 0 ] || as_root=(sudo -n env)
-    if ! have apt-get || ! "${as_root[@]}" true 2>/dev/null; then
-        fail "missing system packages: $*" "sudo apt-get install $*"
-    fi
+    if ! have apt-get || ! "${as_root[@]}" true 2>/dev/null; then fail_without "$@"; fi
     say "installing system packages: $*"
     "${as_root[@]}" apt-get update -qq
     "${as_root[@]}" DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
 }
 
-# build_packages PYTHON: the missing packages for building the node and the Python environment, one per line.
+fail_without() { fail "missing system packages: $*" "sudo apt-get install $*"; }
+
+# The missing packages for building the node, one per line.
 # bindgen, which reads RocksDB's C header, needs libclang and the headers that come with clang.
 build_packages() {
-    have c++ || echo g++
+    have "${CXX:-c++}" || echo g++
     have make || echo make # for jemalloc
     have clang || echo clang
     have_libclang || echo libclang-dev
-    "$1" -c 'import ensurepip, venv' 2>/dev/null ||
-        "$1" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'
 }
 
 have_libclang() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The Rust toolchain, and tools for cargo. Tools that are not on PATH are compiled once per machine.
+# The Rust toolchain, and tools for cargo. Tools that are not on PATH are installed once per machine.
 nextest_version=0.9.143
 deny_version=0.20.2
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
@@ -20,10 +20,14 @@ need_component() {
 }
 
 # need_cargo_tool NAME VERSION
-need_cargo_tool() { have "$1" || locked "$1" build_cargo_tool "$1" "$2"; }
-build_cargo_tool() {
-    if have "$1"; then return; fi # another run built it while this one waited
+need_cargo_tool() { have "$1" || locked "$1" install_cargo_tool "$1" "$2"; }
+install_cargo_tool() {
+    if have "$1"; then return; fi # another run installed it while this one waited
+    if have micromamba; then
+        say "downloading $1 from conda-forge"
+        micromamba create --yes --quiet --channel conda-forge --prefix "$cache/tools/$1-$2" "$1" >&2 && return
+    fi
     say "compiling $1 $2: some minutes, once per machine"
     # Without optimisation, because each run takes only seconds.
-    CARGO_PROFILE_DEV_DEBUG=0 cargo install --debug --locked --quiet --root "$cache/tools/$1-$2" "$1@$2" >&2
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install --debug --force --locked --quiet --root "$cache/tools/$1-$2" "$1@$2" >&2
 }

@@ -43,6 +43,7 @@ def read(description: str) -> argparse.Namespace:
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state")
     add("--results", type=Path, default=state / "snakepit/bench", help="folder for results and data")
     add("--keep", action="store_true", help="keep the nodes' data and logs")
+    add("--quick-build", action="store_true", help="build in less time; the nodes are a little slower")
     flags = parser.parse_args()
     if (flags.before and not flags.python) or (flags.before_binary and not flags.before):
         parser.error("--before needs --python, and --before-binary needs --before")

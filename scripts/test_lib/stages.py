@@ -1,0 +1,78 @@
+"""Runs commands as soon as those that they need have passed, and measures them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+_printing = threading.Lock()
+
+
+@dataclass(frozen=True)
+class Stage:
+    """A command. It `needs` earlier stages to have passed, and runs `after` others whatever their result."""
+
+    name: str
+    command: Sequence[str | Path]
+    needs: Sequence[str] = ()
+    after: Sequence[str] = ()
+    # The output of a stage that runs beside others is printed when it ends.
+    is_alone: bool = False
+
+
+@dataclass(frozen=True)
+class Result:
+    """How a stage ended: "passed", "FAILED" or "not run". Detached processes are not in `processor_s`."""
+
+    name: str
+    outcome: str
+    began_s: float = 0
+    duration_s: float = 0
+    processor_s: float = 0
+
+
+def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
+    """Run the stages. After Ctrl-C, which their commands get too, no further one begins."""
+    began, interrupted = time.monotonic(), threading.Event()
+    results: dict[str, Future[Result]] = {}
+
+    def run_in_turn(stage: Stage) -> Result:
+        outcomes = {name: results[name].result().outcome for name in (*stage.needs, *stage.after)}
+        if interrupted.is_set() or any(outcomes[name] != "passed" for name in stage.needs):
+            return Result(stage.name, "not run")
+        return _run(stage, logs / f"{stage.name.replace(' ', '-')}.log", began)
+
+    with ThreadPoolExecutor(len(stages)) as threads:
+        try:
+            for stage in stages:
+                results[stage.name] = threads.submit(run_in_turn, stage)
+            return [result.result() for result in results.values()]
+        finally:
+            interrupted.set()
+
+
+def _run(stage: Stage, log: Path, origin: float) -> Result:
+    began = time.monotonic()
+    _print(f"==== {stage.name} begins" + ("" if stage.is_alone else f"; its output goes to {log}"))
+    if stage.is_alone:
+        process = subprocess.Popen(stage.command)
+    else:
+        with log.open("w") as file:
+            process = subprocess.Popen(stage.command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    outcome, duration_s = "FAILED" if process.returncode else "passed", time.monotonic() - began
+    output = "" if stage.is_alone else f"==== output of {stage.name}\n{log.read_text(errors='replace')}"
+    _print(f"{output}==== {stage.name} {outcome} after {duration_s:.0f} s")
+    return Result(stage.name, outcome, began - origin, duration_s, usage.ru_utime + usage.ru_stime)
+
+
+def _print(text: str) -> None:
+    with _printing:
+        print(text, flush=True)

@@ -5,6 +5,8 @@ shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# The scripts must find what Cargo has built, also if the user's settings name another folder.
+export CARGO_TARGET_DIR=$target
 # Programs and libraries that take long to build, shared by all clones on this machine.
 # You can delete this folder at any time: the scripts rebuild what is missing.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/snakepit

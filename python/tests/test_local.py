@@ -18,7 +18,7 @@ import pytest
 
 import snakepit
 from snakepit import CallOptions, LocalCluster, errors
-from snakepit._local import _ports
+from snakepit._local import _keeper, _ports
 from snakepit._local._cluster import path_of
 from snakepit.worker import _host
 from tests import local_script
@@ -305,3 +305,7 @@ def _keepers(parent: int, others: Collection[int] = ()) -> list[int]:
             continue
     new_pids = [pid for pid in child_pids if pid not in others]
     return [pid for pid in new_pids if b"_keeper.py" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+
+def test_the_keeper_waits_less_than_the_manual_says() -> None:
+    assert _keeper.POLL_INTERVAL_S + _keeper.ORPHAN_GRACE_S + _keeper._KILL_TIMEOUT_S <= 3

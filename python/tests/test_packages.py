@@ -80,6 +80,7 @@ def test_debian_package(wheels: list[Path]) -> None:
     )
     # The operator decides when a node starts, also after an upgrade.
     assert "deb-systemd-invoke" not in postinst
+    assert "daemon-reload" in postinst
     assert "deb-systemd-invoke stop" in prerm
     assert '"$1" = remove' in prerm
     assert "deb-systemd-helper purge" in postrm

@@ -64,7 +64,7 @@ def default_ports() -> Iterator[None]:
 @pytest.fixture
 def environment(tmp_path: Path, default_ports: None) -> Iterator[dict[str, str]]:
     """The environment of a new user. A cluster that a page leaves running is stopped afterwards."""
-    for port in (7001, 7002, 7003):
+    for port in (7001, 7002, 7003, 8017):
         with socket.socket() as probe:
             assert probe.connect_ex(("127.0.0.1", port)) != 0, (
                 f"port {port} is in use; stop what listens there"

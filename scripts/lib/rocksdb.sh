@@ -39,7 +39,7 @@ rocksdb_target_flags() {
 # The library's folder. Its name contains a digest of everything that the library depends on.
 rocksdb_dir() {
     printf '%s/rocksdb-%s-%s\n' "$cache" "$(crate_version librocksdb-sys)" "$(
-        { cat scripts/lib/rocksdb.sh; "${CXX:-c++}" --version | head -n 1; uname -m; echo "${CXXFLAGS:-}"; } | digest
+        { cat scripts/lib/rocksdb.sh; "${compiler[@]}" --version | head -n 1; uname -m; echo "${CXXFLAGS:-}"; } | digest
     )"
 }
 
@@ -75,10 +75,10 @@ build_rocksdb() {
         -I"$crate/rocksdb" -I"$crate/rocksdb/include" -I"$crate" -I"$lz4" -I"$zstd"
     )
     { printf -- '-O2\0%s\0' "$work"/a*.cc && printf -- '-O0\0%s\0' "$work"/b*.cc; } |
-        (cd "$work" && xargs -0 -n 2 -P "$(rocksdb_jobs)" "${CXX:-c++}" "${flags[@]}" -c) ||
+        (cd "$work" && xargs -0 -n 2 -P "$(rocksdb_jobs)" "${compiler[@]}" "${flags[@]}" -c) ||
         fail 'RocksDB did not compile' 'see the messages of the compiler above'
     # Of the copies of an inline function, the linker keeps the first. This order makes it an optimised one.
-    "${CXX:-c++}" -r -nostdlib -o "$work/rocksdb.o" "$work"/a*.o "$work"/b*.o
+    "${compiler[@]}" -r -nostdlib -o "$work/rocksdb.o" "$work"/a*.o "$work"/b*.o
     "${AR:-ar}" crs "$work/out/librocksdb.a" "$work/rocksdb.o"
     printf "[env]\\nROCKSDB_LIB_DIR = '''%s'''\\nROCKSDB_STATIC = '1'\\n" "$1" >"$work/out/cargo.toml"
     sync "$work"/out/* && mv -T "$work/out" "$1" && rm -rf "$work"

@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # System packages. A package is installed only if the program or library that it provides is missing.
 
+# The C++ compiler. As for Cargo, it may have a launcher and options: `ccache g++`.
+read -ra compiler <<<"${CXX:-c++}"
+
 # apt_install PACKAGE…: install packages with apt. Without permission to do so, fail and list the missing packages.
 apt_install() {
     [ $# -gt 0 ] || return 0
@@ -17,7 +20,7 @@ fail_without() { fail "missing system packages: $*" "sudo apt-get install $*"; }
 # The missing packages for building the node, one per line.
 # bindgen, which reads RocksDB's C header, needs libclang and the headers that come with clang.
 build_packages() {
-    have "${CXX:-c++}" || echo g++
+    have "${compiler[0]}" || echo g++
     have make || echo make # for jemalloc
     have clang || echo clang
     have_libclang || echo libclang-dev

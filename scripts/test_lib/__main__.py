@@ -34,7 +34,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/test", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="rust, python, or a part of a test's name")
     names: list[str] = parser.parse_args().names
-    stages = _named(names, parser) if names not in ([], ["all"], ["rust"], ["python"]) else _part(*names)
+    parts = [name for name in names if name in ("all", "rust", "python")]
+    if parts and len(names) > 1:
+        parser.error(f"{parts[0]} must stand alone; hint: without a name, all tests run")
+    names = [] if parts else names
+    stages = _named(names, parser) if names else _part(*parts)
     os.environ["SNAKEPIT_PACKAGES"] = str(TARGET / "packages")
     if os.environ.get("CI"):
         # Nothing is compiled a second time there.
@@ -44,15 +48,15 @@ def main() -> int:
         file.unlink(missing_ok=True)
     results = run(stages, LOGS)
     cases = [*report.read_cases(RUST_REPORT), *report.read_cases(PYTHON_REPORT)]
-    return 0 if report.summarise(results, cases) else 1
+    return 0 if report.summarise(results, cases, names) else 1
 
 
 def _part(part: str = "all") -> list[Stage]:
     """The stages for all tests, or for those in one language."""
     if part == "python":
-        return [SETUP, _build(["--bin=snakepit"]), PACKAGES, _pytest(["python/tests"], "packages")]
+        return [SETUP, _build(["--bin=snakepit"]), PACKAGES, _pytest()]
     after = ["packages"] if part == "all" else []
-    simulation = [*IN_SPARE_TIME, TARGET / "debug/snakepit-simulation", "--seeds"]
+    simulation = [*IN_SPARE_TIME, str(TARGET / "debug/snakepit-simulation"), "--seeds"]
     stages = [
         SETUP,
         _build(["--bins", "--tests", *PROGRAMS]),
@@ -62,7 +66,7 @@ def _part(part: str = "all") -> list[Stage]:
         Stage("known bugs", [*simulation, "300", "--bugs"], needs=["build"], after=["simulation"]),
     ]
     if part == "all":
-        stages.append(_pytest(["python/tests"], "packages"))
+        stages.append(_pytest())
         stages.append(Stage("lints", [*IN_SPARE_TIME, "scripts/verify"], needs=["setup"], after=after))
     return stages
 
@@ -94,7 +98,8 @@ def _named(names: Sequence[str], parser: argparse.ArgumentParser) -> list[Stage]
 
 
 _NEXTEST = ["cargo", "nextest", "run", "--locked"]
-_PYTEST = [".venv/bin/python", "-m", "pytest", f"--junitxml={PYTHON_REPORT}"]
+# Tests start programs that import modules of `tests`.
+_PYTEST = ["env", "--chdir=python", "../.venv/bin/python", "-m", "pytest", f"--junitxml={PYTHON_REPORT}"]
 
 
 def _build(targets: Sequence[str]) -> Stage:
@@ -105,9 +110,9 @@ def _nextest(options: Sequence[str], after: Sequence[str]) -> Stage:
     return Stage("rust", [*_NEXTEST, "--status-level=fail", *options], ["build"], after)
 
 
-def _pytest(options: Sequence[str], needs: str) -> Stage:
+def _pytest() -> Stage:
     # The tests of one file share clusters or ports, so they stay in one process.
-    return Stage("python", [*_PYTEST, "--numprocesses=2", "--dist=loadfile", *options], [needs])
+    return Stage("python", [*_PYTEST, "--numprocesses=2", "--dist=loadfile"], ["packages"])
 
 
 if __name__ == "__main__":

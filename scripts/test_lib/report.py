@@ -32,8 +32,8 @@ def read_cases(file: Path) -> list[Case]:
     return [_case(element) for element in ElementTree.parse(file).iter("testcase")]  # noqa: S314
 
 
-def summarise(results: Sequence[Result], cases: Sequence[Case]) -> bool:
-    """Print the summary. Returns whether all stages have passed, and a test has run."""
+def summarise(results: Sequence[Result], cases: Sequence[Case], names: Sequence[str]) -> bool:
+    """Print the summary. Returns whether all stages have passed, and a test has run for each name."""
     if len(cases) > _SLOWEST:
         print("\nThe slowest tests, in seconds:")
         for case in sorted(cases, key=lambda case: -case.seconds)[:_SLOWEST]:
@@ -49,13 +49,14 @@ def summarise(results: Sequence[Result], cases: Sequence[Case]) -> bool:
         print(f"skipped: {case.name}: {case.skip}")
     for case in failed:
         print(f"FAILED: {case.name}")
-    passed = len(cases) - len(failed) - len(skipped)
-    print(f"{passed} passed, {len(failed)} failed, {len(skipped)} skipped")
+    passed = [case.name for case in cases if not case.has_failed and case.skip is None]
+    print(f"{len(passed)} passed, {len(failed)} failed, {len(skipped)} skipped")
+    idle = [name for name in names if not any(name.removesuffix(".py") in case for case in passed)]
     if stages := [result.name for result in results if result.outcome == "FAILED"]:
         print(f"error: these stages have failed: {', '.join(stages)}")
-    elif not passed:
-        print("error: no test has run")
-    return passed > 0 and not failed and all(result.outcome == "passed" for result in results)
+    elif idle or not passed:
+        print(f"error: no test has run for {', '.join(idle) or 'this selection'}")
+    return bool(passed) and not (failed or idle) and all(result.outcome == "passed" for result in results)
 
 
 def _case(element: ElementTree.Element) -> Case:

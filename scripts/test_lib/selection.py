@@ -60,4 +60,7 @@ def _rust_files(root: Path) -> Iterator[tuple[Program, str, Path]]:
         for folder, target in targets.items():
             for file in folder.rglob("*.rs"):
                 parts = file.relative_to(folder).with_suffix("").parts
-                yield Program(package, target), "::".join(part for part in parts if part != "mod"), file
+                module = "::".join(part for part in parts if part != "mod")
+                yield Program(package, target), module, file
+                # A module `tests` may be in a file beside its parent.
+                yield Program(package, target), module.removesuffix("_tests"), file

@@ -305,6 +305,11 @@ mod tests {
     #[tokio::test]
     async fn a_file_that_hides_a_module_is_named() {
         let python = crate::cluster::python::default();
+        // `cargo test` must work without the package, so this one imports the same modules in its place.
+        let packages = tempfile::tempdir().unwrap();
+        let imports = "from email import message\nfrom json import loads\n";
+        std::fs::create_dir(packages.path().join("snakepit")).unwrap();
+        std::fs::write(packages.path().join("snakepit/__init__.py"), imports).unwrap();
         for (file, hidden) in [
             ("email.py", "Python's module email"),
             ("types.py", "Python's module types"),
@@ -317,6 +322,10 @@ mod tests {
             std::fs::write(&path, "x = 1\n").unwrap();
             let mut command = Command::new(&python);
             command.current_dir(dir.path());
+            if std::env::var_os("SNAKEPIT_PYTHON").is_none() {
+                // Installed packages can import these modules before the script does.
+                command.arg("-S").env("PYTHONPATH", packages.path());
+            }
             let facts = run_command::<Facts>(command, FACTS, &[], FACTS_TIMEOUT).await;
             let mut checks = Checks::new("python");
             package(&mut checks, &facts.unwrap());

@@ -3,6 +3,7 @@
 
 mod authorities;
 mod connect;
+mod failures;
 mod node_certificate;
 mod node_key;
 mod node_tls;
@@ -21,6 +22,7 @@ use connect::HandshakeError;
 
 pub use authorities::authorities_config;
 pub use connect::{Security, connect};
+pub use failures::last_failure;
 pub use node_key::NodeKeys;
 pub use public_key::{InvalidPublicKey, PublicKey};
 pub use tls::provider;

@@ -22,7 +22,8 @@ _VALID = datetime(1975, 1, 1), datetime(4096, 1, 1)
 class Authority:
     """An authority with a node key, as all nodes of a cluster have it."""
 
-    def __init__(self) -> None:
+    def __init__(self, valid: tuple[datetime, datetime] = _VALID) -> None:
+        self._valid = valid
         self._key = Ed25519PrivateKey.generate()
         self.public_key = self._key.public_key().public_bytes_raw()
         # As it is in connection strings.
@@ -58,8 +59,8 @@ class Authority:
             .issuer_name(_name(self.name))
             .public_key(key)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(_VALID[0])
-            .not_valid_after(_VALID[1])
+            .not_valid_before(self._valid[0])
+            .not_valid_after(self._valid[1])
         )
 
 

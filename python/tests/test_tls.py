@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +84,20 @@ def test_client_refuses_a_node_with_another_key(node: FakeNode) -> None:
                 client.ping()
             assert not caught.value.maybe_done
     assert not node.bridge.metadata
+
+
+@pytest.mark.parametrize(("year", "problem"), [(3000, "is not yet valid"), (1980, "has expired")])
+def test_a_wrong_time_is_not_taken_for_a_wrong_key(year: int, problem: str) -> None:
+    authority = Authority(valid=(datetime(year, 1, 1), datetime(year + 1, 1, 1)))
+    node = FakeNode(tls=authority.credentials())
+    try:
+        with (
+            snakepit.connect(f"snakepit://127.0.0.1:{node.port}/?key={authority.key}") as client,
+            pytest.raises(errors.Unavailable, match=f"^by the clock of this machine, .* {problem};"),
+        ):
+            client.ping()
+    finally:
+        node.close()
 
 
 def test_another_node_may_have_the_right_key(node: FakeNode, authority: Authority) -> None:

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
+use rustls::{CertificateError, ClientConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -20,6 +20,7 @@ use tonic::codegen::http::uri::Scheme;
 use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt as _, service_fn};
 
+use super::failures;
 use super::node_key::NodeKeys;
 
 /// How a connection is protected.
@@ -64,18 +65,27 @@ impl Security {
 /// A channel to a node. It connects with its first use, and reconnects after a failure. The address of the endpoint begins
 /// with `http://`, also for TLS.
 pub fn connect(endpoint: Endpoint, security: Security) -> Channel {
+    let http = http_connector(&endpoint);
     if matches!(security, Security::Plain) {
-        return endpoint.connect_lazy();
+        let connector = service_fn(move |address: Uri| {
+            let opening = http.clone().oneshot(address.clone());
+            async move { conclude(&address, opening.await.map_err(Into::into)) }
+        });
+        return Channel::new(connector, endpoint);
     }
     let time_limit = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
-    let http = http_connector(&endpoint);
     let connector = service_fn(move |address: Uri| {
-        let opening = open(http.clone(), address, security.clone(), time_limit);
-        // This type tells callers that their request was not sent.
-        async move { opening.await.map_err(ConnectError) }
+        let opening = open(http.clone(), address.clone(), security.clone(), time_limit);
+        async move { conclude(&address, opening.await) }
     });
     // `connect_with_connector_lazy` has its own time limit, after which the error has another type.
     Channel::new(connector, with_https_origin(endpoint))
+}
+
+/// End an attempt to connect. The type of the error tells callers that their request was not sent.
+fn conclude<T>(address: &Uri, result: Result<T, BoxError>) -> Result<T, ConnectError> {
+    failures::record(address, result.as_ref().err().map(|error| &**error as _));
+    result.map_err(ConnectError)
 }
 
 /// The connector that tonic uses for plain text.
@@ -164,9 +174,7 @@ impl HandshakeError {
         let cause = error.get_ref();
         let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
         let reason = match cause {
-            Some(rustls::Error::InvalidCertificate(reason)) => format!(
-                "it has another key or certificate ({reason}); hint: get a new connection string, or the current node key"
-            ),
+            Some(rustls::Error::InvalidCertificate(reason)) => refusal(reason),
             Some(rustls::Error::InvalidMessage(_)) => "it answers in plain text".into(),
             _ => error.to_string(),
         };
@@ -175,6 +183,21 @@ impl HandshakeError {
             has_answered: cause.is_some(),
             is_untrusted: matches!(cause, Some(rustls::Error::InvalidCertificate(_))),
         }
+    }
+}
+
+/// Why this side has refused a certificate, and what to do.
+fn refusal(reason: &CertificateError) -> String {
+    match reason {
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => format!(
+            "by the clock of this machine, its certificate is not valid yet ({reason}); hint: set this clock"
+        ),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!(
+            "by the clock of this machine, its certificate has expired ({reason}); hint: renew the certificate, or set this clock"
+        ),
+        _ => format!(
+            "it has another key or certificate ({reason}); hint: get a new connection string, or the current node key"
+        ),
     }
 }
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::time_provider::TimeProvider;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional, duplex};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tonic::codegen::tokio_stream;
@@ -16,7 +17,7 @@ use tonic::service::Routes;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Code, Status};
 
-use super::{NodeKeys, PublicKey, Security, connect, is_untrusted, never_begun};
+use super::{NodeKeys, PublicKey, Security, connect, is_untrusted, last_failure, never_begun};
 use crate::cluster::StatusRequest;
 use crate::cluster::cluster_client::ClusterClient;
 
@@ -152,4 +153,56 @@ async fn only_insecure_nodes_use_plain_text() {
     let endpoint = endpoint.connect_timeout(Duration::from_millis(100));
     let status = call(&endpoint.timeout(Duration::from_secs(5)), insecure).await;
     assert!(never_begun(&status), "{status:?}");
+}
+
+#[tokio::test]
+async fn the_last_failure_is_known_until_a_connection_succeeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let (keys, old) = (create(dir.path(), "a"), create(dir.path(), "b"));
+    let (endpoint, _shown) = serve(Some(keys.peer_server_config())).await;
+    let address = endpoint.uri().authority().unwrap().as_str();
+    call(&endpoint, node(&old)).await;
+    let reason = last_failure(address).unwrap();
+    assert!(reason.contains("the current node key"), "{reason}");
+    call(&endpoint, node(&keys)).await;
+    assert_eq!(last_failure(address), None);
+
+    // The socket keeps the port, but does not listen.
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = closed.local_addr().unwrap().to_string();
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let status = call(&endpoint, Security::Plain).await;
+    assert!(never_begun(&status), "{status:?}");
+    let reason = last_failure(&address).unwrap();
+    assert!(reason.contains("Connection refused"), "{reason}");
+}
+
+/// A clock that stands at this many years after 1970.
+#[derive(Debug)]
+struct Clock(u64);
+
+impl TimeProvider for Clock {
+    fn current_time(&self) -> Option<UnixTime> {
+        let time = Duration::from_secs(self.0 * 365 * 24 * 3600);
+        Some(UnixTime::since_unix_epoch(time))
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_clock_is_not_taken_for_a_wrong_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = create(dir.path(), "a");
+    let (endpoint, _shown) = serve(Some(keys.client_server_config(None))).await;
+    let key = keys.public_keys()[0];
+    for (years, expected) in [(0, "is not valid yet"), (3000, "has expired")] {
+        let mut config = Arc::unwrap_or_clone(key.client_config());
+        config.time_provider = Arc::new(Clock(years));
+        let status = call(&endpoint, Security::Tls(config.into(), key.server_name())).await;
+        let message = status.message();
+        assert!(never_begun(&status) && is_untrusted(&status), "{status:?}");
+        assert!(message.contains(expected), "{message}");
+        assert!(message.ends_with("set this clock"), "{message}");
+        assert!(!message.contains("key"), "{message}");
+    }
 }

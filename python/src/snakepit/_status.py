@@ -81,6 +81,9 @@ _OTHER_CERTIFICATE: Final = re.compile(
     "CERTIFICATE_VERIFY_FAILED|certificate signature failure|Hostname Verification Check failed"
 )
 _UNTRUSTED: Final = "the node's certificate does not match the connection string"
+# How OpenSSL says that the time is outside a certificate's validity.
+_OTHER_TIME: Final = re.compile("certificate (is not yet valid|has expired)")
+_UNTIMELY: Final = "by the clock of this machine, the node's certificate"
 
 # Codes after which the same request can be sent again with the same id.
 RETRYABLE_CODES = frozenset({grpc.StatusCode.UNAVAILABLE})
@@ -143,7 +146,7 @@ def is_busy(error: errors.SnakepitError) -> bool:
 
 def is_untrusted(error: errors.SnakepitError) -> bool:
     """Whether the client did not trust a node. It has sent nothing to this node."""
-    return error.message.startswith(_UNTRUSTED)
+    return error.message.startswith((_UNTRUSTED, _UNTIMELY))
 
 
 def is_definitive(error: errors.SnakepitError) -> bool:
@@ -182,8 +185,7 @@ def from_status(
     if size := _TOO_LARGE.search(text):
         return _too_large(text, *filter(None, size.groups()))
     if code is grpc.StatusCode.UNAVAILABLE and _OTHER_CERTIFICATE.search(text):
-        hint = "check its addresses and its key"
-        return errors.Unavailable(f"{_UNTRUSTED}; {hint}", hint=hint, maybe_done=False)
+        return _untrusted(text)
     kind = _NAMED.get(name) or (_KINDS.get(code, errors.SnakepitError) if code else errors.Unknown)
     if code is grpc.StatusCode.UNAVAILABLE and maybe_done is None:
         # The connection broke, or a proxy answered instead of the node, maybe after the node got the request.
@@ -208,6 +210,13 @@ def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
     if "locked" in lower:
         return errors.Refused(text)
     return errors.Invalid(text or "refused without a reason")
+
+
+def _untrusted(text: str) -> errors.Unavailable:
+    problem, hint = _UNTRUSTED, "check its addresses and its key"
+    if match := _OTHER_TIME.search(text):
+        problem, hint = f"{_UNTIMELY} {match[1]}", "set this clock, or renew the certificate"
+    return errors.Unavailable(f"{problem}; {hint}", hint=hint, maybe_done=False)
 
 
 def _too_large(text: str, size: str, limit: str) -> errors.Invalid:

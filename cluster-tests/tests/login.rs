@@ -36,6 +36,10 @@ fn a_login_is_kept_until_the_logout() {
     let mode = fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
+    // PowerShell writes a byte order mark into pipes and files.
+    assert!(run(&sandbox, &["login"], &format!("\u{feff}{string}")).0);
+    assert_eq!(fs::read_to_string(&file).unwrap(), string);
+
     let (_, certificate) = run(&sandbox, &["cluster", "certificate"], "");
     assert!(certificate.contains("BEGIN CERTIFICATE"), "{certificate}");
     let (is_done, text) = run(&sandbox, &["session", "ls", "--timeout", "1s"], "");
@@ -57,6 +61,8 @@ fn no_output_contains_a_token() {
     ] {
         let (is_done, text) = run(&sandbox, &["login"], bad);
         assert!(!is_done && text.contains("hint"), "{text}");
+        let (is_done, text) = run(&sandbox, &["login", bad], "");
+        assert!(!is_done && text.contains("standard input"), "{text}");
         let (is_done, _) = run(&sandbox, &["session", "ls", "--endpoints", bad], "");
         assert!(!is_done);
     }

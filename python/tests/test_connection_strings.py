@@ -139,3 +139,27 @@ def test_errors_do_not_repeat_the_content_of_a_file(tmp_path: Path) -> None:
         assert "c2VjcmV0" not in "".join(traceback.format_exception(caught.value))
     with pytest.raises(errors.Invalid, match=r"cannot read .*/missing': No such file"):
         find_cluster(str(tmp_path / "missing"))
+
+
+@pytest.mark.parametrize("text", [STRING, "a:1,2"])
+def test_byte_order_marks_are_skipped(text: str, tmp_path: Path) -> None:
+    marked, file = f"\ufeff{text}\r\n", tmp_path / "endpoints"
+    assert find_cluster(marked) == find_cluster(marked.split(",")) == find_cluster(text)
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+        file.write_bytes(marked.encode(encoding))
+        assert find_cluster(str(file)) == find_cluster(f"\ufeff{file}") == find_cluster(text)
+    file.write_bytes(text.encode("utf-16-le"))
+    with pytest.raises(errors.Invalid, match="save it as UTF-8"):
+        find_cluster(str(file))
+
+
+@pytest.mark.parametrize(
+    "text", [f"'{STRING}'", f"{STRING}'", f"\u201c{STRING}\u201d", '\ufeff"a:1,b:1"\n', '"/run/endpoints"']
+)
+def test_errors_name_quotes(text: str, tmp_path: Path) -> None:
+    file = tmp_path / "endpoints"
+    file.write_text(text, encoding="utf-8")
+    for value in (text, str(file)):
+        with pytest.raises(errors.Invalid, match="remove the quotes") as caught:
+            find_cluster(value)
+        assert TOKEN not in "".join(traceback.format_exception(caught.value))

@@ -2,7 +2,7 @@
 //! of this Unix user connect with it, unless they name other nodes.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -28,7 +28,7 @@ pub(crate) fn read() -> Result<Option<String>> {
     let Some(path) = path() else {
         return Ok(None);
     };
-    match fs::read_to_string(&path) {
+    match fs::read(&path).and_then(|bytes| ConnectionString::decode(&bytes)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(CliError::file("read", &path)(error)
@@ -97,7 +97,9 @@ pub(crate) fn logout(context: &Context) -> Result {
 /// Read one line from the terminal without showing it, or all of standard input. `None` if the user presses Ctrl-C.
 async fn ask() -> io::Result<Option<String>> {
     if !io::stdin().is_terminal() {
-        return io::read_to_string(io::stdin()).map(Some);
+        let mut bytes = Vec::new();
+        io::stdin().read_to_end(&mut bytes)?;
+        return ConnectionString::decode(&bytes).map(Some);
     }
     note!("paste the line from `snakepit user add`, which stays hidden, and press Enter:");
     let _hidden = HiddenInput::begin()?;

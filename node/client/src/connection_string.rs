@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -11,6 +12,10 @@ use crate::endpoint::parse_list;
 use crate::{Access, ClientError, Endpoint, parse_endpoints};
 
 const SCHEME: &str = "snakepit://";
+/// Programs on Windows write this character at the beginning of a text.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+/// Files with environment variables keep their quotes, and chat programs add curly ones.
+const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
 /// Where the nodes of a cluster are, and how to connect to them. Addresses without `snakepit://` are also valid. They mean
 /// plain text.
@@ -42,11 +47,12 @@ impl ConnectionString {
     ///
     /// `Invalid` if the file cannot be read or the string is invalid. No error contains a token.
     pub fn load(text: &str) -> Result<Self, ClientError> {
-        let path = text.trim();
+        let path = trim(text);
         if !path.starts_with('/') {
             return text.parse();
         }
-        let content = fs::read_to_string(path).map_err(|error| {
+        let content = fs::read(path).and_then(|bytes| Self::decode(&bytes));
+        let content = content.map_err(|error| {
             ClientError::Invalid(format!(
                 "cannot read the connection string in {path}: {error}"
             ))
@@ -54,6 +60,31 @@ impl ConnectionString {
         content
             .parse()
             .map_err(|error| ClientError::Invalid(format!("{path}: {error}")))
+    }
+
+    /// The text of a file with a connection string, without a byte order mark. PowerShell writes files in UTF-16.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are neither UTF-8, nor UTF-16 with a byte order mark.
+    pub fn decode(bytes: &[u8]) -> io::Result<String> {
+        let utf16 = |unit: fn([u8; 2]) -> u16| {
+            let (pairs, rest) = bytes.as_chunks();
+            let units: Vec<_> = pairs.iter().copied().map(unit).collect();
+            String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+        };
+        let text = match bytes {
+            [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+            [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+            _ => String::from_utf8(bytes.to_vec()).ok(),
+        };
+        match text {
+            Some(text) if !text.contains('\0') => Ok(trim(&text).to_owned()),
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it is not a text file; hint: save it as UTF-8",
+            )),
+        }
     }
 
     /// The public key that nodes must have, if the string names one.
@@ -101,19 +132,30 @@ impl FromStr for ConnectionString {
     type Err = ClientError;
 
     fn from_str(text: &str) -> Result<Self, ClientError> {
-        match text.trim().strip_prefix(SCHEME) {
+        let text = trim(text);
+        let string = match text.strip_prefix(SCHEME) {
             Some(rest) => parse(rest).map_err(|reason| {
                 ClientError::Invalid(format!(
                     "the connection string is not valid: {reason}; hint: copy the whole line that `snakepit user add` has printed"
                 ))
             }),
-            None => Ok(Self {
-                endpoints: parse_endpoints(text)?,
+            None => parse_endpoints(text).map(|endpoints| Self {
+                endpoints,
                 token: None,
                 trust: Trust::Default,
             }),
-        }
+        };
+        string.map_err(|error| match text.starts_with(QUOTES) || text.ends_with(QUOTES) {
+            true => ClientError::Invalid(
+                "the connection string is not valid: it begins or ends with a quote; hint: remove the quotes".into(),
+            ),
+            false => error,
+        })
     }
+}
+
+fn trim(text: &str) -> &str {
+    text.trim_matches(|letter: char| letter.is_whitespace() || letter == BYTE_ORDER_MARK)
 }
 
 /// Parse the text after `snakepit://`. The error is the reason. It contains no part of the text, because each part could
@@ -223,10 +265,47 @@ mod tests {
     }
 
     #[test]
+    fn byte_order_marks_are_skipped() {
+        for text in ["snakepit://sp_secret@a:1", "a:1,2"] {
+            let marked = format!("\u{feff}{text}\r\n");
+            assert_eq!(
+                ConnectionString::load(&marked).unwrap(),
+                text.parse().unwrap()
+            );
+            let little: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big: Vec<_> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [marked.as_bytes(), &little, &big] {
+                assert_eq!(ConnectionString::decode(bytes).unwrap(), text);
+            }
+            for bytes in [&little[2..], &little[..5], b"\xff"] {
+                let error = ConnectionString::decode(bytes).unwrap_err();
+                assert!(error.to_string().contains("save it as UTF-8"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn errors_name_quotes() {
+        for text in [
+            "'snakepit://sp_secret@a:1'",
+            "snakepit://sp_secret@a:1'",
+            "“snakepit://sp_secret@a:1”",
+            "\u{feff}\"a:1,b:1\"\n",
+            "\"/run/secrets/endpoints\"",
+        ] {
+            let error = ConnectionString::load(text).unwrap_err().to_string();
+            assert!(error.ends_with("remove the quotes"), "{error}");
+            assert!(!error.contains("secret"), "{error}");
+        }
+        assert!(ConnectionString::load("snakepit://a:1/?ca=ours'").is_ok());
+    }
+
+    #[test]
     fn a_path_leads_to_the_string() {
         let file = std::env::temp_dir().join(format!("snakepit-string-{}", std::process::id()));
         let path = file.to_str().unwrap();
-        fs::write(&file, "snakepit://a:1\n").unwrap();
+        let utf16 = "\u{feff}snakepit://a:1\r\n".encode_utf16();
+        fs::write(&file, utf16.flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
         let loaded = ConnectionString::load(path);
         fs::write(&file, "snakepit://sp_secret@a\n").unwrap();
         let error = ConnectionString::load(path).unwrap_err().to_string();

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import codecs
+import contextlib
 import os
 import ssl
 from collections.abc import Sequence
@@ -19,6 +21,10 @@ from snakepit.errors import Invalid
 _LOGIN: Final = "~/.config/snakepit/endpoints"
 # The nodes that `snakepit cluster up` starts by default.
 _LOCAL_CLUSTER: Final = "127.0.0.1:7001,7002,7003"
+# Programs on Windows write this character at the beginning of a text.
+_BYTE_ORDER_MARK: Final = "\ufeff"
+# Files with environment variables keep their quotes, and chat programs add curly ones.
+_QUOTES: Final = tuple("\"'`\u201c\u201d\u2018\u2019")
 
 
 def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]:
@@ -33,6 +39,7 @@ def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]
         login = os.path.expanduser(_LOGIN)
         value = login if os.path.exists(login) else _LOCAL_CLUSTER
     parts = value.split(",") if isinstance(value, str) else value
+    parts = [part.removeprefix(_BYTE_ORDER_MARK) for part in parts]
     text = ",".join(parts).strip()
     if text.startswith("/"):
         return _parse(_read(text).split(","), shown=False)
@@ -42,9 +49,15 @@ def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]
 def _parse(parts: Sequence[str], *, shown: bool) -> tuple[list[str], Tls | None]:
     # A program may have split a connection string at its commas.
     text = ",".join(parts).strip()
-    if not text.startswith(_connection_string.SCHEME):
-        return parse_addresses(parts, shown=shown), None
-    string = _connection_string.parse(text)
+    try:
+        if not text.startswith(_connection_string.SCHEME):
+            return parse_addresses(parts, shown=shown), None
+        string = _connection_string.parse(text)
+    except Invalid:
+        if not text.startswith(_QUOTES) and not text.endswith(_QUOTES):
+            raise
+        problem, hint = "it begins or ends with a quote", "remove the quotes"
+        raise Invalid(f"the connection string is not valid: {problem}; {hint}", hint=hint) from None
     return string.addresses, _tls(string)
 
 
@@ -68,8 +81,15 @@ def _read_certificates(path: str) -> bytes:
 
 def _read(path: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        # The error of a wrong encoding has the content of the file.
-        raise Invalid(f"cannot read {quote(path)}: {reason}") from None
+        content = Path(path).read_bytes()
+    except OSError as error:
+        raise Invalid(f"cannot read {quote(path)}: {error.strerror}") from None
+    # PowerShell writes files in UTF-16.
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    # The error of a wrong encoding has the content of the file.
+    with contextlib.suppress(UnicodeDecodeError):
+        text = content.decode("utf-16" if is_utf16 else "utf-8-sig")
+        if "\0" not in text:
+            return text
+    hint = "save it as UTF-8"
+    raise Invalid(f"cannot read {quote(path)}: it is not a text file; {hint}", hint=hint)

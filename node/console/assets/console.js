@@ -78,7 +78,8 @@ function showProblem(text) {
   if (others.length > 0) parts.push(" Open it on");
   for (const [index, { node, host }] of others.entries()) {
     const link = document.createElement("a");
-    link.href = `${location.protocol}//${host}${location.pathname}${location.search}`;
+    // The link leads to the node itself, so it lacks the path of a proxy.
+    link.href = `${location.protocol}//${host}/${location.pathname.split("/").pop()}${location.search}`;
     link.textContent = `node ${node}`;
     parts.push(index === 0 ? " " : " or ", link);
   }
@@ -122,7 +123,7 @@ async function move(url) {
 }
 
 document.addEventListener("input", ({ target }) => {
-  if (target.type === "range") move(`/session?${new URLSearchParams(new FormData(target.form))}`);
+  if (target.type === "range") move(`./session?${new URLSearchParams(new FormData(target.form))}`);
 });
 document.addEventListener("pointerdown", ({ target }) => (isDragging = target.type === "range"));
 for (const end of ["pointerup", "pointercancel"]) document.addEventListener(end, () => (isDragging = false));

@@ -1,4 +1,14 @@
 //! The addresses of all pages. Ids and names can be any text, also `..`, so they are in the query.
+//!
+//! Addresses begin with `/`, and have no other slash in their path. The templates and [`redirect`] write a dot before them.
+//! So browsers stay in the same folder if a proxy serves the console under a path such as `/snakepit/`.
+
+use axum::response::Redirect;
+
+/// The response that sends a browser to an address.
+pub(crate) fn redirect(address: &str) -> Redirect {
+    Redirect::to(&format!(".{address}"))
+}
 
 /// An address. Fields that are empty are left out.
 pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {

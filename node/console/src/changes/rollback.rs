@@ -72,5 +72,5 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
         .client
         .rollback_variable(session, name, rollback)
         .await?;
-    Ok(Redirect::to(&links::variable(session, name, 0)))
+    Ok(links::redirect(&links::variable(session, name, 0)))
 }

@@ -6,7 +6,7 @@ use snakepit_client::{Client, Worker, WorkerAction};
 use snakepit_evidence::format::human_ms;
 
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
-use crate::links::url;
+use crate::links::{redirect, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 use crate::screens::nodes;
@@ -103,7 +103,7 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
             .control_workers(action, request.text("worker"), pool)
             .await?;
     }
-    Ok(Redirect::to(&url("/workers", &[("pool", pool)])))
+    Ok(redirect(&url("/workers", &[("pool", pool)])))
 }
 
 fn action(request: &Request) -> Result<WorkerAction> {

@@ -42,7 +42,7 @@ pub(super) fn sign(request: &Parts, own_address: &str) -> Option<&'static str> {
         (_, None) => false,
     };
     is_foreign.then_some(
-        "this request comes from a web page of another origin; hint: such pages cannot use a node",
+        "this request comes from a web page of another origin; hint: such pages cannot use a node; a proxy must pass the header Host on, in nginx with `proxy_set_header Host $http_host;`",
     )
 }
 

@@ -6,13 +6,15 @@ groups:
       # Does the cluster work?
       - alert: SnakepitUnavailable
         # A leader keeps its role when it loses the majority, so it counts only if it has one.
+        # If all nodes are down, only their earlier metrics have the name of the cluster.
         expr: >-
           sum by (job) (snakepit_raft_leader * (snakepit_voters_spare >= bool 0)) == 0
-          or absent(snakepit_raft_leader)
+          or (count by (job) (last_over_time(snakepit_build_info[1d])) unless on (job) snakepit_raft_leader)
+          or (absent(snakepit_raft_leader) and absent_over_time(snakepit_build_info[1d]))
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader with a majority, so it serves no requests"
+          summary: '{{ or $labels.job "Snakepit" }} has no leader with a majority, so it serves no requests'
           runbook: docs/operating.md#the-cluster-does-not-respond
 
       # May another node fail?
@@ -75,6 +77,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has other data than the other nodes, or has found an error in its own"
           runbook: docs/operating.md#the-data-of-a-node-is-wrong
+      - alert: SnakepitDataMissing
+        expr: snakepit_missing_keys > 0 or snakepit_missing_segments > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks keys of sealed sessions, or archived segments"
+          runbook: docs/operating.md#keys-or-segments-are-missing
+      - alert: SnakepitDataLost
+        expr: snakepit_lost_keys > 0 or snakepit_lost_segments > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks keys or segments that no responding node of {{ $labels.job }} has"
+          runbook: docs/operating.md#keys-or-segments-are-missing
       - alert: SnakepitClockWrong
         expr: abs(snakepit_clock_offset_seconds) > 1
         for: 5m

@@ -62,7 +62,8 @@ class FakeBridge:
     """One node. `requests` and `metadata` have a pair for each call: the method's name and its data.
 
     `tools` are functions that get the session's id and the arguments. `fail_next` makes calls fail.
-    `break_after` ends each watch with UNAVAILABLE after this number of updates; None disables it.
+    `break_after` ends each watch with UNAVAILABLE after this number of updates; None disables it. `history`
+    is sent as a restored node sends it.
     """
 
     def __init__(self, state: State | None = None) -> None:
@@ -73,6 +74,7 @@ class FakeBridge:
         self.tools: dict[str, Callable[..., Any]] = {}
         self.break_after: int | None = None
         self.break_with: tuple[Any, ...] = (CODE.UNAVAILABLE, "draining")
+        self.history = ""
 
     @property
     def sessions(self) -> dict[str, dict[str, pb.Variable]]:
@@ -88,13 +90,24 @@ class FakeBridge:
         return Counter(name for name, _ in self.requests)
 
     def handlers(self) -> grpc.GenericRpcHandler:
-        return methods.handlers(self._answer, self._watch)
+        return methods.handlers(self._answer, self._watch, self._count)
+
+    def _history(self) -> tuple[tuple[str, str], ...]:
+        return (("x-snakepit-history", self.history),) if self.history else ()
+
+    def _count(self, request: Any, context: grpc.ServicerContext) -> Iterator[pb.ToolChunk]:
+        if self.history:
+            self._record_call("ExecuteStreamingTool", request, context)
+            context.send_initial_metadata(self._history())
+        yield from methods.count(request, context)
 
     def _answer(self, name: str, request: Any, context: grpc.ServicerContext) -> Any:
         with self.state.changed:
             self._record_call(name, request, context)
             response = getattr(self, name)(request, context)
             self.state.changed.notify_all()
+            if self.history:
+                context.send_initial_metadata(self._history())
             return response
 
     def _record_call(self, name: str, request: Any, context: grpc.ServicerContext) -> None:
@@ -429,7 +442,7 @@ class FakeBridge:
             position = request.after_position or (
                 request.after_index - 100 if request.after_index else moment
             )
-        context.send_initial_metadata((("x-snakepit-index", str(moment + 100)),))
+        context.send_initial_metadata((("x-snakepit-index", str(moment + 100)), *self._history()))
         sent_count = 0
         identifiers = set(request.variable_identifiers)
         for update in self._updates(request.session_id, initial, position, context):

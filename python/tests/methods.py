@@ -38,6 +38,7 @@ class _ByPath(grpc.GenericRpcHandler):
 def handlers(
     handle: Callable[[str, Any, grpc.ServicerContext], Any],
     watch: Callable[[Any, grpc.ServicerContext], Any],
+    stream_tool: Callable[[Any, grpc.ServicerContext], Any] | None = None,
 ) -> grpc.GenericRpcHandler:
     """Handlers for all methods of the schema that a client does not stream to."""
 
@@ -53,7 +54,7 @@ def handlers(
             function = unary(method.name)
             if method.server_streaming:
                 make = grpc.unary_stream_rpc_method_handler
-                function = count if method.name == "ExecuteStreamingTool" else watch
+                function = (stream_tool or count) if method.name == "ExecuteStreamingTool" else watch
             by_path[f"/{service.full_name}/{method.name}"] = make(
                 function,
                 request_deserializer=GetMessageClass(method.input_type).FromString,

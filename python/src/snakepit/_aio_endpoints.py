@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Generic, Self
 
 import grpc
@@ -16,6 +16,7 @@ from snakepit._absence import absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, Attempts
 from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_async_channel, token_header, wants_grpcio
 from snakepit._endpoints import NO_ENDPOINTS, log_index
+from snakepit._histories import Histories
 from snakepit._http2.aio_channel import AsyncChannel
 from snakepit._http2.dialer import can_dial
 from snakepit._methods import A, Headers, Metadata, Method, Q
@@ -55,6 +56,7 @@ class AsyncEndpoints:
         self._targets = self._nodes.targets
         self._tls = tls
         self._metadata = (*token_header(tls), *metadata)
+        self._histories = Histories()
         self._timeout_s = timeout_s
         self._message_bytes_max = message_bytes_max
         self._spread = spread
@@ -116,12 +118,13 @@ class AsyncEndpoints:
         """Send a request to one node and return its responses. Does not retry a broken stream."""
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
+        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
         call = self._callable(self._targets[index], method, streamed=True)(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
-            metadata=_attempts.request_headers(method, self._metadata, metadata, request_id=request_id),
+            metadata=headers + self._histories.headers,
         )
-        return AsyncStream(call, lambda: self._avoid(index))
+        return AsyncStream(call, lambda: self._avoid(index), self._histories)
 
     async def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
@@ -183,18 +186,26 @@ class AsyncEndpoints:
         if self._first == index and not self._spread:
             self._first = (index + 1) % len(self._targets)
 
-    def _send(
+    async def _send(
         self, target: str, method: Method[Q, A], request: Q, timeout_s: float | None, headers: Headers
-    ) -> Awaitable[A]:
+    ) -> A:
         """One attempt. Raises grpc.RpcError."""
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
         channel = channels.http2.get(target)
         if channel is None and not self._wants_grpcio and can_dial(target):
-            channel = channels.http2[target] = AsyncChannel(target, self._tls, self._message_bytes_max)
-        if channel is not None:
-            return channel.call(method, request, timeout_s, headers)
-        call: Awaitable[A] = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
-        return call
+            channel = AsyncChannel(target, self._tls, self._message_bytes_max, self._histories)
+            channels.http2[target] = channel
+        headers += self._histories.headers
+        try:
+            if channel is not None:
+                return await channel.call(method, request, timeout_s, headers)
+            call = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+            response: A = await call
+        except grpc.RpcError as error:
+            self._histories.read_error(error)
+            raise
+        self._histories.read(await call.initial_metadata())
+        return response
 
     def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
@@ -227,10 +238,12 @@ class AsyncEndpoints:
 class AsyncStream(Generic[A]):
     """The responses of one node, as they arrive. `aclose` cancels the call."""
 
-    __slots__ = ("_call", "_closed", "_on_break")
+    __slots__ = ("_call", "_closed", "_has_headers", "_histories", "_on_break")
 
-    def __init__(self, call: Any, on_break: Callable[[], None]) -> None:
+    def __init__(self, call: Any, on_break: Callable[[], None], histories: Histories | None = None) -> None:
         self._call = call
+        self._histories = histories
+        self._has_headers = False
         self._on_break = on_break
         self._closed = False
 
@@ -248,6 +261,10 @@ class AsyncStream(Generic[A]):
                 raise
             cancelled = _Cancelled()
             raise self._failure(cancelled) from cancelled
+        if not self._has_headers and self._histories is not None:
+            self._has_headers = True
+            # They have arrived before the response, so a cancellation cannot lose it here.
+            self._histories.read(await self._call.initial_metadata())
         if response is grpc.aio.EOF:
             raise StopAsyncIteration
         message: A = response
@@ -259,12 +276,15 @@ class AsyncStream(Generic[A]):
         After `timeout_s` without an answer the call is cancelled, and the next read raises Unknown.
         """
         try:
-            return log_index(await asyncio.wait_for(self._call.initial_metadata(), timeout_s))
+            headers = await asyncio.wait_for(self._call.initial_metadata(), timeout_s)
         except TimeoutError:
             self._call.cancel()
             return 0
         except grpc.RpcError:
             return 0
+        if self._histories is not None:
+            self._histories.read(headers)
+        return log_index(headers)
 
     async def aclose(self) -> None:
         """Cancel the call."""
@@ -274,6 +294,8 @@ class AsyncStream(Generic[A]):
     def _failure(self, error: grpc.RpcError) -> Exception:
         if self._closed:
             return StopAsyncIteration()
+        if self._histories is not None:
+            self._histories.read_error(error)
         if _status.status_code(error) in _status.RESUMABLE_CODES:
             self._on_break()
         return _status.from_rpc_error(error)

@@ -15,6 +15,7 @@ from snakepit import _attempts, _methods, _status
 from snakepit._absence import absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, TIMEOUT_S, Attempts
 from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_channel, token_header, wants_grpcio
+from snakepit._histories import Histories
 from snakepit._http2.channel import Channel
 from snakepit._http2.dialer import can_dial
 from snakepit._methods import A, Headers, Metadata, Method, Q
@@ -53,6 +54,7 @@ class Endpoints:
         self._targets = self._nodes.targets
         self._tls = tls
         self._metadata = (*token_header(tls), *metadata)
+        self._histories = Histories()
         self._timeout_s = timeout_s
         self._message_bytes_max = message_bytes_max
         self._spread = spread
@@ -121,12 +123,13 @@ class Endpoints:
         """
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
+        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
         call = self._callable(self._targets[index], method, streamed=True)(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
-            metadata=_attempts.request_headers(method, self._metadata, metadata, request_id=request_id),
+            metadata=headers + self._histories.headers,
         )
-        return Stream(call, lambda: self._avoid(index))
+        return Stream(call, lambda: self._avoid(index), self._histories)
 
     def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
@@ -194,10 +197,17 @@ class Endpoints:
     ) -> A:
         """One attempt. Raises grpc.RpcError."""
         channel = self._http2.get(target) or self._open_http2(target)
-        # grpcio can send the calls of any number of threads on one connection.
-        if channel is not None and not channel.is_full:
-            return channel.call(method, request, timeout_s, headers)
-        response: A = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+        headers += self._histories.headers
+        response: A
+        try:
+            # grpcio can send the calls of any number of threads on one connection.
+            if channel is not None and not channel.is_full:
+                return channel.call(method, request, timeout_s, headers)
+            response, call = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+        except grpc.RpcError as error:
+            self._histories.read_error(error)
+            raise
+        self._histories.read(call.initial_metadata())
         return response
 
     def _open_http2(self, target: str) -> Channel | None:
@@ -206,7 +216,8 @@ class Endpoints:
         with self._lock:
             if self._closed:
                 raise Invalid("the client is closed")
-            return self._http2.setdefault(target, Channel(target, self._tls, self._message_bytes_max))
+            channel = Channel(target, self._tls, self._message_bytes_max, self._histories)
+            return self._http2.setdefault(target, channel)
 
     def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
         cached = self._callables.get((target, method.path))
@@ -219,12 +230,13 @@ class Endpoints:
             if channel is None:
                 channel = open_channel(target, self._tls, message_bytes_max=self._message_bytes_max)
                 self._channels[target] = channel
-            factory = channel.unary_stream if streamed else channel.unary_unary
-            call: Callable[..., Any] = factory(
+            factory: Any = channel.unary_stream if streamed else channel.unary_unary
+            stub = factory(
                 method.path,
                 request_serializer=method.request.SerializeToString,
                 response_deserializer=method.response.FromString,
             )
+            call: Callable[..., Any] = stub if streamed else stub.with_call
             self._callables[target, method.path] = call
             return call
 
@@ -232,10 +244,12 @@ class Endpoints:
 class Stream(Generic[A]):
     """The responses of one node, as they arrive. `close` cancels the call, from any thread."""
 
-    __slots__ = ("__weakref__", "_call", "_closed", "_on_break")
+    __slots__ = ("__weakref__", "_call", "_closed", "_has_headers", "_histories", "_on_break")
 
-    def __init__(self, call: Any, on_break: Callable[[], None]) -> None:
+    def __init__(self, call: Any, on_break: Callable[[], None], histories: Histories | None = None) -> None:
         self._call = call
+        self._histories = histories
+        self._has_headers = False
         self._on_break = on_break
         self._closed = False
 
@@ -248,9 +262,16 @@ class Stream(Generic[A]):
         except grpc.RpcError as error:
             if self._closed:
                 raise StopIteration from None
+            if self._histories is not None:
+                self._histories.read_error(error)
             if _status.status_code(error) in _status.RESUMABLE_CODES:
                 self._on_break()
             raise from_rpc_error(error) from error
+        except StopIteration:
+            self._read_headers()
+            raise
+        if not self._has_headers:
+            self._read_headers()
         return response
 
     def index(self, timeout_s: float = ATTEMPT_TIMEOUT_S) -> int:
@@ -262,6 +283,7 @@ class Stream(Generic[A]):
         timer.daemon = True
         timer.start()
         try:
+            self._read_headers()
             return log_index(self._call.initial_metadata())
         finally:
             timer.cancel()
@@ -270,6 +292,11 @@ class Stream(Generic[A]):
         """Cancel the call."""
         self._closed = True
         self._call.cancel()
+
+    def _read_headers(self) -> None:
+        self._has_headers = True
+        if self._histories is not None:
+            self._histories.read(self._call.initial_metadata())
 
     def __del__(self) -> None:
         self._call.cancel()

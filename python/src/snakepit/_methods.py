@@ -27,6 +27,7 @@ CONSISTENCY: Final = "x-snakepit-consistency"
 OPTIMIZATION_ID: Final = "x-snakepit-optimization-id"
 ARRAYS: Final = "x-snakepit-arrays"
 INDEX: Final = "x-snakepit-index"
+HISTORY: Final = "x-snakepit-history"
 
 BRIDGE: Final = "snakepit.bridge.BridgeService"
 SESSIONS: Final = "snakepit.session.v1.Sessions"

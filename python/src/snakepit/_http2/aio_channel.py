@@ -13,20 +13,22 @@ from concurrent.futures import Future
 from grpc import StatusCode
 
 from snakepit._channels import Tls
-from snakepit._http2 import failure
+from snakepit._histories import Histories
+from snakepit._http2 import failure, headers
 from snakepit._http2.call import SENDS_MAX, Call, encode_message
 from snakepit._http2.dialer import Dial, Dialer
 from snakepit._http2.failure import NotBegun
 from snakepit._http2.link import Link
-from snakepit._methods import A, Headers, Method, Q
+from snakepit._methods import HISTORY, A, Headers, Method, Q
 
 
 class AsyncChannel:
     """The connection of the running event loop to one node."""
 
-    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int) -> None:
+    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int, histories: Histories) -> None:
         self._loop = asyncio.get_running_loop()
         self._dialer = Dialer(target, tls, message_bytes_max)
+        self._histories = histories
         self._current: _Driver | None = None
         # Also has connections that take no new calls, but still finish some.
         self._drivers: set[_Driver] = set()
@@ -57,6 +59,8 @@ class AsyncChannel:
                 raise
             if not isinstance(call.failure, NotBegun):
                 break
+        if history := headers.find(call.headers, HISTORY):
+            self._histories.read(history)
         return call.response(method.response)
 
     def close(self) -> None:

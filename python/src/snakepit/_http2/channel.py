@@ -14,12 +14,13 @@ from typing import Final
 from grpc import StatusCode
 
 from snakepit._channels import Tls
-from snakepit._http2 import failure
+from snakepit._histories import Histories
+from snakepit._http2 import failure, headers
 from snakepit._http2.call import SENDS_MAX, Call, encode_message
 from snakepit._http2.dialer import Dialer, start_thread
 from snakepit._http2.failure import NotBegun
 from snakepit._http2.link import Link
-from snakepit._methods import A, Headers, Method, Q
+from snakepit._methods import HISTORY, A, Headers, Method, Q
 
 # Nodes limit their connections, so a program with many threads must not have one for each.
 CONNECTIONS_MAX: Final = 32
@@ -36,8 +37,9 @@ class Channel:
     `_idle` owns it.
     """
 
-    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int) -> None:
+    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int, histories: Histories) -> None:
         self._dialer = Dialer(target, tls, message_bytes_max)
+        self._histories = histories
         self._idle: list[Link] = []
         self._running: dict[Call, Link | None] = {}
         self._is_watched = False
@@ -63,6 +65,8 @@ class Channel:
                 self._running.pop(call, None)
             if not isinstance(call.failure, NotBegun):
                 break
+        if history := headers.find(call.headers, HISTORY):
+            self._histories.read(history)
         return call.response(method.response)
 
     def close(self) -> None:

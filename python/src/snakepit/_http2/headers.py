@@ -6,6 +6,7 @@ Neither side has a dynamic table. So each block can be read alone, and a block t
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import math
 from typing import Final
@@ -65,6 +66,56 @@ def decode(block: bytes) -> Metadata:
     """The headers in a block. Raises ProtocolError."""
     # The trailers of all successful calls have the same bytes, so they are decoded only once.
     return _decode_cached(block) if len(block) <= _CACHED_BYTES_MAX else _decode(block)
+
+
+def find(block: bytes, name: str) -> Metadata:
+    """The first header with this name, which HPACK's static table must lack. Empty if there is none.
+
+    The headers of responses differ each time, and to decode all of them would take as long as the call.
+    """
+    plain, compressed = _spellings(name)
+    if compressed not in block and plain not in block:
+        return ()
+    at = 0
+    with contextlib.suppress(IndexError, ProtocolError):
+        while at < len(block):
+            start, first = at, block[at]
+            if first & 0x80 or first & 0xE0 == 0x20:
+                # An entry of the static table, or the size of the dynamic one.
+                _, at = _read_number(block, at, 0x7F if first & 0x80 else 0x1F)
+                continue
+            index, at = _read_number(block, at, 0x3F if first & 0x40 else 0x0F)
+            spelling = b""
+            if not index:
+                spelling, at = _read_text(block, at)
+            _, at = _read_text(block, at)
+            if spelling in (plain, compressed):
+                return decode(block[start:at])
+    return ()
+
+
+@functools.cache
+def _spellings(name: str) -> tuple[bytes, bytes]:
+    """The bytes of a name, without and with Huffman's code."""
+    return name.encode(), hpack.Encoder().huffman_coder.encode(name.encode())
+
+
+def _read_text(block: bytes, at: int) -> tuple[bytes, int]:
+    size, at = _read_number(block, at, 0x7F)
+    return block[at : at + size], at + size
+
+
+def _read_number(block: bytes, at: int, mask: int) -> tuple[int, int]:
+    """A number that begins in these bits of a byte, and the position after it."""
+    number = block[at] & mask
+    if number < mask:
+        return number, at + 1
+    for shift in range(0, 35, 7):
+        at += 1
+        number += (block[at] & 0x7F) << shift
+        if block[at] < 0x80:
+            return number, at + 1
+    raise ProtocolError("a number in its headers is too large")
 
 
 def _decode(block: bytes) -> Metadata:

@@ -3,6 +3,7 @@
 pub(crate) mod descendants;
 pub(crate) mod guard;
 pub(crate) mod orphans;
+mod out_of_memory;
 pub(crate) mod output;
 pub(crate) mod spawn;
 pub(crate) mod start;

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::process::descendants::children;
 use crate::process::guard::Guard;
+use crate::process::out_of_memory;
 use crate::process::output::Output;
 use crate::process::worker_process::Process;
 use crate::settings::{INSTANCE, PoolSettings};
@@ -162,6 +163,7 @@ impl Spawner {
             .ok_or_else(|| io::Error::other("the process has no valid id"))?;
         // Dropping `child` does not reap the process. `Process` does that.
         drop(child);
+        out_of_memory::offer_first(pid);
         Process::new(pid, output, self.guard.clone())
     }
 }

@@ -13,6 +13,16 @@ spec:
     - {name: peer, port: 7101}
     - {name: http, port: 7201}
 ---
+# Maintenance of the machines must leave a majority.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: snakepit
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: snakepit}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,7 +30,7 @@ metadata:
 spec:
   serviceName: snakepit
   replicas: 3
-  # Ids of nodes begin with 1.
+  # The cluster gives each node its id, which can differ from the number of its pod.
   ordinals: {start: 1}
   # A node is ready only when most nodes run.
   podManagementPolicy: Parallel
@@ -32,27 +42,46 @@ spec:
     spec:
       # The user of the image. Its group may read the node key and write to the volume.
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
+      # Only a preference, so that a platform with fewer machines than pods can run them too.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app: snakepit}
       containers:
         - name: node
-          image: snakepit
+          image: localhost/snakepit:0.3.0
+          imagePullPolicy: IfNotPresent
           args: [node]
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: SNAKEPIT_NODE__ID
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Connection strings contain these names, so they must also resolve in other namespaces.
+            - {name: DOMAIN, value: "snakepit.$(NAMESPACE).svc"}
+            # A node with an empty volume asks these nodes to add it.
+            - name: SNAKEPIT_NODE__JOIN
+              value: snakepit-1.$(DOMAIN):7001,snakepit-2.$(DOMAIN):7001,snakepit-3.$(DOMAIN):7001
             - {name: SNAKEPIT_NODE__CLUSTER_ID, value: kubernetes}
             - {name: SNAKEPIT_NODE__DATA_DIR, value: /var/lib/snakepit/data}
             - {name: SNAKEPIT_NODE__KEY, value: /run/secrets/snakepit/node.key}
             - {name: SNAKEPIT_LISTEN__CLIENT, value: "0.0.0.0:7001"}
             - {name: SNAKEPIT_LISTEN__PEER, value: "0.0.0.0:7101"}
             - {name: SNAKEPIT_LISTEN__HTTP, value: "0.0.0.0:7201"}
-            - {name: SNAKEPIT_ADVERTISE__CLIENT, value: "$(POD).snakepit:7001"}
-            - {name: SNAKEPIT_ADVERTISE__PEER, value: "$(POD).snakepit:7101"}
-            - {name: SNAKEPIT_ADVERTISE__HTTP, value: "$(POD).snakepit:7201"}
+            - {name: SNAKEPIT_ADVERTISE__CLIENT, value: "$(POD).$(DOMAIN):7001"}
+            - {name: SNAKEPIT_ADVERTISE__PEER, value: "$(POD).$(DOMAIN):7101"}
+            - {name: SNAKEPIT_ADVERTISE__HTTP, value: "$(POD).$(DOMAIN):7201"}
             # For commands in the pods.
-            - name: SNAKEPIT_ENDPOINTS
-              value: snakepit-1.snakepit:7001,snakepit-2.snakepit:7001,snakepit-3.snakepit:7001
+            - {name: SNAKEPIT_ENDPOINTS, value: "$(SNAKEPIT_NODE__JOIN)"}
+          # A node answers only when its stores are open. This gives it an hour.
+          startupProbe:
+            httpGet: {path: /livez, port: 7201}
+            periodSeconds: 5
+            failureThreshold: 720
           livenessProbe:
             httpGet: {path: /livez, port: 7201}
           readinessProbe:

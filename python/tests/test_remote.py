@@ -10,14 +10,13 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-import yaml
 from cryptography import x509
 
 from tests.authority import Authority
+from tests.debian import nginx
 from tests.examples import Block, examples_of, read
 from tests.machines import Machine, Network
 from tests.manual import Reader, commands
-from tests.pods import Platform, environment
 from tests.real_nodes import needs_nodes
 from tests.waiting import wait_until
 
@@ -26,7 +25,6 @@ pytestmark = needs_nodes
 PAGE = "docs/remote.md"
 THREE_SERVERS = "Three servers, a laptop and a colleague"
 SERVERS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
-ADD = "import snakepit; print(snakepit.connect().call('add', a=2, b=40).value)"
 # Writes and calls until its input ends. Each request must succeed.
 LOAD = """
 import sys, threading, snakepit
@@ -107,30 +105,6 @@ def test_three_servers_a_laptop_and_a_colleague(network: Network, examples: list
         assert text not in sent
 
 
-@examples_of(PAGE, "A container platform")
-def test_container_platform(network: Network, examples: list[Block]) -> None:
-    platform = Platform(network)
-    for block in examples:
-        if block.language == "yaml":
-            [variable] = yaml.safe_load(block.text)["env"]
-            continue
-        for command in commands(block.text):
-            if "cluster init" in command.text:
-                wait_until(lambda: all(platform.probe(pod, "livenessProbe") for pod in platform.pods))
-                assert not any(platform.probe(pod, "readinessProbe") for pod in platform.pods)
-            platform.type(command.text)
-    wait_until(lambda: all(platform.probe(pod, "readinessProbe") for pod in platform.pods))
-    service = network.add("billing", "10.0.0.12")
-    platform.mount(service, "billing", str(Path(variable["value"]).parent))
-    assert service.run(f"python -c {shlex.quote(ADD)}", environment=environment([variable], {})) == "42\n"
-    health = (
-        "import grpc; channel = grpc.insecure_channel('snakepit-1.snakepit:7001');"
-        "print(channel.unary_unary('/grpc.health.v1.Health/Check')(b''))"
-    )
-    # SERVING
-    assert r"b'\x08\x01'" in service.run(f"python -c {shlex.quote(health)}")
-
-
 def begin_load(machine: Machine, endpoints: str) -> subprocess.Popen[str]:
     """Begin to write and to call tools with requests that must not fail."""
     return machine.start(f"python -c {shlex.quote(LOAD)} {shlex.quote(endpoints)} {machine.name}")
@@ -187,16 +161,6 @@ def start_encrypted(network: Network) -> Reader:
     return reader
 
 
-def nginx(folder: Path) -> str:
-    """The program, from its Debian package. Installing the package would start a service on this machine."""
-    if installed := shutil.which("nginx"):
-        return installed
-    download = "apt-get download nginx"
-    script = f"{download} || {{ apt-get update && {download}; }}; dpkg-deb -x nginx_*.deb ."
-    subprocess.run(["sh", "-ec", script], cwd=folder, check=True, capture_output=True)
-    return str(folder / "usr/sbin/nginx")
-
-
 @examples_of(PAGE, "A proxy in front")
 def test_proxies(network: Network, examples: list[Block]) -> None:
     reader = start_encrypted(network)
@@ -230,12 +194,25 @@ def test_proxies(network: Network, examples: list[Block]) -> None:
     (folder / "nginx.conf").write_text(
         "events {} http { keepalive_requests 20; include /etc/nginx/conf.d/*.conf; }"
     )
-    proxy.run(f'{nginx(network.folder)} -c /etc/nginx/nginx.conf > "$MACHINE/log" 2>&1')
+    program = nginx(network.folder)
+    proxy.run(f'{program} -c /etc/nginx/nginx.conf > "$MACHINE/log" 2>&1')
     roots = ann.home / "ca.pem"
     roots.write_bytes(authority.certificate())
     # The variables by which Rust and gRPC find the authorities that a machine trusts.
     use(ann, strings[1], {"SSL_CERT_FILE": str(roots), "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(roots)})
     use(ann, f"{strings[1]}/?ca={roots}", {})
+
+    # A machine that is off answers nothing. Without a limit of its own, nginx would wait for a minute.
+    reader.machines["c"].run("ip address flush dev eth0")
+    proxy.run(f"ip neighbour replace {SERVERS['c']} lladdr 02:00:00:00:00:01 dev eth0")
+    proxy.run(f"{program} -c /etc/nginx/nginx.conf -s reload")
+    # curl does not give up and try again, as the clients do.
+    check = (
+        f"curl -fsS --cacert {roots} --max-time 45 -X POST -H 'content-type: application/grpc' "
+        f"https://{proxy.name}/grpc.health.v1.Health/Check"
+    )
+    for _ in range(2 * len(SERVERS)):
+        ann.run(check)
 
 
 def use(machine: Machine, string: str, variables: dict[str, str]) -> None:

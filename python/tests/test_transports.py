@@ -25,9 +25,9 @@ from snakepit._endpoints import Endpoints
 from snakepit._http2.channel import CONNECTIONS_MAX
 from snakepit._proto.snakepit_bridge_pb2 import PingRequest
 from tests import surfaces
+from tests.debian import nginx
 from tests.fake_node import FakeNode
 from tests.real_nodes import needs_nodes
-from tests.test_remote import nginx
 from tests.waiting import FOREVER_MS, FOREVER_S, WAIT_S, growing_limits, is_alive, wait_until
 
 pytestmark = [needs_nodes, pytest.mark.usefixtures("transport")]

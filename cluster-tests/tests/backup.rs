@@ -194,7 +194,7 @@ async fn a_full_disk_is_reported_and_leaves_no_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_and_missing_files_are_named() {
+async fn damaged_and_missing_files_are_named_and_repaired() {
     let place = Place::new(Spec::nodes(1)).await;
     let folder = place.folder();
     for session in ["a", "b"] {
@@ -207,10 +207,8 @@ async fn damaged_and_missing_files_are_named() {
     let bytes = fs::read(&first).unwrap();
 
     fs::remove_file(&first).unwrap();
-    for command in [place.backup(), verify()] {
-        let error = fail(command, 1);
-        assert!(error.contains(name), "{error}");
-    }
+    let error = fail(verify(), 1);
+    assert!(error.contains(name), "{error}");
     let mut changed = bytes.clone();
     changed[bytes.len() / 2] ^= 1;
     fs::write(&first, changed).unwrap();
@@ -218,8 +216,14 @@ async fn damaged_and_missing_files_are_named() {
     assert_eq!(output.status.code(), Some(1));
     let verified = String::from_utf8(output.stdout).unwrap();
     assert!(verified.contains(name), "{verified}");
-    fs::write(&first, bytes).unwrap();
+    assert_eq!(succeed(place.backup())["repaired"], json!(1));
     succeed(verify());
+    // Any one file may be lost.
+    for name in files(&folder, "") {
+        fs::remove_file(folder.join(name)).unwrap();
+        let last = succeed(place.backup())["last"].clone();
+        assert_eq!(place.verify()["events"], last);
+    }
 
     // The folder belongs to one cluster.
     for name in files(&folder, ".json") {

@@ -27,6 +27,9 @@ pub const REPEAT: &str = "x-snakepit-repeat";
 pub const CONSISTENCY: &str = "x-snakepit-consistency";
 /// On responses: the log index of the state that they are based on.
 pub const INDEX: &str = "x-snakepit-index";
+/// On responses of a restored cluster: its [`HistoryRank`](crate::history::HistoryRank). On requests: those that the
+/// caller has seen, separated by commas. A node refuses the request if one of them has replaced its own history.
+pub const HISTORY: &str = "x-snakepit-history";
 /// On errors: the client address of the leader.
 pub const LEADER: &str = "x-snakepit-leader";
 /// On errors: the kind, one word.

@@ -46,6 +46,9 @@ pub use snakepit_machine::stored;
 pub mod codec;
 pub mod events;
 pub mod headers;
+pub mod history;
+#[cfg(feature = "grpc")]
+mod missing;
 pub mod times;
 pub mod tools;
 #[cfg(feature = "grpc")]

@@ -59,8 +59,10 @@ def run(platform: Platform, block: Block, node_id: int = 0) -> None:
 
 @needs_nodes
 @examples_of("docs/remote.md", "A container platform")
-def test_life_of_a_cluster(platform: Platform, examples: list[Block]) -> None:
-    [image, create, pool, user, settings, lose, grow, shrink, wait, restore] = examples
+@examples_of("docs/operating.md", "A pod has lost its volume", name="runbook")
+def test_life_of_a_cluster(platform: Platform, examples: list[Block], runbook: list[Block]) -> None:
+    [image, create, pool, user, settings, grow, shrink, wait, restore] = examples
+    [lose] = runbook
     for block in (image, create, pool, user):
         run(platform, block)
     first = voters(platform)

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use snakepit_machine::{NodesRow, Outcome};
+use snakepit_proto::history::HistoryRank;
 
 use crate::records::{
     AppliedState, ApplyEntry, EntryId, LogEntry, NodeAddress, SnapshotRef, VoteRecord,
@@ -51,6 +52,11 @@ pub trait StateStorage: Send + Sync + 'static {
     /// The nodes that the cluster shall have, without disk access; `None` before the first
     /// [`ChangeNodes`](snakepit_machine::ChangeNodes).
     fn nodes(&self) -> Option<Arc<NodesRow>>;
+
+    /// The place of the history in its line; `None` while it is unknown.
+    fn history_rank(&self) -> Option<HistoryRank> {
+        None
+    }
     /// The members of the Raft group at their latest recorded addresses. A node that has moved keeps its old address in
     /// the membership.
     fn member_addresses(&self) -> io::Result<BTreeMap<u64, NodeAddress>> {

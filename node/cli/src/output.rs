@@ -357,6 +357,11 @@ pub(crate) fn without_hint(text: &str) -> &str {
         .map_or(text, |(message, _)| message)
 }
 
+/// A number with its noun: `1 event`, or `2 events`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

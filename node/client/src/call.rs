@@ -30,8 +30,10 @@ pub(crate) enum Retry {
     Deduplicated,
     /// Only if the call has definitely not started.
     IfNotStarted,
-    /// Never: the call finds out whether a node responds.
+    /// Never: the caller decides.
     Never,
+    /// Never: the call finds out which node responds, also if it is one of an abandoned history.
+    Probe,
 }
 
 /// Maximum duration of one attempt.
@@ -122,6 +124,16 @@ impl Client {
             .await
     }
 
+    /// Send a request that may take long, without a retry.
+    pub(crate) async fn call_once<Q: Clone, A>(
+        &self,
+        request: Q,
+        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+    ) -> Result<A> {
+        let answer = self.call(Retry::Never, Timeout::Remaining, request, send);
+        Ok(answer.await?.value)
+    }
+
     /// Send a request whose response is a stream without a time limit.
     pub(crate) async fn open_stream<Q: Clone, A>(
         &self,
@@ -154,6 +166,10 @@ impl Client {
             let (index, node) = self.node();
             let mut message = Request::new(request.clone());
             *message.metadata_mut() = metadata.clone();
+            let histories = &self.connections.histories;
+            if retry != Retry::Probe {
+                histories.tell(message.metadata_mut());
+            }
             let limit = self.attempt_limit(timeout_kind, attempts.started);
             if !matches!(timeout_kind, Timeout::Stream | Timeout::Pool) {
                 message.set_timeout(limit);
@@ -162,10 +178,12 @@ impl Client {
             {
                 Ok(Ok(response)) => {
                     self.connections.record_contact();
+                    histories.hear(response.metadata());
                     self.find_nodes(&node.endpoint, attempts.count > 0);
                     return Ok(Indexed::from_response(response));
                 }
                 Ok(Err(status)) if !is_timeout(&status) => {
+                    histories.hear(status.metadata());
                     FailedAttempt::from_status(&node.endpoint, &status)
                 }
                 _ => FailedAttempt::timeout(&node.endpoint, limit),
@@ -205,7 +223,7 @@ impl Client {
         let is_final = match retry {
             Retry::Read | Retry::Deduplicated => false,
             Retry::IfNotStarted => failure.maybe_done,
-            Retry::Never => true,
+            Retry::Never | Retry::Probe => true,
         };
         if !failure.transient || is_final {
             return Err(match failure.error {

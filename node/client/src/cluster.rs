@@ -5,8 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::{
-    ChangeNodesRequest, InitializeRequest, JoinRequest, JoinResponse, ListToolsRequest, Member,
-    ReplaceNodeRequest, StatusRequest, StatusResponse, TakeSnapshotRequest, TransferLeaderRequest,
+    ChangeNodesRequest, ChangeNodesResponse, DescribeNodeRequest, InitializeRequest, JoinRequest,
+    JoinResponse, ListToolsRequest, Member, ReplaceNodeRequest, ReplaceNodeResponse, StatusRequest,
+    StatusResponse, TakeSnapshotRequest, TransferLeaderRequest, TransferLeaderResponse,
     cluster_client::ClusterClient as Cluster,
 };
 use tokio::time::{Instant, sleep};
@@ -56,7 +57,9 @@ impl Client {
     /// Get the status of the current node. If it has not joined a cluster but another endpoint has, get the status of
     /// that node, because only it knows the members and the log.
     pub async fn status(&self) -> Result<StatusResponse> {
-        let answer = self.read(StatusRequest {}, rpc!(Cluster::status)).await?;
+        let answer = self
+            .read(StatusRequest::default(), rpc!(Cluster::status))
+            .await?;
         if !answer.value.members.is_empty() || self.pinned.is_some() {
             return Ok(answer.value);
         }
@@ -80,9 +83,41 @@ impl Client {
                 Self::new([endpoint.clone()], self.options().clone())?
             }
         };
-        let (retry, limit) = (Retry::Never, Timeout::Attempt);
-        let request = client.call(retry, limit, StatusRequest {}, rpc!(Cluster::status));
+        let (retry, limit) = (Retry::Probe, Timeout::Attempt);
+        let request = client.call(
+            retry,
+            limit,
+            StatusRequest::default(),
+            rpc!(Cluster::status),
+        );
         Ok(request.await?.value)
+    }
+
+    /// Get the status of whichever node has the address of a member, through the current node. This also works from behind
+    /// a proxy, and for an empty node that knows no users.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if the member does not answer, or the current node runs an earlier release.
+    pub async fn status_of(&self, of_node: u64) -> Result<StatusResponse> {
+        let status = self.read(StatusRequest { of_node }, rpc!(Cluster::status));
+        let status = status.await?.value;
+        match status.relayed || status.node_id == of_node {
+            true => Ok(status),
+            false => Err(ClientError::Refused(format!(
+                "node {of_node} was not asked"
+            ))),
+        }
+    }
+
+    /// Like [`Self::status_of`], for a node that shall be added.
+    pub async fn describe_node(&self, endpoint: &Endpoint) -> Result<StatusResponse> {
+        let client_address = endpoint.to_string();
+        let request = DescribeNodeRequest { client_address };
+        Ok(self
+            .read(request, rpc!(Cluster::describe_node))
+            .await?
+            .value)
     }
 
     /// Get the status of all known nodes concurrently, in the order of `endpoints()`.
@@ -117,8 +152,13 @@ impl Client {
         };
         let mut endpoints = self.endpoints();
         if !have_joined(&nodes) {
-            // The other nodes join when the first one connects to them.
-            endpoints.truncate(1);
+            // The other nodes join when the first one connects to them. It must be one that has its id.
+            let keeps_id = |node: &StatusResponse| {
+                let own = node.own.clone().unwrap_or_default();
+                members.contains(&own)
+            };
+            let first = nodes.iter().position(keeps_id).unwrap_or(0);
+            endpoints = vec![endpoints.swap_remove(first)];
         }
         let calls = endpoints.into_iter().map(async |endpoint| {
             let node = self.at(&endpoint)?;
@@ -131,36 +171,74 @@ impl Client {
         Ok(members)
     }
 
-    /// Add, change and remove nodes. Nodes to add must be running with empty data directories. The members then change in
-    /// the background: see `change` of each member in the status.
+    /// Add, change and remove nodes. Nodes to add must be running with empty data directories. Returns their ids in the
+    /// cluster. The members then change in the background: see `change` of each member in the status.
     ///
     /// # Errors
     ///
     /// `Refused` if a node cannot join, or if too few of the other ones respond.
-    pub async fn change_nodes(&self, put: Vec<Member>, remove: Vec<u64>) -> Result<()> {
-        let request = ChangeNodesRequest { put, remove };
-        let change = self.ask_leader(async |leader| {
-            let (retry, limit) = (Retry::Never, Timeout::Remaining);
-            let change = leader.call(retry, limit, request.clone(), rpc!(Cluster::change_nodes));
-            change.await.map(drop)
+    pub async fn change_nodes(&self, put: Vec<Member>, remove: Vec<u64>) -> Result<Vec<u64>> {
+        let own_ids = put.iter().map(|member| member.node_id).collect();
+        let forwarded = false;
+        let request = ChangeNodesRequest {
+            put,
+            remove,
+            forwarded,
+        };
+        let change = self.ask_leader(request, |leader, request| async move {
+            leader.call_once(request, rpc!(Cluster::change_nodes)).await
         });
-        change.await
+        let ids = change.await?.node_ids;
+        // Earlier releases give no ids.
+        Ok(if ids.is_empty() { own_ids } else { ids })
     }
 
     /// Replace a node by a new one, which must be running with an empty data directory, and wait until it has its vote.
-    /// This also works while nodes of an earlier release are members.
+    /// Returns its id in the cluster. This also works while nodes of an earlier release are members.
     ///
     /// # Errors
     ///
     /// `Refused` if the new node cannot join.
-    pub async fn replace_node(&self, lost: u64, by: Member) -> Result<()> {
-        let request = ReplaceNodeRequest { lost, by: Some(by) };
-        let change = self.ask_leader(async |leader| {
-            let (retry, limit) = (Retry::Never, Timeout::Remaining);
-            let change = leader.call(retry, limit, request.clone(), rpc!(Cluster::replace_node));
-            change.await.map(drop)
+    pub async fn replace_node(&self, lost: u64, by: Member) -> Result<u64> {
+        let own_id = by.node_id;
+        let request = ReplaceNodeRequest {
+            lost,
+            by: Some(by),
+            forwarded: false,
+        };
+        let change = self.ask_leader(request, |leader, request| async move {
+            leader.call_once(request, rpc!(Cluster::replace_node)).await
         });
-        change.await
+        let id = change.await?.node_id;
+        Ok(if id == 0 { own_id } else { id })
+    }
+
+    /// For nodes: pass a request on to the leader, which must be the only endpoint.
+    pub async fn forward_change(
+        &self,
+        mut request: ChangeNodesRequest,
+    ) -> Result<ChangeNodesResponse> {
+        request.forwarded = true;
+        self.call_once(request, rpc!(Cluster::change_nodes)).await
+    }
+
+    /// Like [`Self::forward_change`].
+    pub async fn forward_replacement(
+        &self,
+        mut request: ReplaceNodeRequest,
+    ) -> Result<ReplaceNodeResponse> {
+        request.forwarded = true;
+        self.call_once(request, rpc!(Cluster::replace_node)).await
+    }
+
+    /// Like [`Self::forward_change`].
+    pub async fn forward_transfer(
+        &self,
+        mut request: TransferLeaderRequest,
+    ) -> Result<TransferLeaderResponse> {
+        request.forwarded = true;
+        self.call_once(request, rpc!(Cluster::transfer_leader))
+            .await
     }
 
     /// Get what a new node needs to join the cluster. An invitation allows only this.
@@ -171,17 +249,29 @@ impl Client {
 
     /// The status of the leader, which knows most about the members.
     pub async fn leader_status(&self) -> Result<StatusResponse> {
-        self.leader().await?.status().await
+        let status = self.leader().await?.status().await?;
+        if [0, status.node_id].contains(&status.leader_id) {
+            return Ok(status);
+        }
+        let relayed = self.status_of(status.leader_id).await;
+        Ok(relayed
+            .ok()
+            .filter(|leader| leader.role == "leader")
+            .unwrap_or(status))
     }
 
     /// Send a request to the leader, and again to the next leader if it changes meanwhile. The request must be harmless if
     /// it is repeated.
-    async fn ask_leader(&self, request: impl AsyncFn(Self) -> Result<()>) -> Result<()> {
+    async fn ask_leader<Q: Clone, A, F: Future<Output = Result<A>>>(
+        &self,
+        request: Q,
+        send: impl Fn(Self, Q) -> F,
+    ) -> Result<A> {
         let deadline = Instant::now() + self.options.timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let leader = self.leader().await?.with_timeout(remaining);
-            match request(leader).await {
+            match send(leader, request.clone()).await {
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_))
                     if Instant::now() + MEMBERS_RETRY_AFTER < deadline =>
                 {
@@ -217,10 +307,12 @@ impl Client {
         let calls = members.into_iter().map(async |member| {
             let call = async {
                 let endpoint = member.client_address.parse()?;
-                match client.status_at(&endpoint).await?.node_id {
-                    id if id == member.node_id => Ok(endpoint),
-                    other => Err(ClientError::Unavailable(format!(
-                        "{endpoint} is the address of node {other}"
+                let status = client.status_at(&endpoint).await?;
+                match is_member(&status, &member) {
+                    true => Ok(endpoint),
+                    false => Err(ClientError::Unavailable(format!(
+                        "{endpoint} is the address of node {}, with another data directory",
+                        status.node_id
                     ))),
                 }
             };
@@ -238,9 +330,9 @@ impl Client {
         });
         let statuses = endpoints.iter().map(|endpoint| client.status_at(endpoint));
         for (endpoint, status) in endpoints.iter().zip(join_all(statuses).await) {
-            let node = status.map_or(0, |status| status.node_id);
+            let status = status.unwrap_or_default();
             let mut missing = located.iter_mut().filter(|(_, found)| found.is_err());
-            if let Some((_, found)) = missing.find(|(member, _)| member.node_id == node) {
+            if let Some((_, found)) = missing.find(|(member, _)| is_member(&status, member)) {
                 *found = Ok(endpoint.clone());
             }
         }
@@ -250,7 +342,10 @@ impl Client {
     /// Transfer leadership to a node. With 0, the leader chooses the node.
     pub async fn transfer_leader(&self, to: u64) -> Result<Indexed<()>> {
         let leader = self.leader().await?;
-        let request = TransferLeaderRequest { to };
+        let request = TransferLeaderRequest {
+            to,
+            forwarded: false,
+        };
         // A repeated transfer is harmless.
         let answer = leader
             .write(request, rpc!(Cluster::transfer_leader))
@@ -314,6 +409,12 @@ impl Client {
     }
 }
 
+/// Whether a status is that of a member. Empty nodes and nodes of other histories may have the same id.
+pub fn is_member(status: &StatusResponse, member: &Member) -> bool {
+    let own = status.own.as_ref();
+    status.node_id == member.node_id && own.is_none_or(|own| own.incarnation == member.incarnation)
+}
+
 /// Whether all nodes belong to a cluster.
 fn have_joined(nodes: &[StatusResponse]) -> bool {
     nodes.iter().all(|node| !node.members.is_empty())
@@ -333,8 +434,24 @@ fn initial_members(nodes: &[StatusResponse]) -> Result<Vec<Member>> {
                 node.cluster_id, other.node_id, other.cluster_id
             )));
         }
-        let own = node.own.clone().unwrap_or_default();
-        if members.iter().any(|member| member.node_id == id) {
+        let mut own = node.own.clone().unwrap_or_default();
+        if own.has_no_id {
+            let mut known = nodes.iter().flat_map(|node| &node.members);
+            let known = known.find(|member| member.incarnation == own.incarnation);
+            let is_free = |id: &u64| {
+                let has_id = |node: &StatusResponse| {
+                    node.node_id == *id && node.own.as_ref().is_none_or(|own| !own.has_no_id)
+                };
+                !nodes.iter().any(has_id) && members.iter().all(|member| member.node_id != *id)
+            };
+            let free = (1..u64::MAX).find(is_free);
+            own.node_id = known.map(|member| member.node_id).or(free).unwrap_or(id);
+        }
+        let is_same = |member: &Member| {
+            member.node_id == own.node_id
+                || (own.has_no_id && member.incarnation == own.incarnation)
+        };
+        if members.iter().any(is_same) {
             return Err(ClientError::Refused(format!(
                 "two endpoints belong to node {id}; hint: give each node its own node.id, and list each node once"
             )));

@@ -9,6 +9,7 @@ use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
 use crate::discovery::Discovery;
 use crate::error::Result;
+use crate::histories::Histories;
 use crate::{Access, ClientError, Endpoint};
 
 /// Maximum number of nodes, including leaders that the client learned from other nodes.
@@ -30,6 +31,7 @@ pub(crate) struct Connections {
     nodes: Mutex<Vec<Node>>,
     current: AtomicUsize,
     pub discovery: Discovery,
+    pub histories: Histories,
     /// Whether an endpoint has accepted a connection.
     had_contact: AtomicBool,
 }

@@ -25,6 +25,7 @@ mod document;
 mod endpoint;
 mod error;
 mod export;
+mod histories;
 mod history;
 mod indexed;
 mod json;
@@ -49,7 +50,7 @@ pub use audit::{
     ProveInclusionResponse, RowStream, Segment, StoredEvent,
 };
 pub use client::Client;
-pub use cluster::{Page, Tool};
+pub use cluster::{Page, Tool, is_member};
 pub use commit::{Commit, Committed, ListChange, ListPart};
 pub use connection_string::ConnectionString;
 pub use document::{export_from_json, export_to_json};

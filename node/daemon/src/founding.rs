@@ -51,6 +51,13 @@ fn client(settings: &Settings) -> Result<Client, ClientError> {
 }
 
 impl NodeSettings {
+    /// The addresses in `node.join`.
+    pub(crate) fn join_endpoints(&self) -> Result<Vec<Endpoint>, ClientError> {
+        let addresses = self.join.split(',').map(str::trim);
+        let addresses = addresses.filter(|address| !address.is_empty());
+        addresses.map(str::parse).collect()
+    }
+
     /// How this node connects to the nodes of its cluster as a client.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 pub mod config;
 mod convert;
 mod correlation;
+mod departure;
 mod error_kind;
 mod failure;
 mod founding;
@@ -10,6 +11,7 @@ mod gate;
 mod hardware;
 pub mod heal;
 pub mod http;
+mod joining;
 pub mod keys;
 pub mod listen;
 mod lists;

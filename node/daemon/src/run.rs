@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_pool::Pools;
 use snakepit_raft::{
-    Group, LocalNode, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies,
+    Group, LocalNode, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies, moved_copy,
 };
 use snakepit_storage::identity::{DataLock, link_archive};
 use snakepit_storage::{Identity, LogStore, StateStore};
@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Flags, Settings, environment};
+use crate::departure::{leave, retire, successor, take_id, until_replaced};
 use crate::gate::{PageGate, Users};
 use crate::heal::{self, HealOutcome};
 use crate::keys::KeyStore;
@@ -28,7 +29,7 @@ use crate::replica::{DiskSpace, Replica, Stored, too_full};
 use crate::router::{Router, wanted_pools};
 use crate::servers::{serve_clients, serve_peers, serve_workers};
 use crate::services::{Node, ProcessChecks, Progress, Readiness};
-use crate::{founding, hardware, http, open_files, signals, telemetry, web};
+use crate::{founding, hardware, http, joining, open_files, signals, telemetry, web};
 
 /// Maximum time for each part of the node to stop, after the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ pub async fn node(flags: Flags) -> anyhow::Result<()> {
     if flags.print_config {
         return print_settings(&settings).await;
     }
-    telemetry::init_log(&settings.log, settings.node.id)?;
+    telemetry::init_log(&settings.log, node_id(&settings))?;
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
@@ -50,7 +51,7 @@ pub async fn node(flags: Flags) -> anyhow::Result<()> {
     open_files::limit_connections(&mut settings, open_files::raise_limit());
     match run(settings, stop).await? {
         StopReason::Requested => Ok(()),
-        StopReason::NeedsHealing => match heal::restart_process()? {},
+        StopReason::NeedsHealing | StopReason::NewId => match heal::restart_process()? {},
     }
 }
 
@@ -72,6 +73,14 @@ pub enum StopReason {
     Requested,
     /// The node's state is wrong. It is replaced on the next start.
     NeedsHealing,
+    /// A cluster has given the empty node another id, which it has from the next start.
+    NewId,
+}
+
+/// The id with which a node runs. That of its data directory counts, because a cluster may have chosen it.
+fn node_id(settings: &Settings) -> u64 {
+    let identity = Identity::read(&settings.node.data_dir).ok().flatten();
+    identity.map_or(settings.node.id.max(1), |identity| identity.node_id)
 }
 
 /// Load the key that signs checkpoints. Returns `None` if the settings name no key.
@@ -103,9 +112,12 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         stop.clone()
             .run_until_cancelled_owned(metrics.clone().upkeep()),
     );
+    let settings_copy = settings.clone();
+    let configured_id = settings.node.id;
+    settings.node.id = node_id(&settings);
+    settings.has_no_id = configured_id == 0 && settings.node.id == 1;
     let traces = telemetry::init_traces(&settings)?;
     let signing_key = signing_key(&settings)?;
-    let settings_copy = settings.clone();
     let opened = tokio::task::spawn_blocking(move || open(&settings_copy));
     settings.node.labels = hardware::labels(&settings.node).await;
     let (lock, identity, stores) = opened.await??;
@@ -113,6 +125,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         .as_ref()
         .map(|certificates| certificates.security(settings.node.insecure));
     let address = settings.address(&identity.incarnation);
+    let ignored_rank = identity.replaced_by;
     let local = LocalNode::new(identity)
         .with_address(address)
         .with_security(security.unwrap_or_default());
@@ -133,6 +146,9 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         late_stop.clone(),
     );
     servers.spawn(async move { Ok(http.await?) });
+    if let Some(reason) = moved_copy(&local, &stores.log, &stores.state).await? {
+        return Err(retire(&settings, &reason));
+    }
     let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop).await?;
     if heal_outcome == HealOutcome::Stopped {
         return Ok(StopReason::Requested);
@@ -162,7 +178,6 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     let data_dir = std::path::absolute(&node.replica.settings.node.data_dir)?;
     tracing::info!(cluster = node.replica.settings.node.cluster_id, data = %data_dir.display(), "the node is up");
 
-    progress.send_replace(Progress::Up(Readiness(node.clone())));
     let peers_stop = late_stop.clone();
     servers.spawn(serve_peers(
         node.clone(),
@@ -171,9 +186,11 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         peers_stop,
     ));
     servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()));
+    // No client may get an answer from a cluster that was replaced while this node was down.
+    let replaced = successor(&node, ignored_rank).await;
     let users = Users::start(replica.clone(), stop.clone());
     page_gate.accept_tokens(users.clone());
-    if let Some(listener) = listeners.web {
+    if let Some(listener) = listeners.web.filter(|_| replaced.is_none()) {
         servers.spawn(web::serve(
             node.clone(),
             listeners.client.address()?,
@@ -182,9 +199,17 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
             stop.clone(),
         ));
     }
-    let clients = serve_clients(node.clone(), users, listeners.client, stop.clone());
-    servers.spawn(clients);
+    if replaced.is_none() {
+        progress.send_replace(Progress::Up(Readiness(node.clone())));
+        servers.spawn(serve_clients(
+            node.clone(),
+            users,
+            listeners.client,
+            stop.clone(),
+        ));
+    }
     tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
+    tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
     tokio::spawn(replica.clone().run_monitor(stop.clone()));
     tokio::spawn(router.clone().run_pool_updates(stop.clone()));
     tokio::spawn(replica.clone().run_integrity_checks(stop.clone()));
@@ -203,9 +228,11 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         // `stop` also ends a server, so check `stop` first.
         biased;
         () = stop.cancelled() => Ok(StopReason::Requested),
+        error = until_replaced(&node, ignored_rank, replaced) => Err(error),
+        id = guard.given_id() => take_id(&node, id, configured_id),
         reason = node.replica.until_disk_is_full() => Err(reason),
-        reason = guard.outdated() => Err(retire(&node, &reason)),
-        () = node.replica.group.removed() => leave(&node),
+        reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
+        result = leave(&node) => result,
         () = node.replica.integrity.wants_healing() => Ok(StopReason::NeedsHealing),
         reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
         Some(result) = servers.join_next() => Err(match result {
@@ -236,29 +263,6 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     // Unlock the data directory only now.
     drop(lock);
     result
-}
-
-/// Retire the data directory, so that no node starts with it again. Another node has proved that it lacks acknowledged
-/// writes.
-fn retire(node: &Node, reason: &str) -> anyhow::Error {
-    let dir = &node.replica.settings.node.data_dir;
-    let result = Identity::retire(dir, reason).and_then(|()| {
-        // This fails with an error that says what to do.
-        Identity::open_or_create(dir, node.replica.id(), None).map(drop)
-    });
-    match result {
-        Ok(()) => anyhow::anyhow!("{reason}"),
-        Err(error) => error.into(),
-    }
-}
-
-/// Retire the data directory of a node that was removed from its cluster. This is no error, so that no supervisor starts
-/// the node again.
-fn leave(node: &Node) -> anyhow::Result<StopReason> {
-    let dir = &node.replica.settings.node.data_dir;
-    Identity::retire(dir, "the node was removed from its cluster")?;
-    tracing::warn!(data = %dir.display(), "this node was removed from its cluster; hint: delete its data directory, which still has the keys of sealed sessions");
-    Ok(StopReason::Requested)
 }
 
 /// Wait for a part of the node to stop. If it takes too long, continue without it, because the process ends soon.

@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 
-use crate::gate::{Gate, Users};
+use crate::gate::{Gate, HistoryGate, Users};
 use crate::listen::{Listener, with_grace_period};
 use crate::services::{
     AuditService, Bridge, CallService, ClusterService, KeyService, Node, Readiness, SessionService,
@@ -57,7 +57,7 @@ macro_rules! sized_service {
 async fn serve(
     name: &'static str,
     routes: Routes,
-    gate: Gate,
+    (gate, node): (Gate, &Node),
     listener: Listener,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -67,6 +67,7 @@ async fn serve(
         .http2_keepalive_interval(Some(CLIENT_PING))
         .http2_keepalive_timeout(Some(CLIENT_PING))
         .layer(gate)
+        .layer(HistoryGate(node.replica.state.clone()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(listener.into_stream(), stop.clone().cancelled_owned());
     with_grace_period(server, stop)
@@ -109,7 +110,7 @@ pub(crate) async fn serve_clients(
         .add_service(health_service)
         .add_service(reflection);
     let gate = Gate::for_clients(&node.replica.settings).with_users(users);
-    serve("clients", routes.routes(), gate, listener, stop).await
+    serve("clients", routes.routes(), (gate, &node), listener, stop).await
 }
 
 /// Serve other nodes until `stop`.
@@ -130,7 +131,7 @@ pub(crate) async fn serve_peers(
         .add_service(InterceptedService::new(calls, guard.clone()))
         .add_service(InterceptedService::new(keys, guard));
     let gate = Gate::for_nodes(&node.replica.settings);
-    serve("other nodes", routes, gate, listener, stop).await
+    serve("other nodes", routes, (gate, &node), listener, stop).await
 }
 
 /// Serve the workers of this node until `stop`.

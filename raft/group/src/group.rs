@@ -79,6 +79,8 @@ pub(crate) struct Inner {
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
     pub(crate) unlogged_goal: std::sync::Mutex<Option<BTreeMap<u64, NodeRow>>>,
+    /// Held while the leader decides on a request that changes the nodes.
+    pub(crate) admission: Mutex<()>,
     /// The last number that this node has given to a new one.
     pub(crate) last_new_id: std::sync::Mutex<u64>,
     pub(crate) stop: CancellationToken,
@@ -244,6 +246,7 @@ impl Group {
                 votes_from,
                 guard,
                 unlogged_goal: Default::default(),
+                admission: Mutex::default(),
                 last_new_id: Default::default(),
                 stop,
                 stopped: CancellationToken::new(),
@@ -288,6 +291,26 @@ impl Group {
     /// space are accepted.
     pub fn set_short_of_space(&self, is_short: bool) {
         self.inner.channels.reports.set_short_of_space(is_short);
+    }
+
+    /// Whether this node leads, and accepts only commands that free space.
+    pub fn is_short_of_space(&self) -> bool {
+        let (leadership, own) = (&self.inner.leadership, self.local().id());
+        let reports = &self.inner.channels.reports;
+        leadership.leader() == Some(own) && reports.is_short_of_space(own, &leadership.voters())
+    }
+
+    /// Report that this node has all keys and segments up to a log index, except those that no responding member has.
+    /// `unasked` are the members that may have these. Without any report, the log is all that counts.
+    pub fn set_complete(&self, index: u64, unasked: Vec<u64>) {
+        let completeness = snakepit_proto::peer::Completeness { index, unasked };
+        self.inner.channels.reports.set_completeness(completeness);
+    }
+
+    /// Time since a leader has sent a message to this node; `None` if none has. Ask at least once a second.
+    pub fn leader_silence(&self) -> Option<Duration> {
+        let last_call = self.inner.channels.reports.last_call();
+        last_call.map(|time| time.elapsed())
     }
 
     /// The cluster's time, milliseconds since 1970.

@@ -78,7 +78,7 @@ impl raft_server::Raft for RaftService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         // An invalid message ends the stream. The leader then opens a new one.
-        let clock = self.channels.reports.clock.clone();
+        let reports = self.channels.reports.clone();
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let message = message.ok()?;
             let term = message.vote.as_ref().map_or(0, |vote| vote.term);
@@ -86,7 +86,8 @@ impl raft_server::Raft for RaftService {
             let request = wire::from_append(message)
                 .inspect_err(|error| tracing::error!(%error, "invalid append request"))
                 .ok()?;
-            clock.adopt(term, time_ms);
+            reports.clock.adopt(term, time_ms);
+            reports.record_call();
             Some(request)
         });
         let requests = requests.take_until(self.stopped.clone().cancelled_owned());
@@ -149,7 +150,8 @@ impl raft_server::Raft for RaftService {
         let index = self
             .channels
             .acknowledged_by(&request.into_inner().incarnation);
-        Ok(Response::new(peer::AcknowledgedResponse { index }))
+        let report = Some(self.channels.reports.own());
+        Ok(Response::new(peer::AcknowledgedResponse { index, report }))
     }
 
     async fn offer_snapshot(

@@ -50,6 +50,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Last log index that is replicated to the node. Only the leader knows it.
     pub matched: Option<u64>,
+    /// Time since its last response; the longest one if there was none. Only the leader knows it.
+    pub silence: Option<Duration>,
     /// What is about to change, for example that the node joins; empty if nothing.
     pub change: &'static str,
 }
@@ -77,6 +79,8 @@ pub struct GroupStatus {
     pub purged: Option<u64>,
     /// The members, sorted by id. Empty before the node has joined a cluster.
     pub members: Vec<MemberStatus>,
+    /// The voters: one set, or two while they change.
+    pub voter_sets: Vec<BTreeSet<u64>>,
     /// Wall clock of this machine minus the cluster's time, in milliseconds. 0 before the node has joined a cluster,
     /// because it does not know the time of one.
     pub clock_offset_ms: i64,
@@ -112,6 +116,13 @@ impl GroupStatus {
                 .and_then(|log_id| log_id.as_ref().map(|id| id.index())),
             None => None,
         };
+        let silence = |id: u64| {
+            let last_response = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
+            Some(match id == metrics.id {
+                true => Duration::ZERO,
+                false => last_response.map_or(Duration::MAX, |time| time.elapsed()),
+            })
+        };
         Self {
             node_id: metrics.id,
             role: match metrics.state {
@@ -137,9 +148,11 @@ impl GroupStatus {
                     address: address.clone(),
                     voter: voters.contains(id),
                     matched: matched(id),
+                    silence: silence(*id),
                     change: "",
                 })
                 .collect(),
+            voter_sets: membership.get_joint_config().clone(),
             clock_offset_ms: 0,
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use simulated_raft::simulation::sleep;
-use simulated_raft::{Instant, MembershipError, Replacement, Role};
+use simulated_raft::{Instant, MembershipError, Newcomer, Role};
 use snakepit_machine::{ChangeNodes, Origin};
 use snakepit_storage::StateStorage as _;
 
@@ -179,10 +179,11 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
     let new = world.new_id(lost);
     world.add(new);
     world.start(new).await?;
-    let replacement = Replacement {
-        lost,
-        node: new,
+    let replacement = Newcomer {
+        id: new,
         address: world.address(new),
+        voter: true,
+        takes_any_id: false,
     };
     let began = Instant::now();
     while began.elapsed() < RECOVERY_TIMEOUT {
@@ -192,10 +193,12 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
             let replacement = replacement.clone();
             let result = world.call(id, move |group| async move {
                 let origin = Origin::default();
-                group.replace_member(origin, &replacement, deadline).await
+                group
+                    .replace_member(origin, lost, &replacement, deadline)
+                    .await
             });
             match result.await {
-                Some(Ok(())) => return Ok(()),
+                Some(Ok(_)) => return Ok(()),
                 Some(Err(MembershipError::Refused(error))) => {
                     return Err(format!("node {lost} cannot be replaced: {error}"));
                 }

@@ -49,6 +49,7 @@ fn restore(machine: &mut Machine) -> io::Result<()> {
         id: machine.identity.node_id,
         address: machine.node_address(),
         machine_version: *VERSIONS.end(),
+        random: 0,
         commands: vec![Body::RestoreCluster(RestoreCluster {
             source: machine.identity.cluster_id.clone(),
             left_out: 0,

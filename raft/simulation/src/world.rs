@@ -199,6 +199,8 @@ impl World {
             address: format!("node-{id}"),
             has_left: Arc::default(),
             identity: Identity {
+                configured_id: 0,
+                replaced_by: 0,
                 format_version: 0,
                 cluster_id: "simulated".into(),
                 node_id: id,

@@ -1,4 +1,4 @@
-//! Manifests: each describes a file with events, and names the manifest before it.
+//! Manifests: each describes a file with events, and says which events come before them.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -7,9 +7,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::unusable;
+use super::{unreadable, unusable};
 use crate::codec::meta::ChainMeta;
 use crate::error::{CodecError, file_error};
+use crate::history::History;
 use crate::state_store::LogHead;
 use crate::tree::{Frontier, Hash};
 
@@ -17,7 +18,7 @@ use crate::tree::{Frontier, Hash};
 pub(super) const FORMAT_VERSION: u32 = 1;
 
 /// The manifest of a backup. Hashes are hexadecimal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// Its own name in the folder.
     #[serde(skip)]
@@ -52,7 +53,28 @@ pub struct Manifest {
     pub sha256: String,
     /// Name of the manifest with the events before `first`, if there are any.
     pub previous: Option<String>,
+    /// Chain hash of the event before `first`. This links the files, so their names do not matter.
+    #[serde(default)]
+    pub previous_hash: String,
+    /// Number of the run in its folder, if this is the last manifest of the run; otherwise 0.
+    #[serde(default)]
+    pub sequence: u64,
+    /// The history of the cluster, if it has said which one it has.
+    #[serde(default)]
+    pub history: Option<History>,
+    /// The addresses of its nodes for clients.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+    /// The next run first rereads the files after this position.
+    #[serde(default)]
+    pub reread: u64,
+    /// Protects the fields that cannot be compared with the events.
+    #[serde(default)]
+    pub checksum: String,
 }
+
+/// The position and the chain hash of an event. Files that have the same end have the same events.
+pub(super) type End = (u64, String);
 
 impl Manifest {
     /// The tree and the hash chain of all events up to here.
@@ -62,6 +84,30 @@ impl Manifest {
     /// If a hash is damaged.
     pub fn head(&self) -> io::Result<LogHead> {
         Ok(log_head(&self.chain()?))
+    }
+
+    pub(super) fn end(&self) -> End {
+        (self.position, self.chain_hash.clone())
+    }
+
+    /// The end of the events before those of the file.
+    pub(super) fn start(&self) -> End {
+        (self.first - 1, self.previous_hash.clone())
+    }
+
+    pub(super) fn compute_checksum(&self) -> String {
+        let ranked = self.history.as_ref().map(History::ranked);
+        let text = format!(
+            "{} {} {} {} {} {} {}",
+            self.first,
+            self.position,
+            self.previous_hash,
+            self.chain_hash,
+            self.last_event_ms,
+            self.sequence,
+            ranked.unwrap_or_default()
+        );
+        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 
     pub(super) fn chain(&self) -> io::Result<ChainMeta> {
@@ -84,12 +130,13 @@ impl Manifest {
     /// Read a manifest. `None` if it is incomplete, because the run that wrote it was interrupted.
     pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Self>> {
         let path = dir.join(name);
-        let bytes = fs::read(&path).map_err(|error| unusable(&path, error))?;
+        let bytes = fs::read(&path).map_err(unreadable(&path))?;
         let json: serde_json::Value = match serde_json::from_slice(&bytes) {
             Err(error) if error.is_eof() => return Ok(None),
             json => json.map_err(|error| unusable(&path, error))?,
         };
-        let version = json["format_version"].as_u64().unwrap_or(0);
+        let version = json["format_version"].as_u64();
+        let version = version.ok_or_else(|| unusable(&path, "it has no format_version"))?;
         if version != u64::from(FORMAT_VERSION) {
             let version = u32::try_from(version).unwrap_or(u32::MAX);
             let what = path.display().to_string();
@@ -105,6 +152,12 @@ impl Manifest {
         if !are_plain {
             return Err(unusable(&path, "it names a file in another folder"));
         }
+        let is_intact = (1..=manifest.position).contains(&manifest.first)
+            && (manifest.checksum.is_empty() || manifest.checksum == manifest.compute_checksum());
+        if !is_intact {
+            return Err(unusable(&path, "its content has changed"));
+        }
+        manifest.chain()?;
         Ok(Some(manifest))
     }
 
@@ -146,35 +199,8 @@ fn is_plain(name: &str) -> bool {
     Path::new(name).file_name() == Some(name.as_ref())
 }
 
-/// The complete manifests in a folder, the latest first. If there is no folder, there are none.
-///
-/// # Errors
-///
-/// If the folder cannot be read. Items are errors if a manifest is damaged.
-pub fn manifests(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<Manifest>>> {
-    let names = names(dir)?.into_iter();
-    Ok(names.filter_map(move |name| Manifest::read(dir, &name).transpose()))
-}
-
-/// The names of the manifests in a folder, the latest first.
-pub(super) fn names(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(file_error("list", dir))?,
-    };
-    let mut names = Vec::new();
-    for entry in entries {
-        let name = entry.map_err(file_error("list", dir))?.file_name();
-        names.extend(name.into_string().ok().filter(|name| age(name).is_some()));
-    }
-    names.sort_by_cached_key(|name| age(name));
-    names.reverse();
-    Ok(names)
-}
-
-/// Time and position in the name of a manifest. `None` if it is another file.
-fn age(name: &str) -> Option<(String, u64)> {
-    let (time, rest) = name.strip_suffix(".json")?.split_once("Z-")?;
-    let (position, _) = rest.split_once('-')?;
-    Some((time.to_owned(), position.parse().ok()?))
+/// The position in the name of a manifest. `None` if it is another file.
+pub(super) fn position_in_name(name: &str) -> Option<u64> {
+    let (_, rest) = name.strip_suffix(".json")?.split_once("Z-")?;
+    rest.split_once('-')?.0.parse().ok()
 }

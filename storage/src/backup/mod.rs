@@ -7,7 +7,11 @@
 //!
 //! The folder may be a mounted object store. So files are created, written once and read, but never renamed, extended
 //! or locked. A file without a complete manifest belongs to a run that still writes it or was interrupted.
+//!
+//! Hashes link the files, not names. So a damaged file is repaired by writing another one with the same events.
 
+mod folder;
+mod later;
 mod manifest;
 mod reader;
 mod writer;
@@ -15,17 +19,34 @@ mod writer;
 use std::io;
 use std::path::Path;
 
-pub use self::manifest::{Manifest, manifests};
-pub use self::reader::{Backup, is_backup};
+pub use self::folder::{Defect, Folder, Rereading, is_backup};
+pub(crate) use self::later::Branch;
+pub use self::manifest::Manifest;
+pub use self::reader::Backup;
 pub use self::writer::{BackupWriter, Origin};
 
 /// An error for a file that is missing or damaged.
 fn unusable(path: &Path, reason: impl std::fmt::Display) -> io::Error {
     let message = format!(
-        "{} is missing or damaged: {reason}; hint: get this file from another copy of the folder, or name an earlier manifest instead of the folder",
+        "{} is missing or damaged: {reason}; hint: if the cluster still runs, `snakepit backup` repairs the folder; \
+         if not, get this file from another copy of the folder, or name an earlier manifest of `snakepit backup --list`",
         path.display()
     );
     io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// Like [`unusable`], unless the file only belongs to another user.
+fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            let message = format!(
+                "cannot read {}: {error}; hint: run this as the user who has made the backup, or as root",
+                path.display()
+            );
+            io::Error::new(error.kind(), message)
+        }
+        _ => unusable(path, error),
+    }
 }
 
 #[cfg(test)]

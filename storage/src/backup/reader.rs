@@ -3,12 +3,14 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::manifest::{Manifest, chain_after, log_head, manifests, names};
-use super::unusable;
+use super::folder::Folder;
+use super::manifest::{Manifest, chain_after, log_head};
+use super::{unreadable, unusable};
 use crate::file_digest;
+use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::state_store::LogHead;
 use crate::stored_event::StoredEvent;
@@ -16,15 +18,16 @@ use crate::sync::lock;
 use crate::tree::Hash;
 
 /// Maximum number and size in bytes of the events that are read at once.
-const READ_EVENTS: usize = 4_096;
-const READ_BYTES: usize = 8 << 20;
+pub(super) const READ_EVENTS: usize = 4_096;
+pub(super) const READ_BYTES: usize = 8 << 20;
 
 /// A backup: all events of a cluster up to a moment.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    dir: PathBuf,
-    /// Each continues the one before. The first one begins with the first event, the last one is that of this backup.
-    manifests: Vec<Manifest>,
+    pub(super) folder: Arc<Folder>,
+    manifest: Arc<Manifest>,
+    /// Each continues the one before. The first one begins with the first event, the last one ends with this backup.
+    pub(super) manifests: Vec<Manifest>,
     /// The file that was read last.
     open_file: Arc<Mutex<Option<OpenFile>>>,
 }
@@ -39,19 +42,28 @@ impl Backup {
     ///
     /// `NotFound` if there is none, `InvalidData` if one of its files is missing or damaged.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let (dir, manifest) = match path.is_dir() {
-            true => (path, manifests(path)?.next().transpose()?),
+        let (folder, manifest) = match path.is_dir() {
+            true => {
+                let folder = Folder::read(path)?;
+                let latest = folder.latest().cloned();
+                (folder, latest)
+            }
             false => {
                 let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-                let dir = path.parent().unwrap_or(Path::new(""));
-                (dir, Manifest::read(dir, name)?)
+                let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+                let dir = dir.unwrap_or(Path::new("."));
+                let manifest = Manifest::read(dir, name)?;
+                (Folder::read(dir)?, manifest)
             }
         };
         let manifest = manifest.ok_or_else(|| {
-            let message = format!("{} has no complete backup", path.display());
+            let mut message = format!("{} has no complete backup", path.display());
+            if let Some(name) = folder.damaged.first().filter(|_| path.is_dir()) {
+                message += &format!(": {name} is damaged");
+            }
             io::Error::new(io::ErrorKind::NotFound, message)
         })?;
-        Self::with(dir, manifest)
+        Self::with(Arc::new(folder), manifest)
     }
 
     /// Open the backup with this manifest. All its files must be there and have the right size. Their content is checked
@@ -60,25 +72,45 @@ impl Backup {
     /// # Errors
     ///
     /// `InvalidData` if a file is missing or damaged.
-    pub fn with(dir: &Path, manifest: Manifest) -> io::Result<Self> {
-        let mut manifests = Vec::new();
-        let mut next = Some(manifest);
-        while let Some(manifest) = next {
-            check_size(dir, &manifest)?;
-            next = previous(dir, &manifest)?;
-            manifests.push(manifest);
-        }
-        manifests.reverse();
+    pub fn with(folder: Arc<Folder>, manifest: Manifest) -> io::Result<Self> {
+        let chain = folder.chain(&manifest).map_err(|defect| defect.error)?;
         Ok(Self {
-            dir: dir.to_owned(),
-            manifests,
+            manifests: chain.into_iter().cloned().collect(),
+            folder,
+            manifest: Arc::new(manifest),
             open_file: Arc::default(),
         })
     }
 
     /// The manifest of this backup, which describes its end.
     pub fn manifest(&self) -> &Manifest {
-        &self.manifests[self.manifests.len() - 1]
+        &self.manifest
+    }
+
+    /// The folder, which may have other backups too.
+    pub fn folder(&self) -> &Folder {
+        &self.folder
+    }
+
+    /// The history of its cluster.
+    ///
+    /// # Errors
+    ///
+    /// If the manifest does not name it, and an event cannot be read.
+    pub fn history(&self) -> io::Result<History> {
+        let history = match &self.manifest.history {
+            None => History::of(self.manifest.position, |position| self.peek(position))?,
+            known => known.clone(),
+        };
+        Ok(history.unwrap_or_default())
+    }
+
+    /// Read one event, without reading its whole file.
+    pub(super) fn peek(&self, position: u64) -> io::Result<StoredEvent> {
+        let earlier = |manifest: &Manifest| manifest.position < position;
+        let manifest = self.manifests.get(self.manifests.partition_point(earlier));
+        let missing = || io::Error::other(format!("the backup has no event {position}"));
+        self.folder.peek(manifest.ok_or_else(missing)?, position)
     }
 
     /// Read at most `limit` events from a position on, until they have `bytes_max` bytes, but at least one. The result is
@@ -160,42 +192,16 @@ impl Backup {
         {
             return Ok(file.clone());
         }
-        let before = index.checked_sub(1).map(|index| &self.manifests[index]);
-        let file = Arc::new(open_file_of(&self.dir, &self.manifests[index], before)?);
+        let open = |copy: &Manifest| open_checked(&self.folder.dir, copy);
+        let file = Arc::new(self.folder.any_copy(&self.manifests[index], open)?);
         *open_file = Some((index, file.clone()));
         Ok(file)
     }
 }
 
-/// Whether a path leads to a backup: to a folder with manifests, or to a manifest.
-pub fn is_backup(path: &Path) -> bool {
-    match path.is_dir() {
-        true => names(path).is_ok_and(|names| !names.is_empty()),
-        false => path.extension() == Some(OsStr::new("json")),
-    }
-}
-
-/// Read the manifest that another one continues.
-fn previous(dir: &Path, manifest: &Manifest) -> io::Result<Option<Manifest>> {
-    let end = match &manifest.previous {
-        None => None,
-        Some(name) => {
-            let previous = Manifest::read(dir, name)?;
-            Some(previous.ok_or_else(|| unusable(&dir.join(name), "it is incomplete"))?)
-        }
-    };
-    let position = end.as_ref().map_or(0, |end| end.position);
-    if manifest.first != position + 1 || manifest.position < manifest.first {
-        let path = dir.join(&manifest.name);
-        let reason = format_args!("it does not continue after event {position}");
-        return Err(unusable(&path, reason));
-    }
-    Ok(end)
-}
-
-fn check_size(dir: &Path, manifest: &Manifest) -> io::Result<()> {
+pub(super) fn check_size(dir: &Path, manifest: &Manifest) -> io::Result<()> {
     let path = dir.join(&manifest.file);
-    let file = fs::metadata(&path).map_err(|error| unusable(&path, error))?;
+    let file = fs::metadata(&path).map_err(unreadable(&path))?;
     let (bytes, expected) = (file.len(), manifest.bytes);
     if bytes != expected {
         let reason = format_args!("it has {bytes} bytes instead of {expected}");
@@ -204,32 +210,34 @@ fn check_size(dir: &Path, manifest: &Manifest) -> io::Result<()> {
     Ok(())
 }
 
-/// Open the file of a manifest, and check its content. `before` is the manifest that this one continues.
-fn open_file_of(
-    dir: &Path,
-    manifest: &Manifest,
-    before: Option<&Manifest>,
-) -> io::Result<SegmentFile> {
+/// Open the file of a manifest. Its events are checked against the hash chain when they are read.
+pub(super) fn open(dir: &Path, manifest: &Manifest) -> io::Result<SegmentFile> {
     let path = dir.join(&manifest.file);
-    let (_, sha256) = file_digest(&path).map_err(|error| unusable(&path, error))?;
-    if hex(&sha256) != manifest.sha256 {
-        return Err(unusable(&path, "its content has changed"));
-    }
-    let file = SegmentFile::open(&path)?;
-    let hashes = (chain_after(before)?.hash, manifest.chain()?.hash);
-    if file.range() != (manifest.first, manifest.position) || file.hashes() != hashes {
+    let file = SegmentFile::open(&path).map_err(unreadable(&path))?;
+    let ((first, last), (previous, hash)) = (file.range(), file.hashes());
+    let ends = (
+        (first.saturating_sub(1), hex(&previous)),
+        (last, hex(&hash)),
+    );
+    if ends != (manifest.start(), manifest.end()) {
         return Err(unusable(&path, "its events do not match the manifests"));
     }
     Ok(file)
 }
 
+/// Open the file of a manifest, and check all its bytes.
+pub(super) fn open_checked(dir: &Path, manifest: &Manifest) -> io::Result<SegmentFile> {
+    let path = dir.join(&manifest.file);
+    let (_, sha256) = file_digest(&path).map_err(unreadable(&path))?;
+    if hex(&sha256) != manifest.sha256 {
+        return Err(unusable(&path, "its content has changed"));
+    }
+    open(dir, manifest)
+}
+
 /// Read all events of a new file, and return the last one.
-pub(super) fn check_file(
-    dir: &Path,
-    manifest: &Manifest,
-    before: Option<&Manifest>,
-) -> io::Result<Option<StoredEvent>> {
-    let file = open_file_of(dir, manifest, before)?;
+pub(super) fn check_file(dir: &Path, manifest: &Manifest) -> io::Result<Option<StoredEvent>> {
+    let file = open_checked(dir, manifest)?;
     let mut last: Option<StoredEvent> = None;
     loop {
         let next = last

@@ -37,7 +37,8 @@ fn back_up(dir: &Path, before: Option<&Manifest>, through: u64, time: &str) -> M
     let origin = Origin {
         cluster_id: "c".into(),
         time: time.into(),
-        checkpoint: String::new(),
+        sequence: Folder::read(dir).unwrap().next_sequence(),
+        ..Origin::default()
     };
     writer.finish(origin).unwrap()
 }
@@ -156,8 +157,13 @@ fn interrupted_runs_do_not_count() {
     let bytes = fs::read(&path).unwrap();
     for length in [0, 1, bytes.len() / 2] {
         fs::write(&path, &bytes[..length]).unwrap();
-        let latest = manifests(dir.path()).unwrap().next().unwrap();
-        assert_eq!(latest.unwrap(), second);
+        let backup = Backup::open(dir.path()).unwrap();
+        assert_eq!(*backup.manifest(), second);
+        let notes = backup.left_out().join("\n");
+        assert!(
+            notes.contains(&third.name) && notes.contains(&third.file),
+            "{notes}"
+        );
     }
 
     // A wrong event is refused, and the unfinished file is deleted.
@@ -192,8 +198,108 @@ fn recorded_manifests_stay_readable() {
         file: "events-1-4fccbaa6.segment".into(),
         bytes: 1_234,
         sha256: hash("0c"),
-        previous: None,
+        ..Manifest::default()
     };
     assert_eq!(manifest, expected);
     assert_eq!(manifest.head().unwrap().root, [0x0b; 32]);
+}
+
+/// Change a byte of a file in the way of a disk: its size and its time stay.
+fn rot(path: &Path) {
+    let changed = path.metadata().unwrap().modified().unwrap();
+    let mut bytes = fs::read(path).unwrap();
+    bytes[20] ^= 1;
+    fs::write(path, bytes).unwrap();
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.set_modified(changed).unwrap();
+}
+
+#[test]
+fn old_files_are_reread_in_turn_and_repaired_with_new_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, mut third] = three(dir.path());
+    rot(&dir.path().join(&second.file));
+    let folder = Folder::read(dir.path()).unwrap();
+    let mut found = Vec::new();
+    for _ in 0..4 {
+        let mut rereading = folder.plan_rereading(&third, 1, u64::MAX);
+        found.push(
+            folder
+                .defect(&third, &mut rereading)
+                .map(|defect| (defect.before, defect.last)),
+        );
+        third.reread = rereading.next;
+    }
+    assert_eq!(
+        found,
+        [None, Some((Some(first.clone()), 5_000)), None, None]
+    );
+
+    let mut writer = BackupWriter::create(dir.path(), Some(&first)).unwrap();
+    push(&mut writer, 5_000);
+    writer.finish(Origin::default()).unwrap();
+    let backup = Backup::open(dir.path()).unwrap();
+    assert_eq!(
+        (&backup.manifest().name, backup.left_out()),
+        (&third.name, vec![])
+    );
+    assert_eq!(backup.events(4_000, 1, 0).unwrap()[0].position, 4_000);
+}
+
+#[test]
+fn the_latest_backup_depends_on_neither_names_nor_clocks() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, ..] = three(dir.path());
+    // The cluster was restored to the first backup, on a machine whose clock is behind.
+    let restored = back_up(dir.path(), Some(&first), 11, "1970-01-01T00:00:00.000Z");
+    let path = |name: &str| dir.path().join(name);
+    fs::copy(path(&first.name), path(&format!("Copy of {}", first.name))).unwrap();
+    fs::rename(path(&restored.name), path("a.json")).unwrap();
+    fs::write(path("notes.json"), "[]").unwrap();
+    let backup = Backup::open(dir.path()).unwrap();
+    assert_eq!(backup.manifest().position, 11);
+    assert_eq!(backup.folder().in_order().len(), 4);
+    let [note] = backup.left_out().try_into().unwrap();
+    assert!(note.contains("event 5001 of another history"), "{note}");
+}
+
+#[test]
+fn later_events_are_found_behind_lost_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, third] = three(dir.path());
+    let later = || {
+        let backup = Backup::open(&dir.path().join(&first.name)).unwrap();
+        let mut count = 0;
+        let unread = backup.visit_later(10, &first.head().unwrap().chain_hash, |branch, _| {
+            count += usize::from(branch == Branch::Latest);
+            Ok(())
+        });
+        (count, unread)
+    };
+    fs::remove_file(dir.path().join(&second.name)).unwrap();
+    assert_eq!(later(), (4_991, vec![]));
+    fs::remove_file(dir.path().join(&second.file)).unwrap();
+    assert_eq!(later(), (1, vec!["no file has events 11 to 5000".into()]));
+    // Only a file without a manifest has the last event now.
+    fs::remove_file(dir.path().join(&third.name)).unwrap();
+    assert_eq!(later().1.len(), 1);
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+    #[test]
+    fn a_damaged_manifest_never_passes_for_another_backup(place in 0..2_000_usize, bit in 0..8) {
+        let dir = tempfile::tempdir().unwrap();
+        let first = back_up(dir.path(), None, 2, "2026-12-22T02:00:07.120Z");
+        let second = back_up(dir.path(), Some(&first), 3, "2026-12-23T02:00:07.120Z");
+        let path = dir.path().join(&second.name);
+        let mut bytes = fs::read(&path).unwrap();
+        let place = place % bytes.len();
+        bytes[place] ^= 1 << bit;
+        fs::write(path, bytes).unwrap();
+        if let Ok(backup) = Backup::open(dir.path()) {
+            let is_whole = backup.manifest().end() == second.end();
+            proptest::prop_assert!(is_whole || !backup.left_out().is_empty());
+        }
+    }
 }

@@ -11,6 +11,7 @@ use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
 use super::reader::{check_file, event_ms, hex};
 use crate::codec::meta::ChainMeta;
 use crate::error::{file_error, invalid_input};
+use crate::history::History;
 use crate::identity::sync_dir;
 use crate::segment::SegmentWriter;
 use crate::state_store::LogHead;
@@ -30,6 +31,14 @@ pub struct Origin {
     pub time: String,
     /// The signed checkpoint of all events so far; empty if the cluster has no signing key.
     pub checkpoint: String,
+    /// See [`Manifest::sequence`].
+    pub sequence: u64,
+    /// See [`Manifest::history`].
+    pub history: Option<History>,
+    /// See [`Manifest::nodes`].
+    pub nodes: Vec<String>,
+    /// See [`Manifest::reread`].
+    pub reread: u64,
 }
 
 /// Writes the next file of a backup. If it is dropped before [`Self::finish`], it deletes the file.
@@ -53,7 +62,7 @@ impl<'a> BackupWriter<'a> {
         let mut folder = DirBuilder::new();
         let created = folder.recursive(true).mode(0o700).create(dir);
         created.map_err(file_error("create folder", dir))?;
-        let id = uuid::Uuid::new_v4().simple().to_string()[..8].to_owned();
+        let id = random_id();
         let first = chain.position + 1;
         let file = NewFile::create(dir.join(format!("events-{first}-{id}.segment")))?;
         Ok(Self {
@@ -104,15 +113,12 @@ impl<'a> BackupWriter<'a> {
         let mut file = self.segment.end()?;
         file.sync()?;
         let (dir, before) = (self.dir, self.before);
-        // A clock may go back. The latest backup must still be the last one.
+        // A clock may go back. Earlier releases sort manifests by their names.
         let earliest = before.map_or("", |before| before.time.as_str());
         let time = origin.time.as_str().max(earliest).to_owned();
-        let (seconds, _) = time
-            .split_once('.')
-            .unwrap_or((time.trim_end_matches('Z'), ""));
-        let (seconds, position) = (seconds.replace(':', "-"), head.size);
+        let position = head.size;
         let mut manifest = Manifest {
-            name: format!("{seconds}Z-{position}-{}.json", self.id),
+            name: manifest_name(&time, position, &self.id),
             format_version: FORMAT_VERSION,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: origin.cluster_id,
@@ -128,15 +134,53 @@ impl<'a> BackupWriter<'a> {
             bytes: file.bytes,
             sha256: hex(&file.sha256.clone().finalize().into()),
             previous: before.map(|before| before.name.clone()),
+            previous_hash: hex(&chain_after(before)?.hash),
+            sequence: origin.sequence,
+            history: origin.history,
+            nodes: origin.nodes,
+            reread: origin.reread,
+            checksum: String::new(),
         };
-        if let Some(last) = check_file(dir, &manifest, before)? {
+        if let Some(last) = check_file(dir, &manifest)? {
             manifest.last_event_ms = event_ms(&last)?;
         }
+        manifest.checksum = manifest.compute_checksum();
         manifest.write(dir)?;
         file.is_complete = true;
         sync_names(dir)?;
         Ok(manifest)
     }
+
+    /// End a run that has no new events: write another manifest for the last file, so that this backup is the latest one.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be written.
+    pub fn repeat(dir: &Path, last: &Manifest, origin: Origin) -> io::Result<Manifest> {
+        let time = origin.time.max(last.time.clone());
+        let mut manifest = Manifest {
+            name: manifest_name(&time, last.position, &random_id()),
+            time,
+            sequence: origin.sequence,
+            history: origin.history,
+            nodes: origin.nodes,
+            reread: origin.reread,
+            ..last.clone()
+        };
+        manifest.checksum = manifest.compute_checksum();
+        manifest.write(dir)?;
+        sync_names(dir)?;
+        Ok(manifest)
+    }
+}
+
+fn random_id() -> String {
+    uuid::Uuid::new_v4().simple().to_string()[..8].to_owned()
+}
+
+fn manifest_name(time: &str, position: u64, id: &str) -> String {
+    let seconds = time.split(['.', 'Z']).next().unwrap_or_default();
+    format!("{}Z-{position}-{id}.json", seconds.replace(':', "-"))
 }
 
 /// Make the names in a folder durable. Some network file systems cannot do this, and do not need it.

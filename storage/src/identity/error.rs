@@ -60,7 +60,7 @@ pub enum IdentityError {
     /// It was retired.
     #[error(
         "{dir} must not be used any more: {reason}; \
-         hint: start a node with an empty data directory and a new node.id, and run `snakepit cluster replace {node}`; \
+         hint: start a node with an empty data directory, and run `snakepit cluster replace {node}`; \
          if the reason is wrong, run `snakepit cluster reinstate {dir}`"
     )]
     Retired {
@@ -70,6 +70,29 @@ pub enum IdentityError {
         node: u64,
         /// Why it is retired.
         reason: String,
+    },
+    /// A restored cluster has taken the place of its cluster.
+    #[error(
+        "{dir} must not be used any more: {reason}; \
+         hint: move this directory away, start the node again, and add it to the restored cluster; \
+         if the restore was a mistake, stop the restored cluster, and run `snakepit cluster reinstate {dir}`"
+    )]
+    Replaced {
+        /// The directory.
+        dir: String,
+        /// Where the restored cluster answers.
+        reason: String,
+    },
+    /// This user may not use it.
+    #[error(
+        "{dir} belongs to another user: {source}; \
+         hint: give it to the user of the node, for example with `chown -R snakepit: {dir}`"
+    )]
+    NotOwn {
+        /// The directory.
+        dir: String,
+        /// What was refused.
+        source: io::Error,
     },
     /// It is new, and the configured cluster id is not valid.
     #[error(
@@ -106,7 +129,7 @@ pub enum IdentityError {
 impl From<IdentityError> for io::Error {
     fn from(error: IdentityError) -> Self {
         let kind = match &error {
-            IdentityError::Io(source) => source.kind(),
+            IdentityError::Io(source) | IdentityError::NotOwn { source, .. } => source.kind(),
             IdentityError::UnknownFormat { .. } => io::ErrorKind::Unsupported,
             IdentityError::Unreadable { .. } => io::ErrorKind::InvalidData,
             IdentityError::InUse { .. } => io::ErrorKind::ResourceBusy,

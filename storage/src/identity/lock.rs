@@ -31,7 +31,14 @@ impl DataLock {
             .truncate(false)
             .write(true)
             .open(&path)
-            .map_err(file_error("open", &path))?;
+            .map_err(file_error("open", &path))
+            .map_err(|source| match source.kind() {
+                io::ErrorKind::PermissionDenied => IdentityError::NotOwn {
+                    dir: dir.display().to_string(),
+                    source,
+                },
+                _ => source.into(),
+            })?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { _file: handle }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(IdentityError::InUse {

@@ -34,6 +34,9 @@ pub const FORMAT_VERSION: u32 = 2;
 /// The first version. Only a restore reads it.
 pub(crate) const FIRST_FORMAT_VERSION: u32 = 1;
 
+/// How the reason begins if a restored cluster has retired a directory.
+const REPLACED: &str = "a restored cluster has replaced this one";
+
 /// Maximum length of a cluster id, in bytes.
 pub const CLUSTER_ID_BYTES_MAX: usize = 128;
 
@@ -96,7 +99,7 @@ impl DataDir {
 }
 
 /// The cluster and the node that a data directory belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// Version of the directory layout.
     pub format_version: u32,
@@ -113,11 +116,22 @@ pub struct Identity {
     pub starts: u64,
     /// Why no node may start with this directory; empty if nodes may.
     pub retired: String,
+    /// The id in the node's settings, if the cluster has given the node another one; otherwise 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub configured_id: u64,
+    /// The highest rank of a restored cluster that has stopped this node; 0 if there is none. If the node was reinstated,
+    /// this cluster does not stop it again.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub replaced_by: u64,
+}
+
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Identity {
     /// Read the identity of a data directory and check it, or create one in an empty directory. Each call counts as a
-    /// start. `cluster_id` is only necessary in an empty directory. Take a [`DataLock`] first.
+    /// start. `node_id` is 0 if the settings name none. `cluster_id` is only necessary in an empty directory. Take a [`DataLock`] first.
     ///
     /// # Errors
     ///
@@ -149,7 +163,7 @@ impl Identity {
     }
 
     /// The identity of a new directory.
-    fn new(node_id: u64, cluster_id: &str) -> Result<Self, IdentityError> {
+    pub fn new(node_id: u64, cluster_id: &str) -> Result<Self, IdentityError> {
         // A line break would damage signed checkpoints, which have one line for the id.
         let is_valid = (1..=CLUSTER_ID_BYTES_MAX).contains(&cluster_id.len())
             && !cluster_id.contains(char::is_control);
@@ -159,11 +173,11 @@ impl Identity {
         Ok(Self {
             format_version: FORMAT_VERSION,
             cluster_id: cluster_id.to_owned(),
-            node_id,
+            // Without an id, the node uses the first one until a cluster gives it another.
+            node_id: node_id.max(1),
             created_ms: now_ms(),
             incarnation: uuid::Uuid::new_v4().simple().to_string(),
-            starts: 0,
-            retired: String::new(),
+            ..Self::default()
         })
     }
 
@@ -174,12 +188,35 @@ impl Identity {
 
     /// Retire a directory: no node can start with it any more.
     pub fn retire(dir: &Path, reason: &str) -> Result<(), IdentityError> {
-        let identity = Self::read(dir)?.ok_or_else(|| unreadable(dir, "the file is missing"))?;
-        let retired = Self {
-            retired: reason.to_owned(),
-            ..identity
-        };
-        Ok(write_json(&DataDir::new(dir).identity(), &retired)?)
+        Self::change(dir, |identity| identity.retired = reason.to_owned())
+    }
+
+    /// Retire a directory because a restored cluster with this rank answers at the address of a member.
+    pub fn retire_replaced(dir: &Path, rank: u64, address: &str) -> Result<(), IdentityError> {
+        Self::change(dir, |identity| {
+            identity.retired = format!("{REPLACED}, and answers at {address}");
+            identity.replaced_by = rank;
+        })
+    }
+
+    /// Give an empty directory the id that a cluster has chosen for it. `configured_id` is the one in the settings.
+    pub fn take_id(dir: &Path, id: u64, configured_id: u64) -> Result<(), IdentityError> {
+        Self::change(dir, |identity| {
+            (identity.node_id, identity.configured_id) = (id, configured_id);
+        })
+    }
+
+    /// Create the identity of a directory that a cluster already knows.
+    pub fn create(&self, dir: &Path) -> Result<(), IdentityError> {
+        make_dir(dir)?;
+        Ok(write_json(&DataDir::new(dir).identity(), self)?)
+    }
+
+    fn change(dir: &Path, change: impl FnOnce(&mut Self)) -> Result<(), IdentityError> {
+        let identity = Self::read(dir)?;
+        let mut identity = identity.ok_or_else(|| unreadable(dir, "the file is missing"))?;
+        change(&mut identity);
+        Ok(write_json(&DataDir::new(dir).identity(), &identity)?)
     }
 
     /// The identity of a data directory, or `None` if it has none.
@@ -234,7 +271,7 @@ impl Identity {
                 configured,
             });
         }
-        if node_id != self.node_id {
+        if ![0, self.node_id, self.configured_id].contains(&node_id) {
             return Err(IdentityError::OtherNode {
                 dir,
                 actual: self.node_id,
@@ -243,6 +280,9 @@ impl Identity {
         }
         if !self.retired.is_empty() {
             let (node, reason) = (self.node_id, self.retired.clone());
+            if reason.starts_with(REPLACED) {
+                return Err(IdentityError::Replaced { dir, reason });
+            }
             return Err(IdentityError::Retired { dir, node, reason });
         }
         Ok(())
@@ -256,7 +296,7 @@ fn unreadable(dir: &Path, reason: impl std::fmt::Display) -> IdentityError {
     }
 }
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

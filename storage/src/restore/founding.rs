@@ -10,8 +10,8 @@ use crate::records::{
 };
 use crate::traits::{Flushed, LogStorage, StateStorage};
 
-/// The log of the new cluster begins at a multiple of this number. So clients that watch the old one notice that their
-/// positions do not exist any more.
+/// The log of the new cluster begins after the next multiple of this number. So clients that watch the old one notice that
+/// their positions do not exist any more.
 const INDEX_STEP: u64 = 1_000_000_000_000;
 
 /// How often the cluster was restored before a log index.
@@ -30,7 +30,7 @@ pub enum Step {
     LogApplied,
     /// The new node is the only member.
     Founded,
-    /// The log says that the cluster was restored, and later removals are repeated.
+    /// The log says that the cluster was restored, and later erasures and changes of users are repeated.
     Recorded,
     /// The Raft log is ready.
     Voted,
@@ -45,6 +45,8 @@ pub struct Founding {
     pub address: NodeAddress,
     /// The version of the state machine that decides the commands.
     pub machine_version: u32,
+    /// A random number that selects the first log index. So watches can tell two restores of the same events apart.
+    pub random: u64,
     /// The first commands.
     pub commands: Vec<Body>,
 }
@@ -62,9 +64,10 @@ impl Founding {
         mut on_step: impl FnMut(Step) -> io::Result<()>,
     ) -> io::Result<()> {
         let old = state.applied()?.last.unwrap_or_default();
+        let first = (restores_before(old.index) + 1) * INDEX_STEP + self.random % (INDEX_STEP / 2);
         let id = |number: u64| EntryId {
             term: old.term,
-            index: (restores_before(old.index) + 1) * INDEX_STEP + number,
+            index: first + number,
         };
         let node_id = self.id;
         apply(state, id(0), self.membership())?;

@@ -5,25 +5,29 @@
 //! left.
 
 mod founding;
-mod later_removals;
+mod later;
 mod source;
 mod stopped_nodes;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use snakepit_machine::{Body, EraseSubject, RemovePool, RemoveUser, RestoreCluster, RowsExt as _};
+use snakepit_machine::{
+    Body, Cause, Event, Payload, RemovePool, RestoreCluster, RowsExt as _, stored,
+};
 
 pub use self::founding::{Founding, Step, restores_before};
 pub use self::source::{Moment, Source};
 pub use self::stopped_nodes::StoppedNodes;
 
-use self::later_removals::LaterRemovals;
+use self::later::Later;
 use crate::error::{damaged, invalid_input, rows_error};
-use crate::identity::{DataLock, Identity};
+use crate::identity::{DataLock, Identity, now_ms};
 use crate::log_store::LogStore;
-use crate::records::NodeAddress;
+use crate::records::{EntryPayload, NodeAddress};
 use crate::state_store::StateStore;
+use crate::stored_event::StoredEvent;
 use crate::traits::StateStorage as _;
 
 /// Number of events that are written at once.
@@ -36,7 +40,7 @@ pub struct FirstNode {
     pub dir: PathBuf,
     /// Id of the cluster.
     pub cluster_id: String,
-    /// Id of the node.
+    /// Id of the node; 0 if its settings name none.
     pub id: u64,
     /// Its addresses. The restore adds the incarnation.
     pub address: NodeAddress,
@@ -45,19 +49,23 @@ pub struct FirstNode {
 }
 
 /// What to restore.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
     /// Leave out everything after this moment.
     pub until: Option<Moment>,
     /// Remove the pools of the cluster, so that no worker of it starts here.
     pub without_pools: bool,
+    /// Make a copy for tests, which does not take the place of the old cluster. So does another id of the cluster.
+    pub is_copy: bool,
+    /// Subjects that are known to be erased, by the ids of their keys.
+    pub erased: BTreeMap<String, String>,
 }
 
 /// Called after each step. It can stop the restore with an error.
 pub type OnStep<'a> = &'a mut dyn FnMut(Step, &StateStore) -> io::Result<()>;
 
 /// What was restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// Number of events.
     pub events: u64,
@@ -69,8 +77,14 @@ pub struct Restored {
     pub left_out: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given.
     pub may_lack_writes: bool,
-    /// Why the last entries of the Raft log could not be searched for erased subjects and removed users.
-    pub unread_log: Option<String>,
+    /// Whether the restored cluster takes the place of the old one.
+    pub replaces: bool,
+    /// The subjects that were erased after the restored moment, and are erased again.
+    pub erased: Vec<String>,
+    /// The users that were added, changed or removed after the restored moment. They are as at the end of the source.
+    pub users: Vec<String>,
+    /// Why some later erasures and changes of users may be unknown.
+    pub unread: Vec<String>,
 }
 
 /// Restore a cluster.
@@ -91,41 +105,44 @@ pub fn restore(
         Some(moment) => source.position_at(moment)?,
         None => source.position(),
     };
-    let may_lack_writes = match source {
-        Source::Nodes(nodes) if options.until.is_none() => !nodes.has_majority()?,
-        _ => false,
-    };
     let identity = Identity::begin_restore(&node.dir, node.id, &node.cluster_id)?;
     let state = StateStore::open(&node.dir)?;
     on_step(Step::Opened, &state)?;
     load(source, last, &state, on_step)?;
+    let mut later = Later::find(source, &state, &options)?;
+    let mut restored = Restored::default();
     if let Source::Nodes(nodes) = source {
         nodes.check_history(&state)?;
-        if options.until.is_none() {
-            nodes.visit_log(|entries| state.apply(entries).map(drop))?;
-        }
+        restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
     }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();
-    let mut restored = Restored {
-        events: head.position,
-        time_ms: head.time_ms,
-        sessions: head.sessions,
-        left_out: source.position() - last,
-        may_lack_writes,
-        unread_log: None,
-    };
+    (restored.events, restored.time_ms) = (head.position, head.time_ms);
+    restored.sessions = head.sessions;
+    restored.left_out = source.position() - last;
+    restored.unread = std::mem::take(&mut later.unread);
+    let first = first_event(source, node, &options, &identity, &restored)?;
+    restored.replaces = !first.line.is_empty();
+    let mut events = vec![Payload::ClusterRestored(first)];
+    events.extend(later.events(&state, &mut restored)?);
     let founding = Founding {
-        id: node.id,
+        id: identity.node_id,
         address: NodeAddress {
-            incarnation: identity.incarnation,
+            incarnation: identity.incarnation.clone(),
             ..node.address.clone()
         },
         machine_version: node.machine_version,
-        commands: first_commands(source, options, &state, &mut restored)?,
+        random: uuid::Uuid::new_v4().as_u64_pair().1,
+        commands: first_commands(&options, &state)?,
     };
     let log = LogStore::open(&node.dir)?;
-    founding.write(&state, &log, |step| on_step(step, &state))?;
+    founding.write(&state, &log, |step| {
+        if step == Step::Founded {
+            append(&state, identity.node_id, std::mem::take(&mut events))?;
+            state.history()?;
+        }
+        on_step(step, &state)
+    })?;
     Identity::finish_restore(&node.dir)?;
     Ok(restored)
 }
@@ -157,32 +174,97 @@ fn load(source: &Source, last: u64, state: &StateStore, on_step: OnStep<'_>) -> 
     Ok(())
 }
 
-/// The first commands of the restored cluster: say that it was restored, repeat later removals, and remove pools.
-fn first_commands(
-    source: &Source,
-    options: RestoreOptions,
-    state: &StateStore,
-    restored: &mut Restored,
-) -> io::Result<Vec<Body>> {
-    let mut commands = vec![Body::RestoreCluster(RestoreCluster {
-        source: source.cluster_id().to_owned(),
-        left_out: restored.left_out,
-    })];
-    if options.until.is_some() {
-        let removals = LaterRemovals::find(source, restored.events)?;
-        restored.unread_log = removals.unread_log;
-        for name in removals.subjects {
-            // The subject may be newer than the restored events.
-            if state.rows().subject(&name).map_err(rows_error)?.is_some() {
-                commands.push(Body::EraseSubject(EraseSubject { name }));
+/// Apply the entries of the Raft log that no node had applied, up to a moment. Returns whether acknowledged writes
+/// before this moment may be missing.
+fn apply_log(nodes: &StoppedNodes, until: Option<Moment>, state: &StateStore) -> io::Result<bool> {
+    let until_ms = match until {
+        None => u64::MAX,
+        Some(Moment::TimeMs(time_ms)) if state.head().position == nodes.position() => time_ms,
+        Some(_) => return Ok(false),
+    };
+    let has_majority = match nodes.has_majority() {
+        // An earlier moment is the way to restore directories whose logs cannot be read.
+        Err(_) if until.is_some() => return Ok(true),
+        result => result?,
+    };
+    let mut is_over = false;
+    nodes.visit_log(|mut entries| {
+        entries.retain(|entry| {
+            if let EntryPayload::Proposal(proposal) = &entry.payload {
+                is_over |= proposal.time_ms > until_ms;
             }
+            !is_over
+        });
+        match entries.is_empty() {
+            true => Ok(()),
+            false => state.apply(entries).map(drop),
         }
-        let users = removals.users.into_iter();
-        commands.extend(users.map(|name| Body::RemoveUser(RemoveUser { name })));
+    })?;
+    // Later entries prove nothing: they may be those of a leader that was cut off.
+    Ok(!has_majority)
+}
+
+/// The event that begins the new history.
+fn first_event(
+    source: &Source,
+    node: &FirstNode,
+    options: &RestoreOptions,
+    identity: &Identity,
+    restored: &Restored,
+) -> io::Result<stored::ClusterRestored> {
+    let mut event = stored::ClusterRestored {
+        source: source.cluster_id().to_owned(),
+        position: restored.events,
+        left_out: restored.left_out,
+        incarnation: identity.incarnation.clone(),
+        ..Default::default()
+    };
+    if !options.is_copy
+        && node.cluster_id == source.cluster_id()
+        && let Some(old) = source.history()?
+    {
+        // The clock only orders restores that know nothing of each other.
+        let known = old.rank.max(source.highest_rank());
+        (event.line, event.rank) = (old.line, now_ms().max(known.saturating_add(1)));
     }
-    if options.without_pools {
-        let pools = state.with_view(|view| view.list_pools())?.into_iter();
-        commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
+    Ok(event)
+}
+
+/// Add events to the last applied entry. No command could give a user two tokens with the ends that they had.
+fn append(state: &StateStore, node: u64, payloads: Vec<Payload>) -> io::Result<()> {
+    let head = state.head();
+    let entry = head.applied.unwrap_or_default();
+    let revision = state.rows().head().map_err(rows_error)?.revision;
+    let mut hash = head.chain_head;
+    let events = payloads.into_iter().zip(1..).map(|(payload, number)| {
+        let event = Event {
+            position: head.position + number,
+            session_id: String::new(),
+            revision: revision + number,
+            raft_index: entry.index,
+            raft_term: entry.term,
+            time_ms: head.time_ms,
+            principal: Default::default(),
+            cause: Cause {
+                node,
+                ..Cause::default()
+            },
+            answer: None,
+            payload,
+        };
+        let stored = StoredEvent::new(event.position, snakepit_proto::events::encode(event), &hash);
+        hash = stored.hash;
+        stored
+    });
+    state.load(events.collect())
+}
+
+/// The first commands of the restored cluster.
+fn first_commands(options: &RestoreOptions, state: &StateStore) -> io::Result<Vec<Body>> {
+    if !options.without_pools {
+        return Ok(Vec::new());
     }
-    Ok(commands)
+    let pools = state.with_view(|view| view.list_pools())?.into_iter();
+    let commands = pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name }));
+    Ok(commands.collect())
 }

@@ -7,6 +7,7 @@ use snakepit_machine::Event;
 use super::StoppedNodes;
 use crate::backup::Backup;
 use crate::error::invalid_input;
+use crate::history::History;
 use crate::replay;
 use crate::state_store::events::READ_BYTES;
 use crate::state_store::past::{continues, last_at};
@@ -35,6 +36,37 @@ impl Source {
         match self {
             Self::Backup(backup) => &backup.manifest().cluster_id,
             Self::Nodes(nodes) => nodes.cluster_id(),
+        }
+    }
+
+    /// The history of the events; `None` if there are none.
+    ///
+    /// # Errors
+    ///
+    /// If an event cannot be read.
+    pub fn history(&self) -> io::Result<Option<History>> {
+        match self {
+            Self::Backup(backup) => backup.history().map(Some),
+            Self::Nodes(nodes) => nodes.history(),
+        }
+    }
+
+    /// Addresses of the old nodes for clients, as far as they are known.
+    pub fn client_addresses(&self) -> Vec<String> {
+        match self {
+            Self::Backup(backup) => backup.manifest().nodes.clone(),
+            Self::Nodes(nodes) => nodes.client_addresses().into_iter().collect(),
+        }
+    }
+
+    /// The highest rank of all histories that the source has heard of.
+    pub(super) fn highest_rank(&self) -> u64 {
+        match self {
+            Self::Backup(backup) => {
+                let histories = backup.folder().histories();
+                histories.map(|history| history.rank).max().unwrap_or(0)
+            }
+            Self::Nodes(nodes) => nodes.replaced_by(),
         }
     }
 

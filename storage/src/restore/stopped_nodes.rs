@@ -10,14 +10,15 @@ use crate::codec::{self, meta};
 use crate::error::{damaged, invalid_input};
 use crate::fold::check_version;
 use crate::head::StateSummary;
+use crate::history::History;
 use crate::identity::{DataDir, DataLock, FIRST_FORMAT_VERSION, Identity};
 use crate::log_store::StoppedLog;
 use crate::records::{AppliedState, ApplyEntry, EntryId, EntryPayload, LogEntry, MembershipRecord};
 use crate::segment::SegmentFolder;
 use crate::state_store::StateStore;
 use crate::state_store::db::StateDb;
-use crate::state_store::events;
 use crate::state_store::generation::Generation;
+use crate::state_store::{events, history};
 use crate::stored_event::StoredEvent;
 
 /// The data directories of stopped nodes. While they are open, no node can start with them.
@@ -49,7 +50,7 @@ impl StoppedNode {
         let identity = Identity::read_any(dir)?.ok_or_else(not_found)?;
         let lock = DataLock::acquire(dir)?;
         let generation = Generation::read(&data.state())?.ok_or_else(not_found)?;
-        let segments = Arc::new(SegmentFolder::open_read_only(&data.archive())?);
+        let segments = Arc::new(SegmentFolder::open_read_only(&data.archive()));
         let db = StateDb::open_read_only(&generation.path(&data.state()), segments)?;
         let applied = match db.meta(meta::APPLIED_KEY)? {
             None => AppliedState::default(),
@@ -67,6 +68,11 @@ impl StoppedNode {
             db,
             _lock: lock,
         })
+    }
+
+    /// `None` if the node has no events, or lacks some.
+    fn history(&self) -> Option<History> {
+        history::read(&self.db, self.summary.chain.position).ok()?
     }
 
     /// The log, and the last entry that the node has.
@@ -135,7 +141,40 @@ impl StoppedNodes {
                 )));
             }
         }
+        let with_history = nodes
+            .iter()
+            .filter_map(|node| Some((node, node.history()?)));
+        let with_history: Vec<_> = with_history.collect();
+        for [(first, one), (second, other)] in with_history.array_windows() {
+            if one.id() != other.id() {
+                return Err(invalid_input(format_args!(
+                    "{} and {} have different histories, {} and {}, because the cluster was restored or founded again; \
+                     hint: name only the directories of one of them",
+                    first.dir.display(),
+                    second.dir.display(),
+                    one.id(),
+                    other.id()
+                )));
+            }
+        }
         Ok(Self { nodes })
+    }
+
+    /// Their history; `None` if they have no events.
+    pub(super) fn history(&self) -> io::Result<Option<History>> {
+        if let Some(history) = self.nodes.iter().rev().find_map(StoppedNode::history) {
+            return Ok(Some(history));
+        }
+        History::of(self.position(), |position| {
+            let missing = || damaged(format_args!("event {position} is missing"));
+            self.events(position, 1, 0)?.pop().ok_or_else(missing)
+        })
+    }
+
+    /// The highest rank of a restored cluster that has stopped one of them.
+    pub(super) fn replaced_by(&self) -> u64 {
+        let ranks = self.nodes.iter().map(|node| node.identity.replaced_by);
+        ranks.max().unwrap_or(0)
     }
 
     /// The node with the latest state.
@@ -153,10 +192,22 @@ impl StoppedNodes {
         self.latest().summary.chain.position
     }
 
+    /// Whether none of them has received anything from a cluster.
+    pub fn are_empty(&self) -> bool {
+        let is_empty = |node: &StoppedNode| node.log().is_ok_and(|(_, last)| last.is_none());
+        self.nodes.iter().all(is_empty)
+    }
+
     /// Addresses of the nodes for clients.
     pub fn client_addresses(&self) -> BTreeSet<String> {
-        let nodes = self.latest().summary.applied.membership.nodes.values();
-        nodes.map(|node| node.client.clone()).collect()
+        let summary = &self.latest().summary;
+        let members = summary.applied.membership.nodes.values();
+        let moved = summary.nodes.iter().flat_map(|row| row.nodes.values());
+        let moved = moved.map(|node| node.client.clone());
+        members
+            .map(|node| node.client.clone())
+            .chain(moved)
+            .collect()
     }
 
     /// Read events from the latest state. If their segment is only on other nodes, read them there.

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use super::SegmentId;
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
 use crate::error::{damaged, file_error};
@@ -42,6 +43,13 @@ impl SegmentFile {
     /// Positions of its first and its last event.
     pub(crate) fn range(&self) -> (u64, u64) {
         (self.index.first, self.index.last)
+    }
+
+    pub(crate) fn id(&self) -> SegmentId {
+        let Index {
+            first, last, hash, ..
+        } = self.index;
+        SegmentId { first, last, hash }
     }
 
     /// Chain hash before the first event, and chain hash of the last event.

@@ -1,16 +1,21 @@
-//! The folder that contains a node's segment files.
+//! The folder that contains a node's segment files. Other nodes may use it too, also those of other histories.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+use snakepit_machine::SegmentRow;
+
 use super::SegmentFile;
-use crate::error::file_error;
-use crate::identity::make_dir;
-use crate::sync::{lock, read, write};
+use crate::error::{damaged, file_error};
+use crate::history::History;
+use crate::identity::{make_dir, sync_dir};
+use crate::sync::lock;
 
 const OPEN_MAX: usize = 32;
 
@@ -19,13 +24,32 @@ const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 const SUFFIX: &str = ".segment";
 
+/// Identifies the events of a segment. Positions are not enough, because other histories have the same ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SegmentId {
+    pub first: u64,
+    pub last: u64,
+    /// Chain hash of the last event.
+    pub hash: [u8; 32],
+}
+
+impl From<&SegmentRow> for SegmentId {
+    fn from(row: &SegmentRow) -> Self {
+        Self {
+            first: row.first,
+            last: row.last,
+            hash: row.hash.as_slice().try_into().unwrap_or_default(),
+        }
+    }
+}
+
 /// The segment files of a node. The log names most of them. An interrupted archiving may leave others, with events that
 /// are in another segment too.
 #[derive(Debug)]
 pub(crate) struct SegmentFolder {
     dir: PathBuf,
-    /// First and last position of each complete file.
-    ranges: RwLock<BTreeSet<(u64, u64)>>,
+    /// The files that had these events when they were last opened.
+    found: Mutex<BTreeMap<SegmentId, PathBuf>>,
     /// The most recently used segments, the latest last.
     open_files: Mutex<VecDeque<Arc<SegmentFile>>>,
 }
@@ -33,26 +57,21 @@ pub(crate) struct SegmentFolder {
 impl SegmentFolder {
     /// Open the folder, which may not exist yet, and delete old unfinished files.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        let this = Self::open_read_only(dir)?;
         for path in files(dir)? {
             if path.extension().is_some_and(|extension| extension == "tmp") && is_old(&path) {
                 fs::remove_file(&path).map_err(file_error("remove", &path))?;
             }
         }
-        Ok(this)
+        Ok(Self::open_read_only(dir))
     }
 
     /// Open the folder without changing anything in it.
-    pub(crate) fn open_read_only(dir: &Path) -> io::Result<Self> {
-        let ranges = files(dir)?
-            .iter()
-            .filter_map(|path| parse_range(path))
-            .collect();
-        Ok(Self {
+    pub(crate) fn open_read_only(dir: &Path) -> Self {
+        Self {
             dir: dir.to_owned(),
-            ranges: RwLock::new(ranges),
+            found: Mutex::default(),
             open_files: Mutex::default(),
-        })
+        }
     }
 
     /// Path of the folder, which is created if necessary.
@@ -61,18 +80,31 @@ impl SegmentFolder {
         Ok(&self.dir)
     }
 
-    pub(crate) fn path(&self, first: u64, last: u64) -> PathBuf {
-        self.dir
-            .join(format!("events-{first:020}-{last:020}{SUFFIX}"))
+    /// The usual path of a segment, which all releases know, and the one for the case that another history has taken it.
+    fn paths(&self, id: SegmentId) -> [PathBuf; 2] {
+        let stem = format!("events-{:020}-{:020}", id.first, id.last);
+        let own = format!("{stem}-{}{SUFFIX}", History::id_of(&id.hash));
+        [self.dir.join(stem + SUFFIX), self.dir.join(own)]
     }
 
-    pub(crate) fn has(&self, first: u64, last: u64) -> bool {
-        read(&self.ranges).contains(&(first, last))
-    }
-
-    /// First and last position of each complete file.
-    pub(crate) fn ranges(&self) -> Vec<(u64, u64)> {
-        read(&self.ranges).iter().copied().collect()
+    /// The file of a segment. If none has its events, this is a file that may have had them before it was damaged.
+    pub(crate) fn find(&self, id: SegmentId) -> Option<PathBuf> {
+        let known = lock(&self.found).get(&id).cloned();
+        if let Some(path) = known.filter(|path| path.exists()) {
+            return Some(path);
+        }
+        let [usual, own] = self.paths(id);
+        if own.exists() {
+            return Some(own);
+        }
+        match SegmentFile::open(&usual) {
+            Ok(file) if file.id() == id => {
+                lock(&self.found).insert(id, usual.clone());
+                Some(usual)
+            }
+            Ok(_) => None,
+            Err(error) => (error.kind() != ErrorKind::NotFound).then_some(usual),
+        }
     }
 
     /// Whether the folder is a link, so that other nodes may use the same files.
@@ -81,20 +113,16 @@ impl SegmentFolder {
     }
 
     /// The file with exactly these events, if it exists.
-    pub(crate) fn get(&self, first: u64, last: u64) -> io::Result<Option<Arc<SegmentFile>>> {
-        if !self.has(first, last) {
-            return Ok(None);
-        }
+    pub(crate) fn get(&self, id: SegmentId) -> io::Result<Option<Arc<SegmentFile>>> {
         let mut open_files = lock(&self.open_files);
-        if let Some(index) = open_files
-            .iter()
-            .position(|segment| segment.range() == (first, last))
-            && let Some(segment) = open_files.remove(index)
-        {
-            open_files.push_back(segment.clone());
-            return Ok(Some(segment));
-        }
-        let segment = Arc::new(self.open_file(first, last)?);
+        let index = open_files.iter().position(|segment| segment.id() == id);
+        let segment = match index.and_then(|index| open_files.remove(index)) {
+            Some(segment) => segment,
+            None => match self.open_file(id)? {
+                Some(segment) => Arc::new(segment),
+                None => return Ok(None),
+            },
+        };
         if open_files.len() >= OPEN_MAX {
             open_files.pop_front();
         }
@@ -103,48 +131,79 @@ impl SegmentFolder {
     }
 
     /// Open a file again, so that its index is checked too.
-    pub(crate) fn open_file(&self, first: u64, last: u64) -> io::Result<SegmentFile> {
-        let path = self.path(first, last);
+    pub(crate) fn open_file(&self, id: SegmentId) -> io::Result<Option<SegmentFile>> {
+        lock(&self.found).remove(&id);
+        let Some(path) = self.find(id) else {
+            return Ok(None);
+        };
         let segment = SegmentFile::open(&path)?;
-        if segment.range() != (first, last) {
-            return Err(crate::error::damaged(format_args!(
+        if segment.id() != id {
+            return Err(damaged(format_args!(
                 "{} contains other events than its name says",
                 path.display()
             )));
         }
-        Ok(segment)
+        Ok(Some(segment))
     }
 
-    /// Register a new or replaced file, so that it is used for reading.
-    pub(crate) fn add(&self, first: u64, last: u64) {
-        lock(&self.open_files).retain(|segment| segment.range() != (first, last));
-        write(&self.ranges).insert((first, last));
-    }
-
-    /// Give a damaged file a second name, for analysis. Its first name stays until another file replaces it.
-    pub(crate) fn keep_damaged(&self, first: u64, last: u64) -> io::Result<()> {
-        let path = self.path(first, last);
-        let kept = path.with_extension("damaged");
-        if let Err(error) = fs::remove_file(&kept)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(file_error("remove", &kept)(error));
+    /// Give a complete file its name. It replaces a damaged file of the same segment, but never one of another history.
+    pub(crate) fn insert(&self, complete: &Path, id: SegmentId) -> io::Result<()> {
+        let [usual, own] = self.paths(id);
+        let is_ours = || match SegmentFile::open(&usual) {
+            Ok(file) => file.id() == id,
+            Err(_) => !self.may_be_shared(),
+        };
+        if own.exists() || !rename_if_free(complete, &usual)? {
+            let path = if !own.exists() && is_ours() {
+                &usual
+            } else {
+                &own
+            };
+            keep_damaged(path, complete);
+            fs::rename(complete, path).map_err(file_error("rename", complete))?;
         }
-        fs::hard_link(&path, &kept).map_err(file_error("link", &path))
+        lock(&self.found).remove(&id);
+        lock(&self.open_files).retain(|segment| segment.id() != id);
+        sync_dir(&self.dir)
     }
 
-    /// Delete a file that is not needed.
-    pub(crate) fn remove(&self, first: u64, last: u64) -> io::Result<()> {
-        write(&self.ranges).remove(&(first, last));
-        let path = self.path(first, last);
-        fs::remove_file(&path).map_err(file_error("remove", &path))
+    /// The complete files, with their first and last positions.
+    pub(crate) fn list(&self) -> io::Result<Vec<(PathBuf, (u64, u64))>> {
+        let with_range = |path: PathBuf| parse_range(&path).map(|range| (path, range));
+        let files = files(&self.dir)?.into_iter();
+        Ok(files.filter_map(with_range).collect())
+    }
+}
+
+/// Rename a file unless the new name exists. Returns whether it did.
+fn rename_if_free(from: &Path, to: &Path) -> io::Result<bool> {
+    let renamed = match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Err(Errno::EXIST) => return Ok(false),
+        // Network file systems lack this flag.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) if to.exists() => return Ok(false),
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => fs::rename(from, to),
+        result => result.map_err(Into::into),
+    };
+    renamed.map(|()| true).map_err(file_error("rename", from))
+}
+
+/// Give a file a second name for analysis, if it differs from the intact one that replaces it.
+fn keep_damaged(path: &Path, intact: &Path) {
+    let digest = |path| crate::file_digest(path).ok();
+    if !path.exists() || digest(path) == digest(intact) {
+        return;
+    }
+    let kept = path.with_extension("damaged");
+    let _ = fs::remove_file(&kept);
+    if let Err(error) = fs::hard_link(path, &kept) {
+        tracing::warn!(%error, path = %path.display(), "a damaged segment cannot be kept for analysis");
     }
 }
 
 fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(file_error("list", dir)(error)),
     };
     entries
@@ -161,9 +220,9 @@ fn is_old(path: &Path) -> bool {
 /// First and last position in the name of a segment file.
 fn parse_range(path: &Path) -> Option<(u64, u64)> {
     let name = path.file_name()?.to_str()?;
-    let (first, last) = name
+    let mut parts = name
         .strip_prefix("events-")?
         .strip_suffix(SUFFIX)?
-        .split_once('-')?;
-    Some((first.parse().ok()?, last.parse().ok()?))
+        .split('-');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }

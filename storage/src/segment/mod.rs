@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! archive/events-<first>-<last>.segment     complete: synced, renamed into place, checked
-//! archive/events-<first>-<last>.segment.…   being written or received; removed when it is old
+//! archive/events-<first>-<last>-<hash>.segment   the same, if a segment of another history has that name
+//! archive/events-<first>.segment.….tmp      being written or received; removed when it is old
 //! ```
 //!
 //! The folder may be a link to another disk. Several nodes may share it, because all of them write the same bytes.
@@ -16,5 +17,5 @@ mod writer;
 mod tests;
 
 pub(crate) use self::file::SegmentFile;
-pub(crate) use self::folder::SegmentFolder;
+pub(crate) use self::folder::{SegmentFolder, SegmentId};
 pub(crate) use self::writer::SegmentWriter;

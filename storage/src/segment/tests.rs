@@ -20,11 +20,10 @@ fn a_segment_returns_its_events() {
         hash = chain(&hash, &event(number));
     }
     assert_eq!(writer.hash(), hash);
-    writer.finish(&folder.path(first, last)).unwrap();
-    assert!(folder.get(first, last).unwrap().is_none());
-    folder.add(first, last);
-    assert!(folder.get(first, last - 1).unwrap().is_none());
-    let file = folder.get(first, last).unwrap().unwrap();
+    writer.finish(&folder).unwrap();
+    let get = |last, hash| folder.get(SegmentId { first, last, hash }).unwrap();
+    assert!(get(last - 1, hash).is_none() && get(last, previous).is_none());
+    let file = get(last, hash).unwrap();
     assert_eq!(
         (file.range(), file.hashes()),
         ((first, last), (previous, hash))
@@ -45,7 +44,7 @@ fn a_segment_returns_its_events() {
     // When the folder is opened again, it contains the segment, and the unfinished file is not deleted.
     let unfinished = SegmentWriter::begin(dir.path(), 5_000, hash).unwrap();
     let reopened = SegmentFolder::open(dir.path()).unwrap();
-    assert!(reopened.has(first, last));
+    assert!(reopened.find(SegmentId { first, last, hash }).is_some());
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     drop(unfinished);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -55,6 +54,10 @@ fn a_segment_returns_its_events() {
 fn a_segment_must_have_events() {
     let dir = tempfile::tempdir().unwrap();
     let writer = SegmentWriter::begin(dir.path(), 1, GENESIS).unwrap();
-    assert!(writer.finish(&dir.path().join("x.segment")).is_err());
+    assert!(
+        writer
+            .finish(&SegmentFolder::open_read_only(dir.path()))
+            .is_err()
+    );
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }

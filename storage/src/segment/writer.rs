@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use super::{SegmentFolder, SegmentId};
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES, Block, Index};
 use crate::codec::stored_event::chain;
 use crate::error::{damaged, file_error};
-use crate::identity::sync_parent;
 
 /// Compression level of blocks, the default of zstd.
 const ZSTD_LEVEL: i32 = 3;
@@ -59,14 +59,16 @@ impl SegmentWriter<TemporaryFile> {
         Self::new(TemporaryFile { path, out }, first, previous)
     }
 
-    /// Write the remaining data, sync the file and rename it to `path`.
-    pub(crate) fn finish(self, path: &Path) -> io::Result<()> {
+    /// Write the remaining data, sync the file and give it its name.
+    pub(crate) fn finish(self, folder: &SegmentFolder) -> io::Result<()> {
+        let Index {
+            first, last, hash, ..
+        } = self.index;
         let mut temporary = self.end()?;
         temporary.flush()?;
         let written = temporary.out.get_ref().sync_all();
         written.map_err(file_error("sync", &temporary.path))?;
-        fs::rename(&temporary.path, path).map_err(file_error("rename", &temporary.path))?;
-        sync_parent(path)
+        folder.insert(&temporary.path, SegmentId { first, last, hash })
     }
 }
 

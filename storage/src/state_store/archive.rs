@@ -11,7 +11,7 @@ use super::db::StateDb;
 use super::{StateStore, columns, events};
 use crate::codec::{keys, stored_event};
 use crate::error::{damaged, invalid_input, rocksdb_error};
-use crate::segment::{SegmentFile, SegmentWriter};
+use crate::segment::{SegmentFile, SegmentId, SegmentWriter};
 use crate::tree::{Frontier, Hash, leaf_hash, peaks};
 
 /// Maximum number of events in a segment.
@@ -55,19 +55,18 @@ impl StateStore {
                 "events {first} to {last} cannot be a segment: the log has {position} events, and a segment has 1 to {SEGMENT_EVENTS_MAX}"
             )));
         }
-        if db.segments().has(first, last) {
-            match hash_stored_segment(&db, first, last) {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) =>
-                {
-                    tracing::error!(%error, first, last, "a segment is damaged; it is written again");
-                    keep_damaged(&db, first, last);
-                }
-                result => return result,
+        // The events of this node decide what the file must contain, whatever its name promises.
+        let hash = events::hash_at(&db, last)?;
+        let id = SegmentId { first, last, hash };
+        match hash_stored_segment(&db, id) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                tracing::error!(%error, first, last, "a segment is damaged; it is written again");
             }
+            result => return result,
         }
         write_segment(&db, first, last)?;
-        hash_stored_segment(&db, first, last)
+        hash_stored_segment(&db, id)
     }
 
     /// All archived segments, in the order of their events.
@@ -81,11 +80,16 @@ impl StateStore {
         if contains_any(&db, segment.first, segment.last)? {
             return Ok(SegmentStanding::Held);
         }
-        Ok(if db.segments().has(segment.first, segment.last) {
+        Ok(if db.segments().find(segment.into()).is_some() {
             SegmentStanding::Moved
         } else {
             SegmentStanding::Missing
         })
+    }
+
+    /// Whether the state still contains events of this range, so that their segment can be written.
+    pub fn holds(&self, first: u64, last: u64) -> bool {
+        contains_any(&self.db(), first, last).unwrap_or(false)
     }
 
     /// Delete the events of an archived segment from the state. First the segment file is compared with the log; if
@@ -113,10 +117,8 @@ impl StateStore {
             if self.standing(&segment)? != SegmentStanding::Moved {
                 continue;
             }
-            let result = db
-                .segments()
-                .open_file(segment.first, segment.last)
-                .and_then(|file| compare_with_log(&hash_segment(&db, &file)?, &segment));
+            let result = hash_stored_segment(&db, (&segment).into())
+                .and_then(|stored| compare_with_log(&stored, &segment));
             match result {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) =>
@@ -134,19 +136,18 @@ impl StateStore {
     /// The file of a segment, for sending it to another node. Returns `None` if this node does not have it.
     pub fn segment_file(&self, first: u64, last: u64) -> Option<PathBuf> {
         let db = self.db();
-        let segments = db.segments();
-        segments
-            .has(first, last)
-            .then(|| segments.path(first, last))
+        let hash = match events::logged_segment(&db, first).ok()? {
+            Some(row) => SegmentId::from(&row).hash,
+            None => events::hash_at(&db, last).ok()?,
+        };
+        db.segments().find(SegmentId { first, last, hash })
     }
 
     /// Path of a new file for receiving a segment, in the folder of the segments.
     pub fn receive_segment(&self, first: u64, last: u64) -> io::Result<PathBuf> {
-        let db = self.db();
-        db.segments().dir()?;
         let unique = uuid::Uuid::now_v7().simple();
-        let path = db.segments().path(first, last);
-        Ok(path.with_extension(format!("segment.{unique}.tmp")))
+        let name = format!("events-{first:020}-{last:020}.segment.{unique}.tmp");
+        Ok(self.db().segments().dir()?.join(name))
     }
 
     /// Move a received file to its final path if it matches the log. Otherwise delete it.
@@ -168,14 +169,7 @@ impl StateStore {
             std::fs::remove_file(received)?;
             return Err(error);
         }
-        let (segments, first, last) = (db.segments(), segment.first, segment.last);
-        if segments.has(first, last) {
-            keep_damaged(&db, first, last);
-        }
-        std::fs::rename(received, segments.path(first, last))?;
-        crate::identity::sync_dir(segments.dir()?)?;
-        segments.add(first, last);
-        Ok(())
+        db.segments().insert(received, segment.into())
     }
 }
 
@@ -190,16 +184,7 @@ fn write_segment(db: &StateDb, first: u64, last: u64) -> io::Result<()> {
             "events {first} to {last} do not match the hash chain"
         )));
     }
-    writer.finish(&segments.path(first, last))?;
-    segments.add(first, last);
-    Ok(())
-}
-
-/// Keep a damaged file for analysis before another one replaces it.
-fn keep_damaged(db: &StateDb, first: u64, last: u64) {
-    if let Err(error) = db.segments().keep_damaged(first, last) {
-        tracing::warn!(%error, first, last, "a damaged segment cannot be kept for analysis");
-    }
+    writer.finish(segments)
 }
 
 /// Delete the segment files that an interrupted archiving left, if the log has a segment with the same events. The log
@@ -209,17 +194,26 @@ pub(super) fn delete_leftovers(db: &StateDb) -> io::Result<()> {
     if segments.may_be_shared() {
         return Ok(());
     }
-    for (first, last) in segments.ranges() {
+    for (path, (first, last)) in segments.list()? {
         if let Some(row) = events::logged_segment(db, first)?
             && (row.first, row.last) != (first, last)
+            && is_of_this_history(db, &path)
         {
-            match segments.remove(first, last) {
+            match std::fs::remove_file(&path) {
                 Ok(()) => tracing::info!(first, last, "deleted an unfinished segment"),
                 Err(error) => tracing::warn!(%error, "an unfinished segment cannot be deleted"),
             }
         }
     }
     Ok(())
+}
+
+/// Whether the log has the events of a file. A restore into the directory of an old node may have left others.
+fn is_of_this_history(db: &StateDb, path: &std::path::Path) -> bool {
+    SegmentFile::open(path).is_ok_and(|file| {
+        let id = file.id();
+        events::hash_at(db, id.last).is_ok_and(|hash| hash == id.hash)
+    })
 }
 
 fn compare_with_log(actual: &ArchivedSegment, logged: &SegmentRow) -> io::Result<()> {
@@ -236,12 +230,12 @@ fn compare_with_log(actual: &ArchivedSegment, logged: &SegmentRow) -> io::Result
 }
 
 /// Read the file of a segment and compute its hashes.
-fn hash_stored_segment(db: &StateDb, first: u64, last: u64) -> io::Result<ArchivedSegment> {
-    match db.segments().get(first, last)? {
+fn hash_stored_segment(db: &StateDb, id: SegmentId) -> io::Result<ArchivedSegment> {
+    let SegmentId { first, last, .. } = id;
+    let missing = || format!("the segment of events {first} to {last} is missing");
+    match db.segments().open_file(id)? {
         Some(file) => hash_segment(db, &file),
-        None => Err(damaged(format_args!(
-            "the segment of events {first} to {last} is missing"
-        ))),
+        None => Err(io::Error::new(ErrorKind::NotFound, missing())),
     }
 }
 

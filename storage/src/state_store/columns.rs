@@ -143,7 +143,7 @@ mod tests {
         db.put_cf(column, meta::FORMAT_KEY, [meta::FORMAT - 1])
             .unwrap();
         drop(db);
-        let segments = SegmentFolder::open_read_only(&dir.path().join("archive")).unwrap();
+        let segments = SegmentFolder::open_read_only(&dir.path().join("archive"));
         let error = StateDb::open_read_only(dir.path(), segments.into())
             .err()
             .unwrap();

@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn large_sessions_end_in_several_sweeps() {
         let dir = tempfile::tempdir().unwrap();
-        let segments = SegmentFolder::open_read_only(&dir.path().join("archive")).unwrap();
+        let segments = SegmentFolder::open_read_only(&dir.path().join("archive"));
         let db = StateDb::open(&dir.path().join("db"), segments.into()).unwrap();
         let sessions = ["a", "b", "c"].map(String::from);
         let mut batch = WriteBatch::default();

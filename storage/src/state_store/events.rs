@@ -258,7 +258,7 @@ fn archived_at(db: &StateDb, position: u64) -> io::Result<Option<Arc<SegmentFile
         return Ok(None);
     }
     if let Some(row) = logged_segment(db, position)?
-        && let Some(segment) = db.segments().get(row.first, row.last)?
+        && let Some(segment) = db.segments().get((&row).into())?
     {
         return Ok(Some(segment));
     }

@@ -12,6 +12,7 @@ mod digest;
 mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
+pub(crate) mod history;
 pub(crate) mod past;
 mod rows;
 mod scrub;
@@ -21,9 +22,10 @@ mod view;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use snakepit_machine::{NodesRow, Outcome};
+use snakepit_proto::history::HistoryRank;
 
 use self::apply::ApplyContext;
 use self::configs::SessionConfigs;
@@ -31,6 +33,7 @@ use self::db::StateDb;
 use self::generation::Generation;
 use crate::fold;
 use crate::head::{Head, StateSummary};
+use crate::history::History;
 use crate::identity::{DataDir, DataLock};
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
 use crate::segment::SegmentFolder;
@@ -59,13 +62,14 @@ pub(crate) struct Shared {
     db: RwLock<Arc<StateDb>>,
     summary: RwLock<Arc<StateSummary>>,
     configs: SessionConfigs,
+    history: OnceLock<History>,
     /// Locked while entries are applied or a generation is replaced.
     apply: Mutex<ApplyContext>,
     /// Locked while a snapshot is built or installed, and before `apply` if both are needed; `None` if the store is
     /// read-only.
     snapshots: Mutex<Option<Snapshots>>,
     /// Lock of the data directory, if the store is read-only. Otherwise the node has this lock.
-    _lock: Option<DataLock>,
+    read_only_lock: Option<DataLock>,
 }
 
 pub(crate) struct Snapshots {
@@ -107,7 +111,7 @@ impl StateStore {
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         };
         let data_lock = DataLock::acquire(data.root())?;
-        let segments = Arc::new(SegmentFolder::open_read_only(&data.archive())?);
+        let segments = Arc::new(SegmentFolder::open_read_only(&data.archive()));
         let db = StateDb::open_read_only(&generation.path(&data.state()), segments)?;
         Self::from_parts(data, db, None, Some(data_lock))
     }
@@ -126,9 +130,10 @@ impl StateStore {
                 db: RwLock::new(Arc::new(db)),
                 summary: RwLock::new(Arc::new(summary)),
                 configs: SessionConfigs::default(),
+                history: OnceLock::new(),
                 apply: Mutex::default(),
                 snapshots: Mutex::new(snapshots),
-                _lock: data_lock,
+                read_only_lock: data_lock,
             }),
         })
     }
@@ -200,6 +205,10 @@ impl StateStorage for StateStore {
 
     fn nodes(&self) -> Option<Arc<NodesRow>> {
         self.summary().nodes.clone()
+    }
+
+    fn history_rank(&self) -> Option<HistoryRank> {
+        self.history().ok()?.map(History::ranked)
     }
 
     fn due(&self, now_ms: u64, limit: usize) -> io::Result<(Vec<String>, Vec<String>)> {

@@ -15,6 +15,8 @@ fn an_identity_is_created_once() {
     assert_eq!(
         reopened,
         Identity {
+            configured_id: 0,
+            replaced_by: 0,
             starts: 2,
             ..created.clone()
         }

@@ -95,7 +95,7 @@ fn a_restored_node_has_all_writes_of_killed_nodes() {
                 sessions: 3,
                 left_out: 0,
                 may_lack_writes: false,
-                unread_log: None,
+                ..Restored::default()
             }
         );
         let state = StateStore::open(dir.path()).unwrap();
@@ -226,17 +226,17 @@ fn a_restore_to_an_earlier_moment_undoes_no_removal() {
         let options = RestoreOptions {
             until: Some(until),
             without_pools: true,
+            ..RestoreOptions::default()
         };
         let restored = restore_all(&source, dir.path(), options);
         assert_eq!((restored.events, restored.left_out), (5, 4));
         assert_eq!((restored.time_ms, restored.sessions), (1_000, 0));
         let state = StateStore::open(dir.path()).unwrap();
         let rows = state.rows();
-        for name in ["ada", "bo"] {
+        for name in ["ada", "bo", "new"] {
             let subject = rows.subject(name).unwrap().unwrap();
             assert_ne!(subject.erased_ms, 0, "{name}");
         }
-        assert!(rows.subject("new").unwrap().is_none());
         let users = rows.users().unwrap();
         assert_eq!(users.keys().collect::<Vec<_>>(), ["ben"]);
         assert!(rows.pool("p").unwrap().is_none());

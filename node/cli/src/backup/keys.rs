@@ -1,16 +1,20 @@
 //! Copies the keys of a node on this machine. They are not in the log, because it must be possible to destroy them.
 
-use std::fs;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use snakepit_client::{Client, Subject};
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_node::keys::{KeyId, KeyStore};
-use snakepit_storage::Identity;
+use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 
+use super::key_copies::{KeyCopies, Owner};
+use super::source::Source;
+use crate::output::counted;
 use crate::{CliError, Result, failed, note};
 
 /// The settings file of the packaged service.
@@ -35,68 +39,133 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
 
 /// Copy the keys of all subjects and the signing key, and destroy the copies for erased subjects. Returns the number of
 /// subjects that have a key.
-pub(super) async fn copy(
-    client: &Client,
-    cluster_id: &str,
-    settings: &Settings,
-    folder: &Path,
-) -> Result<usize> {
-    let data_dir = &settings.node.data_dir;
+pub(super) async fn copy(source: &Source, settings: &Settings, folder: &Path) -> Result<usize> {
+    let (data_dir, cluster_id) = (&settings.node.data_dir, &source.status.cluster_id);
     let identity = Identity::read(data_dir).map_err(CliError::failed)?;
-    if identity.is_none_or(|identity| identity.cluster_id != cluster_id) {
+    if identity.is_none_or(|identity| identity.cluster_id != *cluster_id) {
         return Err(failed!(
             "{} is not the data directory of a node of cluster {cluster_id}",
             data_dir.display()
         )
         .hint("name the settings file of such a node with --config"));
     }
-    let copies = KeyStore::at(folder.to_owned()).map_err(CliError::file("open", folder))?;
+    let history = source.history();
     let deadline = Instant::now() + KEY_TIMEOUT;
     loop {
-        let subjects = client.list_subjects().await?;
-        let mut missing = None;
+        let subjects = source.client.list_subjects().await?;
+        let copies = KeyCopies::create(folder).map_err(CliError::file("open", folder))?;
+        // One subject must not keep the others from being copied or destroyed.
+        let (mut missing, mut failure) = (None, None);
         for subject in &subjects {
-            if !update(&copies, data_dir, subject)? {
-                missing = Some(&subject.name);
+            match update(&copies, data_dir, subject, &history) {
+                Ok(true) => {}
+                Ok(false) => missing = Some(&subject.name),
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
-        match missing {
-            None => {
+        let strangers = erase_namesakes(&copies, &subjects, &history);
+        let strangers = strangers.map_err(CliError::file("destroy a key in", folder))?;
+        copies.sync().map_err(CliError::file("write to", folder))?;
+        match (failure, missing) {
+            (Some(failure), _) => return Err(failure),
+            (None, None) => {
+                warn_about(&strangers, folder);
                 copy_signing_key(&settings.audit.signing_key, folder)?;
                 return Ok(subjects
                     .iter()
                     .filter(|subject| subject.erased_ms == 0)
                     .count());
             }
-            Some(name) if Instant::now() >= deadline => {
+            (None, Some(name)) if Instant::now() >= deadline => {
                 return Err(failed!("the node has no key of subject {name}").hint(
                     "start the other nodes; if no node has the key, erase the subject, because its values are lost",
                 ));
             }
-            Some(_) => sleep(RETRY_AFTER).await,
+            (None, Some(_)) => sleep(RETRY_AFTER).await,
         }
     }
 }
 
 /// Copy the key of a subject, or destroy the copy if the subject was erased. Returns false if the node does not have the
 /// key.
-fn update(copies: &KeyStore, data_dir: &Path, subject: &Subject) -> Result<bool> {
-    let id: KeyId = subject.key_id.parse().map_err(CliError::failed)?;
-    let cannot = |error| {
-        failed!(
-            "the key of subject {} cannot be copied: {error}",
-            subject.name
-        )
-    };
+fn update(
+    copies: &KeyCopies,
+    data_dir: &Path,
+    subject: &Subject,
+    history: &History,
+) -> Result<bool> {
+    let (id, name): (KeyId, _) = (
+        subject.key_id.parse().map_err(CliError::failed)?,
+        &subject.name,
+    );
+    let cannot = |error| failed!("the key of subject {name} cannot be copied: {error}");
     if subject.erased_ms != 0 {
-        copies.destroy(&id).map_err(cannot)?;
-    } else if copies.get(&id).is_none() {
+        let erased = copies.erase(&id, name, history);
+        erased.map_err(|error| {
+            failed!("the key of the erased subject {name} cannot be destroyed: {error}")
+        })?;
+        return Ok(true);
+    }
+    if let Some(file) = copies.erasure(&id, history) {
+        return Err(
+            failed!("subject {name} was erased, but a restore has brought it back").hint(format!(
+                "erase it again; to keep it instead, delete {}",
+                file.display()
+            )),
+        );
+    }
+    let owner = Owner {
+        subject: name.clone(),
+        founding: history.founding().to_owned(),
+    };
+    copies.set_owner(&id, &owner).map_err(cannot)?;
+    if !copies.has(&id).map_err(cannot)? {
         match KeyStore::read_key(data_dir, &id).map_err(cannot)? {
-            Some(key) => copies.put(key).map_err(cannot)?,
+            Some(key) => copies.put(&key).map_err(cannot)?,
             None => return Ok(false),
-        };
+        }
     }
     Ok(true)
+}
+
+/// A restore may have left out a subject. If one with its name was created again and erased, destroy the earlier key too.
+/// Returns the other keys that belong to no subject of the cluster, as their names or ids.
+fn erase_namesakes(
+    copies: &KeyCopies,
+    subjects: &[Subject],
+    history: &History,
+) -> io::Result<Vec<String>> {
+    let known: BTreeSet<_> = subjects
+        .iter()
+        .map(|subject| subject.key_id.as_str())
+        .collect();
+    let erased = subjects.iter().filter(|subject| subject.erased_ms != 0);
+    let erased: BTreeSet<_> = erased.map(|subject| &subject.name).collect();
+    let mut strangers = Vec::new();
+    for id in copies.ids().filter(|id| !known.contains(id.as_str())) {
+        match copies
+            .owner(id)
+            .filter(|owner| owner.founding == history.founding())
+        {
+            Some(owner) if erased.contains(&owner.subject) => {
+                copies.erase(id, &owner.subject, history)?
+            }
+            Some(owner) => strangers.push(format!("{id} of subject {:?}", owner.subject)),
+            None => strangers.push(id.to_string()),
+        }
+    }
+    Ok(strangers)
+}
+
+fn warn_about(strangers: &[String], folder: &Path) {
+    if let Some(first) = strangers.first() {
+        note!(
+            "warning: {} has {} of no subject of this cluster, such as {first}\n\
+             hint: they open the values of another cluster, or values that a restore has left out; delete them if nobody needs these",
+            folder.display(),
+            counted(strangers.len() as u64, "key")
+        );
+    }
 }
 
 fn copy_signing_key(path: &Path, folder: &Path) -> Result {

@@ -1,17 +1,21 @@
 //! `snakepit backup`: copies the events of a running cluster to a folder, and the keys of its sealed sessions to another.
 
 mod events;
+pub(super) mod key_copies;
 pub(super) mod keys;
+mod list;
+mod source;
 
-use std::path::PathBuf;
-use std::{fs, iter};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, setpriority_process};
 use serde_json::json;
-use snakepit_client::Client;
+use snakepit_storage::backup::Folder;
 
-use crate::output::interrupted;
-use crate::{CliError, Context, Result, failed, note};
+use self::source::Source;
+use crate::output::{interrupted, without_hint};
+use crate::{CliError, Context, Result, failed, note, restore};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -24,12 +28,28 @@ pub(crate) struct Args {
     /// Settings file of a node on this machine, which has the keys [default: /etc/snakepit/node.toml]
     #[arg(long, value_name = "FILE", requires = "keys")]
     config: Option<PathBuf>,
+    /// Reread all earlier files, and repair damaged ones [default: 1 GiB or a seventh of them, in turn]
+    #[arg(long)]
+    reread_all: bool,
+    /// Only list the backups in the folder
+    #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
+    list: bool,
+    /// Only check that the latest backup can be restored, in a temporary directory. With --keys, all keys must be there
+    #[arg(long, conflicts_with = "reread_all")]
+    rehearse: bool,
 }
 
 /// As with `nice`, the processor time is for those with a lower number first.
 const PRIORITY: i32 = 15;
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    if args.list {
+        return list::run(context, &args.dir);
+    }
+    lower_priority();
+    if args.rehearse {
+        return restore::rehearse(context, &args.dir, args.keys.as_deref()).await;
+    }
     tokio::select! {
         result = back_up(context, &args) => result,
         // The unfinished file is deleted when the run is dropped.
@@ -53,26 +73,54 @@ fn lower_priority() {
 }
 
 async fn back_up(context: &Context, args: &Args) -> Result {
-    lower_priority();
     let settings = args
         .keys
         .as_ref()
         .map(|_| keys::settings(args.config.as_deref()));
     let settings = settings.transpose()?;
-    let client = away_from_leader(context.client()?).await?;
-    let cluster_id = client.status().await?.cluster_id;
-    let copied = events::copy(&client, &cluster_id, &args.dir).await?;
+    let folder = Folder::read(&args.dir).map_err(CliError::failed)?;
+    let source = Source::open(context.client()?).await?;
+    let is_first = folder.latest().is_none();
+    if is_first && source.status.backup_position > 0 {
+        let dir = args.dir.display();
+        note!(
+            "warning: {dir} has no backup yet, although the cluster was backed up before\nhint: check that its disk or share is mounted"
+        );
+    }
+    [&args.dir]
+        .into_iter()
+        .chain(&args.keys)
+        .for_each(|dir| warn_without_parent(dir));
+    let copied = events::Run::new(&source, &args.dir, folder)
+        .copy(args.reread_all)
+        .await?;
+    let last = copied.last.position;
     let keys = match (&args.keys, &settings) {
         (Some(folder), Some(settings)) => {
-            Some(keys::copy(&client, &cluster_id, settings, folder).await?)
+            let keys = keys::copy(&source, settings, folder)
+                .await
+                .map_err(|error| CliError {
+                    message: format!(
+                        "the events up to {last} were copied, but not all keys: {}",
+                        error.message
+                    ),
+                    ..error
+                });
+            Some(keys?)
         }
         _ => {
-            keys::warn_without(&client).await?;
+            keys::warn_without(&source.client).await?;
             None
         }
     };
-    let last = copied.last.position;
-    let logged = client.log_backup(last).await;
+    if let Some(reason) = &source.unconfirmed {
+        return Err(CliError::unavailable(format!(
+            "the events up to {last} were copied, but later writes may be missing, because no majority of the nodes responds: {}",
+            without_hint(reason)
+        ))
+        .hint("start the other nodes, and run the command again"));
+    }
+    let logged = source.client.log_backup(last).await;
     if let Err(error) = &logged {
         note!(
             "warning: the backup is complete, but `snakepit cluster status` does not show it: {}",
@@ -91,24 +139,21 @@ async fn back_up(context: &Context, args: &Args) -> Result {
         "last": last,
         "bytes": copied.bytes,
         "keys": keys,
+        "reread": copied.reread,
+        "repaired": copied.repaired,
+        "history": source.history().id(),
         "logged": logged.is_ok(),
     });
     context.done(&sentence, &json)
 }
 
-/// Prefer a node that does not lead, because the leader has the most work.
-async fn away_from_leader(client: Client) -> Result<Client> {
-    let status = client.status().await?;
-    let mut others = status.members;
-    others.retain(|member| member.node_id != status.leader_id);
-    let located = client.locate(others).await.into_iter();
-    let mut usable = located.filter_map(|(_, endpoint)| endpoint.ok());
-    // A connection string without a key allows only its own addresses.
-    match usable.find(|endpoint| client.at(endpoint).is_ok()) {
-        Some(endpoint) => {
-            let endpoints = iter::once(endpoint).chain(client.endpoints());
-            Client::new(endpoints, client.options().clone()).map_err(CliError::from)
-        }
-        None => Ok(client),
+/// A missing parent is the usual sign of a share that is not mounted.
+fn warn_without_parent(dir: &Path) {
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    if let Some(parent) = parent.filter(|parent| !parent.exists()) {
+        let parent = parent.display();
+        note!(
+            "warning: {parent} does not exist, and is created\nhint: check that its disk or share is mounted"
+        );
     }
 }

@@ -11,11 +11,11 @@ use super::record::{self, NodeRecord, Record};
 use super::spawn::{self, Started};
 use super::{ClusterDir, change, settings};
 use crate::arguments::duration;
-use crate::{Context, Result, failed};
+use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Client addresses of the new nodes, which must run with new numbers and empty data directories [default: start
+    /// Client addresses of the new nodes, which must run with empty data directories [default: start
     /// nodes on this machine]
     #[arg(value_name = "HOST:PORT")]
     addresses: Vec<Endpoint>,
@@ -45,7 +45,8 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
             .hint("start the new nodes yourself, and name their client addresses")
     })?;
     let client = record.client(context)?;
-    let nodes = prepare(&layout, args.nodes)?;
+    let highest = client.status().await?.highest_node_id;
+    let nodes = prepare(&layout, args.nodes, highest)?;
     let mut started = Vec::new();
     let members = start(&client, args, &layout, &nodes, &mut started).await;
     if members.is_err() {
@@ -74,9 +75,10 @@ async fn start(
 }
 
 /// Record new nodes, and write their settings.
-fn prepare(layout: &Layout, count: u16) -> Result<Vec<NodeRecord>> {
+fn prepare(layout: &Layout, count: u16, highest_id: u64) -> Result<Vec<NodeRecord>> {
     let _lock = record::lock(layout)?;
     let mut record = Record::load(layout)?;
+    record.skip_ids(highest_id);
     let nodes = (0..count).map(|_| record.add_node());
     let nodes = nodes.collect::<Result<Vec<_>>>()?;
     for node in &nodes {
@@ -94,11 +96,25 @@ async fn propose(client: &Client, args: &Args, endpoints: &[Endpoint]) -> Result
         let member = change::new_member(client, endpoint, deadline).await?;
         members.push(Member {
             voter: !args.no_vote,
+            // The directories of nodes on this machine have their ids in their names.
+            takes_any_id: member.takes_any_id && !args.addresses.is_empty(),
             ..member
         });
     }
-    let ids = members.iter().map(|member| member.node_id).collect();
-    client.change_nodes(members, Vec::new()).await?;
+    let before = client.status().await?.members;
+    let ids = client.change_nodes(members.clone(), Vec::new()).await?;
+    for (new, id) in members.iter().zip(&ids) {
+        if new.node_id != *id {
+            note!("the node at {} gets the id {id}", new.client_address);
+        }
+        let is_old = |old: &&Member| old.peer_address == new.peer_address && old.node_id != *id;
+        for old in before.iter().filter(is_old) {
+            note!(
+                "node {id} has the address of node {}, and replaces it if it is lost",
+                old.node_id
+            );
+        }
+    }
     Ok(ids)
 }
 
@@ -106,6 +122,7 @@ async fn propose(client: &Client, args: &Args, endpoints: &[Endpoint]) -> Result
 async fn finish(context: &Context, client: &Client, args: &Args, ids: &[u64]) -> Result {
     let deadline = Instant::now() + args.wait;
     let members = change::wait(client, ids, &[], deadline).await?;
+    change::warn_if_lost(context, client).await;
     let sentence = format!(
         "{} joined: {}",
         change::subject(ids),

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use snakepit_client::{Client, Endpoint, Member};
+use snakepit_client::{Client, ClientError, Endpoint, Member, is_member};
 use tokio::time::{Instant, sleep};
 
-use crate::{CliError, Result, failed};
+use super::{problems, status};
+use crate::{CliError, Context, Result, failed, note};
 
 /// Pause between two requests.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -17,22 +18,60 @@ pub(super) async fn new_member(
     endpoint: &Endpoint,
     deadline: Instant,
 ) -> Result<Member> {
+    // The client needs the new node if all others leave. It fails only if its connection string allows no other address.
+    let _ = client.at(endpoint);
+    let cluster = client.status().await?;
     let status = loop {
-        match client.at(endpoint)?.status().await {
+        let error = match client.status_at(endpoint).await {
             Ok(status) => break status,
-            Err(error) if Instant::now() >= deadline => return Err(error.into()),
-            Err(_) => sleep(RETRY_AFTER).await,
+            Err(error) => error,
+        };
+        // An empty node knows no users, so it refuses tokens. And this machine may not reach it.
+        let error = match client.describe_node(endpoint).await {
+            Ok(status) => break status,
+            Err(denied @ ClientError::Denied(_)) => return Err(denied.into()),
+            Err(other @ ClientError::Refused(_)) => CliError::unavailable(other.message()),
+            Err(_) => error.into(),
+        };
+        if Instant::now() >= deadline {
+            return Err(
+                error.hint("start the new node with an empty data directory; nothing was changed")
+            );
         }
+        sleep(RETRY_AFTER).await;
     };
     let (id, wrong) = (status.node_id, &status.cluster_id);
-    let right = client.status().await?.cluster_id;
-    if *wrong != right {
+    let right = &cluster.cluster_id;
+    if wrong != right {
         return Err(
             failed!("node {id} is configured for cluster {wrong}, not for {right}")
                 .hint("set its node.cluster_id, and start it with an empty data directory"),
         );
     }
+    let is_known = |members: &[Member]| members.iter().any(|member| is_member(&status, member));
+    if !status.members.is_empty()
+        && !is_known(&cluster.members)
+        && !is_known(&client.leader_status().await?.members)
+    {
+        return Err(
+            failed!("the node at {endpoint} has data, but is no member of this cluster")
+                .hint("stop it, move its data directory away, and start it again"),
+        );
+    }
     Ok(status.own.unwrap_or_default())
+}
+
+/// Warn if no responding member has some keys or segments. Returns whether this is so. Then the directories of removed
+/// nodes may have the only copies.
+pub(super) async fn warn_if_lost(context: &Context, client: &Client) -> bool {
+    let nodes = status::fetch(context, client, &[]).await;
+    let lost = problems::missing(&nodes)
+        .into_iter()
+        .find(|(_, is_lost)| *is_lost);
+    if let Some((problem, _)) = &lost {
+        note!("warning: {problem}\nhint: {}", problems::LOST_HINT);
+    }
+    lost.is_some()
 }
 
 /// Add the remaining members to the client, because it may know only nodes that leave.
@@ -51,12 +90,20 @@ pub(super) async fn wait(
     leaving: &[u64],
     deadline: Instant,
 ) -> Result<Vec<Member>> {
+    let mut goal = None;
     loop {
         let missing = match client.leader_status().await {
-            Ok(status) => match missing(&status.members, joining, leaving) {
-                None => return Ok(status.members),
-                Some(missing) => missing,
-            },
+            Ok(status) => {
+                let goal = *goal.get_or_insert(status.applied_index);
+                let missing = match missing(&status.members, joining, leaving) {
+                    None => incomplete(client, &status.members, joining, goal).await,
+                    missing => missing,
+                };
+                match missing {
+                    None => return Ok(status.members),
+                    Some(missing) => missing,
+                }
+            }
             Err(error) => error.message().to_owned(),
         };
         if Instant::now() >= deadline {
@@ -67,6 +114,31 @@ pub(super) async fn wait(
         }
         sleep(RETRY_AFTER).await;
     }
+}
+
+/// The first new node without a vote that lacks data up to a log index. The leader waits only for nodes that get one.
+async fn incomplete(
+    client: &Client,
+    members: &[Member],
+    joining: &[u64],
+    index: u64,
+) -> Option<String> {
+    for member in members {
+        let id = member.node_id;
+        // A leader of an earlier release does not say who responds, and asks no other node.
+        if member.voter || !joining.contains(&id) || member.silent_ms.is_none() {
+            continue;
+        }
+        match client.status_of(id).await {
+            Ok(status)
+                if status
+                    .missing
+                    .is_none_or(|missing| missing.checked_index >= index) => {}
+            Ok(_) => return Some(format!("node {id} still copies data")),
+            Err(_) => return Some(format!("node {id} does not respond")),
+        }
+    }
+    None
 }
 
 /// The first node whose change is not complete, and why.

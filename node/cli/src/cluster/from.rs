@@ -93,8 +93,7 @@ pub(super) async fn join(client: &Client, record: &Record, time_limit: Duration)
     if members.is_empty() {
         return Ok(());
     }
-    let ids: Vec<_> = members.iter().map(|member| member.node_id).collect();
-    client.change_nodes(members, Vec::new()).await?;
+    let ids = client.change_nodes(members, Vec::new()).await?;
     if let Err(error) = change::wait(client, &ids, &[], deadline).await {
         error.warn();
     }

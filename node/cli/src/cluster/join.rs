@@ -7,19 +7,24 @@ use serde_json::json;
 use snakepit_client::{Client, ConnectionString, Endpoint, JoinResponse, Member};
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_proto::transport::NodeKeys;
+use snakepit_storage::restore::StoppedNodes;
+use snakepit_storage::{DataDir, Identity};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::layout::Layout;
 use super::pool_args::PoolArgs;
 use super::record::{NodeRecord, Record};
 use super::up::{BASE_PORT, run_until_stopped};
-use super::{ClusterDir, change, monitor, settings, spawn};
+use super::{ClusterDir, change, monitor, settings, spawn, stop};
 use crate::arguments::duration;
+use crate::restore::load_settings;
 use crate::{CliError, Context, Result, failed, note};
 
 /// Maximum time to open a connection to the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two checks whether the node has ended.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -53,33 +58,141 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(record) = &existing {
         update_key(&layout, record, &response)?;
     }
-    let record = match existing.filter(|record| !record.nodes.is_empty()) {
+    let (deadline, endpoints) = (Instant::now() + args.wait, invitation.endpoints);
+    let mut existing = existing.filter(|record| !record.nodes.is_empty());
+    if let Some(record) = &existing
+        && !has_data(context, &layout, record).await
+    {
+        // An earlier attempt has failed, perhaps because of options that are corrected now.
+        withdraw(
+            &layout,
+            &record.client_at(context, endpoints.clone())?,
+            &record.nodes[0],
+        )
+        .await?;
+        existing = None;
+    }
+    let record = match existing {
         Some(record) => record,
-        // The machine is new, or its nodes were removed.
-        None => prepare(&layout, args, &invitation.endpoints, &response).await?,
+        None => {
+            let record = prepare(&layout, args, &endpoints, &response).await?;
+            enrol(
+                &layout,
+                &record.client_at(context, endpoints.clone())?,
+                record,
+            )
+            .await?
+        }
     };
-    let node = &record.nodes[0];
+    let (node, client) = (&record.nodes[0], record.client_at(context, endpoints)?);
     let stop = monitor::stop_signals()?;
-    let mut started = match node.running() {
-        Some(_) => None,
-        None => Some(spawn::start(&layout, node)?),
-    };
-    let client = record.client_at(context, invitation.endpoints)?;
+    let was_running = node.running().is_some();
     let joined = tokio::select! {
-        joined = join(&client, node, args.wait) => joined,
+        joined = start_and_wait(&layout, &client, node, deadline) => joined,
         () = monitor::stop_requested(stop.clone(), 1) => Err(failed!("stopped before the node had joined")),
     };
-    if let (Err(_), Some(started)) = (&joined, &mut started) {
-        started.kill();
-    }
-    let (member, votes) = joined?;
-    let (id, address) = (member.node_id, member.client_address);
-    let sentence = format!("node {id} at {address} has joined: {votes}");
+    let members = match joined {
+        Ok(members) => members,
+        Err(error) => return Err(give_up(context, &layout, &client, error).await),
+    };
+    change::warn_if_lost(context, &client).await;
+    let own = members.iter().find(|member| member.node_id == node.id);
+    let (id, address) = (node.id, own.map_or(&node.client, |own| &own.client_address));
+    let sentence = format!(
+        "node {id} at {address} has joined: {}",
+        change::votes(&members)
+    );
     context.done(&sentence, &json!({ "node": id, "client": address }))?;
-    if args.detach || started.is_none() {
+    if args.detach || was_running {
         return Ok(());
     }
     run_until_stopped(&layout, &record.client(context)?, stop).await
+}
+
+/// Whether the cluster has ever reached the node on this machine. In doubt, it has.
+async fn has_data(context: &Context, layout: &Layout, record: &Record) -> bool {
+    let node = &record.nodes[0];
+    if node.running().is_some() {
+        let status = async { Ok::<_, CliError>(record.client(context)?.status().await?) };
+        return !status.await.is_ok_and(|status| status.members.is_empty());
+    }
+    let data = layout.data(node.id);
+    match StoppedNodes::open(std::slice::from_ref(&data)) {
+        Ok(nodes) => !nodes.are_empty(),
+        Err(_) => DataDir::new(data).state().exists(),
+    }
+}
+
+/// Take back the join of a node that has no data, so that the command can be repeated with other options.
+async fn withdraw(layout: &Layout, client: &Client, node: &NodeRecord) -> Result {
+    let identity = Identity::read(&layout.data(node.id)).ok().flatten();
+    let is_own = |member: &&Member| {
+        identity
+            .as_ref()
+            .is_some_and(|own| own.incarnation == member.incarnation)
+    };
+    let members = client.leader_status().await?.members;
+    if let Some(member) = members.iter().find(is_own) {
+        client
+            .change_nodes(Vec::new(), vec![member.node_id])
+            .await?;
+    }
+    if node.running().is_some() {
+        stop::kill(layout, node.id).await?;
+    }
+    Record::remove_nodes(layout, &[node.id])?;
+    let _ = fs::remove_dir_all(layout.data(node.id));
+    Ok(())
+}
+
+/// Say what a failed join has left.
+async fn give_up(context: &Context, layout: &Layout, client: &Client, error: CliError) -> CliError {
+    let Ok(record) = Record::load(layout) else {
+        return error;
+    };
+    let hint = match has_data(context, layout, &record).await {
+        true => "the cluster continues the join as long as the node runs; repeat the command to wait for it".to_owned(),
+        false => match withdraw(layout, client, &record.nodes[0]).await {
+            Ok(()) => format!(
+                "the node was removed again; check that the other nodes reach this machine at {}, and repeat the command",
+                record.address.unwrap_or_default()
+            ),
+            Err(_) => format!("repeat the command, or run `snakepit cluster remove {}`", record.nodes[0].id),
+        },
+    };
+    CliError {
+        hint: Some(hint),
+        ..error
+    }
+}
+
+/// Add the node to the cluster before it starts, because its directory has the id in its name that the cluster chooses.
+async fn enrol(layout: &Layout, client: &Client, mut record: Record) -> Result<Record> {
+    let offered = record.nodes[0].id;
+    let settings = load_settings(&layout.settings(offered))?;
+    let mut identity = Identity::new(offered, &record.cluster_id).map_err(CliError::failed)?;
+    let address = settings.address(&identity.incarnation);
+    let _ = fs::remove_file(layout.settings(offered));
+    let _ = fs::remove_dir(layout.node(offered));
+    let member = Member {
+        node_id: offered,
+        client_address: address.client,
+        peer_address: address.peer,
+        http_address: address.http,
+        incarnation: address.incarnation,
+        machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
+        voter: true,
+        takes_any_id: true,
+        ..Member::default()
+    };
+    identity.node_id = client.change_nodes(vec![member], Vec::new()).await?[0];
+    record.nodes[0].id = identity.node_id;
+    settings::write(layout, &record)?;
+    identity
+        .create(&layout.data(identity.node_id))
+        .map_err(CliError::failed)?;
+    record.save(layout)?;
+    Ok(record)
 }
 
 /// A machine that has joined before gets only a changed node key.
@@ -98,7 +211,7 @@ fn update_key(layout: &Layout, record: &Record, response: &JoinResponse) -> Resu
     Ok(())
 }
 
-/// Record the new node, and write its settings and keys.
+/// Write the settings and keys of the new node.
 async fn prepare(
     layout: &Layout,
     args: &Args,
@@ -124,7 +237,6 @@ async fn prepare(
         settings::save_keys(layout, SigningKey::parse(response.signing_key.trim()))?;
     }
     settings::write(layout, &record)?;
-    record.save(layout)?;
     Ok(record)
 }
 
@@ -144,19 +256,38 @@ async fn own_address(endpoints: &[Endpoint]) -> Result<String> {
     )
 }
 
-/// Add the node to the cluster, and wait until it has joined. Returns its entry, and how many nodes vote now.
-async fn join(client: &Client, node: &NodeRecord, limit: Duration) -> Result<(Member, String)> {
-    let deadline = Instant::now() + limit;
-    let member = change::new_member(client, &node.client.parse()?, deadline).await?;
-    let id = member.node_id;
-    let members = client.leader_status().await?.members;
-    if !members.iter().any(|other| other.node_id == id) {
-        let voter = Member {
-            voter: true,
-            ..member.clone()
-        };
-        client.change_nodes(vec![voter], Vec::new()).await?;
+/// Start the node unless it runs, and wait until it has joined. Returns the members.
+async fn start_and_wait(
+    layout: &Layout,
+    client: &Client,
+    node: &NodeRecord,
+    deadline: Instant,
+) -> Result<Vec<Member>> {
+    let mut started = match node.running() {
+        Some(_) => None,
+        None => Some(spawn::start(layout, node)?),
+    };
+    let ended = async {
+        loop {
+            if let Some(ended) = started.as_mut().and_then(spawn::Started::ended) {
+                return ended.error(layout, Duration::ZERO);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let joined = async {
+        // A member that was only down must answer again too.
+        let own = node.client.parse()?;
+        while let Err(error) = client.status_at(&own).await {
+            if Instant::now() >= deadline {
+                return Err(error.into());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        change::wait(client, &[node.id], &[], deadline).await
+    };
+    tokio::select! {
+        members = joined => members,
+        error = ended => Err(error),
     }
-    let members = change::wait(client, &[id], &[], deadline).await?;
-    Ok((member, change::votes(&members)))
 }

@@ -10,6 +10,7 @@ pub(super) mod layout;
 pub(super) mod monitor;
 mod node_key;
 pub(super) mod pool_args;
+pub(super) mod problems;
 mod process;
 pub(super) mod python;
 pub(super) mod record;
@@ -88,7 +89,7 @@ pub(crate) enum Verb {
     Remove(remove::Args),
     /// Replace a node with a new one, also if it is lost
     Replace(replace::Args),
-    /// Let a node use a data directory again that was refused as an old copy by mistake
+    /// Let a node use a data directory again that was refused by mistake: as an old copy, or after a restore
     Reinstate(reinstate::Args),
 }
 

@@ -139,6 +139,11 @@ impl Record {
         }
     }
 
+    /// Use only numbers above this one. Nodes on other machines may have had the others.
+    pub fn skip_ids(&mut self, highest: u64) {
+        self.last_id = self.last_id.max(highest);
+    }
+
     /// A number for a new node.
     pub fn new_id(&mut self) -> u64 {
         let highest = self.nodes.iter().map(|node| node.id).max().unwrap_or(0);

@@ -1,4 +1,5 @@
-//! `snakepit cluster reinstate`: lets a node use a data directory again that was refused as an old copy.
+//! `snakepit cluster reinstate`: lets a node use a data directory again that was refused as an old copy, or because
+//! a restored cluster has replaced its own.
 
 use std::path::PathBuf;
 

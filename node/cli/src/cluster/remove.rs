@@ -11,6 +11,9 @@ use super::{ClusterDir, change, stop};
 use crate::arguments::duration;
 use crate::{Context, Result, note};
 
+/// Time without a response after which a node may not learn that it is removed, in milliseconds.
+const SILENCE_MS: u64 = 2_000;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Numbers of the nodes
@@ -30,16 +33,31 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let removed = on_this_machine(&layout, &status.cluster_id, &args.nodes)?;
     change::find_remaining(&client, status.members, &args.nodes).await;
     let deadline = Instant::now() + args.wait;
+    let members = client.leader_status().await?.members;
+    for member in members
+        .iter()
+        .filter(|member| args.nodes.contains(&member.node_id))
+    {
+        let is_here = removed.iter().any(|node| node.id == member.node_id);
+        if !is_here && member.silent_ms.is_some_and(|time_ms| time_ms > SILENCE_MS) {
+            note!(
+                "node {} does not respond; if it still runs, stop it yourself",
+                member.node_id
+            );
+        }
+    }
     client.change_nodes(Vec::new(), args.nodes.clone()).await?;
     let members = change::wait(&client, &[], &args.nodes, deadline).await?;
-    if removed.is_empty() {
+    let is_lost = change::warn_if_lost(context, &client).await;
+    if removed.is_empty() && !is_lost {
         note!(
             "delete the data directories of removed nodes: they still have the keys of sealed sessions"
         );
-    } else {
+    }
+    if !removed.is_empty() {
         stop::wait_until_ended(&removed, args.wait).await?;
         Record::remove_nodes(&layout, &args.nodes)?;
-        for node in removed {
+        for node in removed.iter().filter(|_| !is_lost) {
             note!(
                 "delete {}: it still has the data of node {}, and the keys of sealed sessions",
                 layout.node(node.id).display(),
@@ -49,7 +67,10 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     }
     let votes = change::votes(&members);
     let sentence = format!("{} left and stopped: {votes}", change::subject(&args.nodes));
-    context.done(&sentence, &json!({ "nodes": args.nodes }))
+    context.done(
+        &sentence,
+        &json!({ "nodes": args.nodes, "lacks_data": is_lost }),
+    )
 }
 
 /// Those of the nodes that the directory has started for this cluster.

@@ -20,7 +20,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Args {
     /// Number of the old node, which may be lost or running
     node: u64,
-    /// Client address of the new node, which must have a new number and an empty data directory [default: start a node
+    /// Client address of the new node, which must have an empty data directory [default: start a node
     /// on this machine]
     #[arg(long, value_name = "HOST:PORT")]
     with: Option<Endpoint>,
@@ -32,10 +32,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &Context, args: &Args) -> Result {
-    let new = match &args.with {
+    let (new, is_lost) = match &args.with {
         Some(endpoint) => {
             let (client, _) = args.cluster.connect(context)?;
-            replace(&client, args, endpoint).await?
+            replace(context, &client, args, endpoint).await?
         }
         None => {
             let layout = args.cluster.layout()?;
@@ -50,30 +50,44 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     };
     let (lost, id) = (args.node, new.node_id);
     let sentence = format!("node {id} has replaced node {lost}");
-    let json = json!({ "lost": lost, "node": id, "client": new.client_address });
+    let json =
+        json!({ "lost": lost, "node": id, "client": new.client_address, "lacks_data": is_lost });
     context.done(&sentence, &json)
 }
 
-/// Replace the old node with a running one.
-async fn replace(client: &Client, args: &Args, new: &Endpoint) -> Result<Member> {
+/// Replace the old node with a running one. Also returns whether no member has some keys or segments.
+async fn replace(
+    context: &Context,
+    client: &Client,
+    args: &Args,
+    new: &Endpoint,
+) -> Result<(Member, bool)> {
     let deadline = Instant::now() + args.wait;
     change::find_remaining(client, client.status().await?.members, &[args.node]).await;
-    let member = change::new_member(client, new, deadline).await?;
+    let mut member = change::new_member(client, new, deadline).await?;
+    // The directories of nodes on this machine have their ids in their names.
+    member.takes_any_id &= args.with.is_some();
     let patient = client.clone().with_timeout(args.wait);
-    patient.replace_node(args.node, member.clone()).await?;
+    member.node_id = patient.replace_node(args.node, member.clone()).await?;
     change::wait(client, &[member.node_id], &[args.node], deadline).await?;
-    Ok(member)
+    Ok((member, change::warn_if_lost(context, client).await))
 }
 
 /// Start a node here. It gets the addresses of a lost one, so that clients need no new addresses.
-async fn replace_here(context: &Context, layout: &Layout, args: &Args) -> Result<Member> {
+async fn replace_here(context: &Context, layout: &Layout, args: &Args) -> Result<(Member, bool)> {
     stop_without_data(context, layout, args.node).await?;
-    let (record, node) = prepare(layout, args.node)?;
+    let others = match context.names_endpoints() {
+        true => context.client()?,
+        false => Record::load(layout)?.client(context)?,
+    };
+    let status = others.with_timeout(STATUS_TIMEOUT).status().await;
+    let highest_id = status.map_or(0, |status| status.highest_node_id);
+    let (record, node) = prepare(layout, args.node, highest_id)?;
     let client = client_of_others(context, &record, node.id)?;
     if node.running().is_none() {
         spawn::start(layout, &node)?;
     }
-    let member = replace(&client, args, &node.client.parse()?).await?;
+    let (member, is_lost) = replace(context, &client, args, &node.client.parse()?).await?;
     if let Ok(old) = record.node(args.node) {
         // It stops by itself as soon as it has no vote.
         stop::wait_until_ended(std::slice::from_ref(old), args.wait).await?;
@@ -85,12 +99,18 @@ async fn replace_here(context: &Context, layout: &Layout, args: &Args) -> Result
             new.replaces = None;
         }
     })?;
+    let advice = if is_lost {
+        "keep it"
+    } else {
+        "delete it when you no longer need it"
+    };
+    let dir = layout.node(args.node);
     note!(
-        "the data of node {} remains in {}; delete it when you no longer need it",
+        "the data of node {} remains in {}; {advice}",
         args.node,
-        layout.node(args.node).display()
+        dir.display()
     );
-    Ok(member)
+    Ok((member, is_lost))
 }
 
 /// A client of the nodes that the new one joins.
@@ -124,7 +144,7 @@ async fn stop_without_data(context: &Context, layout: &Layout, lost: u64) -> Res
 }
 
 /// Record a new node, unless an interrupted command has already done so.
-fn prepare(layout: &Layout, lost: u64) -> Result<(Record, NodeRecord)> {
+fn prepare(layout: &Layout, lost: u64, highest_id: u64) -> Result<(Record, NodeRecord)> {
     let _lock = record::lock(layout)?;
     let mut record = Record::load(layout)?;
     let existing = record.nodes.iter().find(|node| node.replaces == Some(lost));
@@ -132,6 +152,7 @@ fn prepare(layout: &Layout, lost: u64) -> Result<(Record, NodeRecord)> {
         return Ok((record, node));
     }
     let old = record.node(lost)?.clone();
+    record.skip_ids(highest_id);
     let node = if old.running().is_some() {
         record.add_node()?
     } else {

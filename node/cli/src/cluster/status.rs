@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_client::{
-    Client, ClientError, Consistency, Endpoint, Member, SessionQuery, StatusResponse,
+    Client, ClientError, Consistency, Endpoint, Member, SessionQuery, StatusResponse, is_member,
 };
 
 use super::record::NodeRecord;
-use super::{ClusterDir, wait};
+use super::{ClusterDir, problems, wait};
 use crate::arguments::duration;
 use crate::output::{Cell, Column, Tone, human_ms, line, without_hint};
-use crate::{CliError, Context, Result};
+use crate::{CliError, Context, Result, note};
 
 /// Time limit for each node to return its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +46,10 @@ pub(crate) struct NodeStatus {
     pub behind: Option<u64>,
     /// What is about to change, for example that the node joins; empty if nothing.
     pub change: String,
+    /// Whether the cluster has the node among its members.
+    pub is_member: bool,
+    /// Time since the leader has last heard from it, in milliseconds, if the leader says so.
+    pub silent_ms: Option<u64>,
 }
 
 impl NodeStatus {
@@ -131,8 +135,29 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("uptime", "uptime_ms", |n| {
         n.cell(|s| Cell::duration(s.uptime_ms))
     }),
+    ("history", "history", |n| {
+        let id = n
+            .status
+            .as_ref()
+            .and_then(|s| s.history.as_ref()?.ids.last());
+        id.map_or_else(Cell::none, Cell::text)
+    }),
+    ("missing", "missing", |n| {
+        n.cell(|s| {
+            let missing = s.missing.unwrap_or_default();
+            Cell::toned(missing.all(), Tone::Bad).with_json(serde_json::json!({
+                "keys": missing.keys,
+                "segments": missing.segments,
+                "lost_keys": missing.lost_keys,
+                "lost_segments": missing.lost_segments,
+            }))
+        })
+    }),
     ("change", "change", |n| Cell::text(&n.change)),
     ("", "up", |n| Cell::json(n.status.is_some())),
+    ("", "refuses_writes", |n| {
+        n.cell(|s| Cell::json(s.refuses_writes))
+    }),
     ("", "pid", |n| Cell::json(n.pid)),
     ("", "cluster_id", |n| n.cell(|s| Cell::text(&s.cluster_id))),
     ("", "machine_version", |n| {
@@ -203,6 +228,21 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     context.table_of(&LISTED, COLUMNS, &nodes)?;
     print_backup(context, &nodes)?;
+    if let Some(problem) = problems::two_histories(&nodes) {
+        return Err(CliError::failed(problem).hint(problems::HISTORIES_HINT));
+    }
+    let lacks = problems::missing(&nodes);
+    for (problem, _) in &lacks {
+        note!("warning: {problem}");
+    }
+    if lacks.iter().any(|(_, is_lost)| *is_lost) {
+        note!("hint: {}", problems::LOST_HINT);
+    }
+    if problems::are_disks_full(&nodes) {
+        note!(
+            "warning: the cluster refuses writes, because the disks of too many voters are full\nhint: free space; deletions still work"
+        );
+    }
     if let Some(missing) = missing {
         let message = format!("the cluster is not complete: {missing}");
         return Err(CliError::unavailable(message));
@@ -264,14 +304,30 @@ pub(crate) async fn fetch(
     let mut answers = ask(client, client.endpoints()).await;
     let statuses = answers
         .iter()
-        .filter_map(|(_, status)| status.as_ref().ok());
-    // The leader knows why a change of its members takes so long.
-    let newest = statuses.max_by_key(|s| (s.term, s.role == "leader", s.applied_index));
-    let members = newest.map_or(Vec::new(), |status| status.members.clone());
+        .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)));
+    let newest = statuses.max_by_key(|(_, s)| {
+        let rank = s.history.as_ref().map_or(0, |history| history.rank);
+        (rank, s.term, s.role == "leader", s.applied_index)
+    });
+    let relay = newest.and_then(|(at, _)| client.at(&at.parse().ok()?).ok());
+    let members = newest.map_or(Vec::new(), |(_, status)| status.members.clone());
     let others = members.iter().map(|member| &member.client_address);
     let others = others.filter(|address| answers.iter().all(|(asked, _)| asked != *address));
     let others = others.filter_map(|address| address.parse().ok());
     answers.extend(ask(client, others.collect()).await);
+    let mut members = members;
+    if let Some(relay) = relay {
+        ask_through(&relay, &members, &mut answers).await;
+    }
+    // The leader knows why a change of its members takes so long, and whom it reaches.
+    let statuses = answers
+        .iter()
+        .filter_map(|(_, status)| status.as_ref().ok());
+    let leaders = statuses
+        .filter(|s| s.role == "leader" && members.iter().any(|member| is_member(s, member)));
+    if let Some(leader) = leaders.max_by_key(|status| status.term) {
+        members = leader.members.clone();
+    }
     let mut nodes = merge(answers, &members, known);
     if !context.names_endpoints() && nodes.iter().any(|node| node.status.is_some()) {
         // Nobody has named the default endpoints, so a cluster need not have a node at each.
@@ -289,13 +345,34 @@ async fn ask(client: &Client, endpoints: Vec<Endpoint>) -> Answers {
     join_all(requests).await
 }
 
+/// Let a node ask the members that have not answered: they may be behind a proxy, or empty and without users.
+async fn ask_through(relay: &Client, members: &[Member], answers: &mut Answers) {
+    let is_silent = |member: &&Member| {
+        let mut statuses = answers
+            .iter()
+            .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)));
+        !statuses.any(|(at, status)| *at == member.client_address || is_member(status, member))
+    };
+    let requests = members.iter().filter(is_silent).map(async |member| {
+        let status = relay.status_of(member.node_id).await.ok()?;
+        Some((member.client_address.clone(), Ok(status)))
+    });
+    let found: Answers = join_all(requests).await.into_iter().flatten().collect();
+    answers.retain(|(at, _)| found.iter().all(|(found, _)| found != at));
+    answers.extend(found);
+}
+
 /// One entry for each node.
 fn merge(mut answers: Answers, members: &[Member], known: &[NodeRecord]) -> Vec<NodeStatus> {
     let mut nodes = Vec::new();
     for member in members {
         let (id, address) = (member.node_id, &member.client_address);
-        let is_node = |(_, status): &&(String, Result<StatusResponse, _>)| {
-            status.as_ref().is_ok_and(|status| status.node_id == id)
+        // A node that has lost its data directory still stands for the member with its address.
+        let is_node = |(at, status): &&(String, Result<StatusResponse, _>)| {
+            let is_successor = |status: &StatusResponse| at == address && status.members.is_empty();
+            status
+                .as_ref()
+                .is_ok_and(|status| is_member(status, member) || is_successor(status))
         };
         let own = answers.iter().filter(is_node).find(|(at, _)| at == address);
         let found = own.or_else(|| answers.iter().find(is_node)).cloned();
@@ -306,7 +383,7 @@ fn merge(mut answers: Answers, members: &[Member], known: &[NodeRecord]) -> Vec<
         let is_unasked = answers
             .iter()
             .any(|(at, status)| at == address && matches!(status, Err(ClientError::Refused(_))));
-        answers.retain(|answer| !is_node(&answer) && answer.0 != *address);
+        answers.retain(|answer| !is_node(&answer) && (answer.0 != *address || answer.1.is_ok()));
         nodes.push(NodeStatus {
             id,
             http: member.http_address.clone(),
@@ -314,6 +391,8 @@ fn merge(mut answers: Answers, members: &[Member], known: &[NodeRecord]) -> Vec<
             is_unasked: is_unasked && status.is_none(),
             status,
             change: member.change.clone(),
+            is_member: true,
+            silent_ms: member.silent_ms,
             ..Default::default()
         });
     }

@@ -11,6 +11,8 @@ use crate::Context;
 
 /// Pause between two requests to all nodes.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Time without a response after which the leader does not reach a node, in milliseconds.
+const SILENCE_MS: u64 = 5_000;
 
 /// Wait until all nodes respond, have caught up and have their workers, and no node joins or leaves. Returns the status
 /// of the nodes, and what is still missing when the time is over.
@@ -27,7 +29,8 @@ pub(super) async fn until_complete(
         let missing = missing(&nodes, &mut goal);
         let mut refusals = nodes.iter().filter_map(|node| node.refusal.as_ref());
         let is_denied = refusals.any(|error| matches!(error, ClientError::Denied(_)));
-        if missing.is_none() || is_denied || started.elapsed() >= limit {
+        let is_split = super::problems::two_histories(&nodes).is_some();
+        if missing.is_none() || is_denied || is_split || started.elapsed() >= limit {
             return (nodes, missing);
         }
         sleep(RETRY_AFTER).await;
@@ -41,6 +44,10 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
     for node in nodes {
         match &node.status {
             Some(status) => statuses.push(status),
+            // The connection string may name a node that was removed.
+            None if !node.is_member
+                && !node.is_local
+                && nodes.iter().any(|node| node.is_member) => {}
             None => return Some(format!("{} does not answer", node.client)),
         }
     }
@@ -57,6 +64,15 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
             Some(format!(
                 "node {node} has applied {applied} of {goal} entries"
             ))
+        } else if let Some(missing) = status.missing.filter(|missing| missing.is_copying()) {
+            Some(format!("node {node} {}", missing.describe()))
+        } else if status
+            .missing
+            .is_some_and(|missing| missing.checked_index < goal)
+        {
+            Some(format!(
+                "node {node} has not checked its keys and segments yet"
+            ))
         } else if ready < workers {
             Some(format!("node {node} has {ready} of {workers} workers"))
         } else {
@@ -64,7 +80,14 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
         }
     });
     let mut changing = nodes.iter().filter(|node| !node.change.is_empty());
-    incomplete.or_else(|| {
+    let unreached = nodes.iter().find(|node| {
+        let uptime_ms = node.status.as_ref().map_or(0, |status| status.uptime_ms);
+        // The leader may have heard only from the process before a restart.
+        node.silent_ms
+            .is_some_and(|silent_ms| silent_ms > uptime_ms.min(SILENCE_MS))
+    });
+    let unreached = unreached.map(|node| format!("the leader does not reach node {}", node.id));
+    incomplete.or(unreached).or_else(|| {
         let node = changing.next()?;
         Some(format!("node {} {}", node.id, node.change))
     })
@@ -123,8 +146,15 @@ mod tests {
         };
         let unfinished = missing(&[node(1, |_| {}), joining], &mut None);
         assert_eq!(unfinished.unwrap(), "node 2 joins");
+        let behind_firewall = NodeStatus {
+            silent_ms: Some(1),
+            ..node(2, |_| {})
+        };
+        let unreached = missing(&[node(1, |_| {}), behind_firewall], &mut None);
+        assert_eq!(unreached.unwrap(), "the leader does not reach node 2");
         let down = NodeStatus {
             client: "b:7001".into(),
+            is_member: true,
             ..Default::default()
         };
         let missing = missing(&[node(1, |_| {}), down], &mut None);

@@ -9,6 +9,7 @@ use snakepit_raft::CLOCKS_AGREE_MS;
 use super::CLUSTER_TIMEOUT;
 use super::check::{Check, Checks, Verdict};
 use crate::cluster::ClusterDir;
+use crate::cluster::problems;
 use crate::cluster::status::{NodeStatus, check_service, fetch};
 use crate::output::short_hash;
 use crate::pool::overlaps::{REMEDY, overlaps};
@@ -46,11 +47,16 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
         return Ok(checks.checks);
     }
     versions(&mut checks, &live);
+    if let Some(problem) = problems::two_histories(&nodes) {
+        checks.fail("leader", problem, problems::HISTORIES_HINT);
+        return Ok(checks.checks);
+    }
     match check_service(&client).await {
         Ok(()) => leader(&mut checks, &live),
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
     members(&mut checks, &nodes);
+    completeness(&mut checks, &nodes);
     clocks(&mut checks, &live);
     chain(&mut checks, &client, &nodes).await;
     match pools::fetch(&client).await {
@@ -68,6 +74,23 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }
     Ok(checks.checks)
+}
+
+fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
+    let lacks = problems::missing(nodes);
+    if lacks.is_empty() {
+        checks.ok("complete", "no node lacks keys or archived events");
+    }
+    for (problem, is_lost) in lacks {
+        match is_lost {
+            true => checks.fail("complete", problem, problems::LOST_HINT),
+            false => checks.warn("complete", problem, "wait: the node copies them"),
+        }
+    }
+    if problems::are_disks_full(nodes) {
+        let problem = "the cluster refuses writes, because the disks of too many voters are full";
+        checks.fail("writes", problem, "free space; deletions still work");
+    }
 }
 
 fn versions(checks: &mut Checks, live: &[&StatusResponse]) {

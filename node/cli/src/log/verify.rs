@@ -274,6 +274,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {
 /// A backup.
 fn backup(path: &Path) -> Result<Node> {
     let backup = source::open_backup(path)?;
+    crate::restore::warn_left_out(&backup);
     let head = backup.log_head(0).map_err(CliError::failed)?;
     Ok(Node {
         name: path.display().to_string(),

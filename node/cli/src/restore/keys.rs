@@ -1,17 +1,43 @@
-//! Copies the keys of subjects to the new node. They are not in the log, because it must be possible to destroy them.
+//! Finds the keys of the restored subjects. They are not in the log, because it must be possible to destroy them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use snakepit_node::keys::{Key, KeyId, KeyStore};
 use snakepit_storage::StateStore;
+use snakepit_storage::restore::Source;
+
+use crate::backup::key_copies::KeyCopies;
+use crate::{CliError, Result};
 
 /// Number of subjects that are read at once.
 const SUBJECTS: usize = 1_024;
 
-/// Copy the keys of all subjects from these folders, except those of erased subjects. Returns the number of missing keys.
-pub(super) fn copy(folders: &[&PathBuf], state: &StateStore, data_dir: &Path) -> io::Result<usize> {
-    let keys = KeyStore::open(data_dir)?;
+/// The subjects that a folder with copies of keys knows to be erased, by the ids of their keys. Fails if there is no such
+/// folder.
+pub(super) fn erased(folder: Option<&Path>, source: &Source) -> Result<BTreeMap<String, String>> {
+    let Some(folder) = folder else {
+        return Ok(BTreeMap::new());
+    };
+    let history = source
+        .history()
+        .map_err(CliError::failed)?
+        .unwrap_or_default();
+    let erased = KeyCopies::open(folder).and_then(|copies| copies.erased(&history));
+    erased.map_err(|error| {
+        CliError::file("read the keys in", folder)(error)
+            .hint("name the folder of `snakepit backup --keys`; nothing was restored")
+    })
+}
+
+/// Read the keys of all subjects from these folders, except those of erased subjects, and pass them on in batches. Returns
+/// the number of missing keys.
+pub(super) fn find_all(
+    folders: &[PathBuf],
+    state: &StateStore,
+    mut found: impl FnMut(Vec<Key>) -> io::Result<()>,
+) -> io::Result<u64> {
     let mut missing = 0;
     let mut last_name: Option<String> = None;
     loop {
@@ -21,18 +47,31 @@ pub(super) fn copy(folders: &[&PathBuf], state: &StateStore, data_dir: &Path) ->
             return Ok(missing);
         };
         last_name = Some(last.name.clone());
+        let mut keys = Vec::new();
         for subject in subjects.iter().filter(|subject| subject.erased_ms == 0) {
             let id: KeyId = subject.key_id.parse().map_err(io::Error::other)?;
-            match find(folders, &id) {
-                Some(key) => drop(keys.put(key)?),
+            match find(folders, &id)? {
+                Some(key) => keys.push(key),
                 None => missing += 1,
             }
         }
+        found(keys)?;
     }
 }
 
-/// Read a key from the first folder that has it.
-fn find(folders: &[&PathBuf], id: &KeyId) -> Option<Key> {
-    let mut folders = folders.iter();
-    folders.find_map(|folder| KeyStore::read_copy(folder, id).ok().flatten())
+/// Read a key from the first folder that has it. A file that cannot be read is not a missing key: the restore must fail,
+/// so that it can be repeated.
+fn find(folders: &[PathBuf], id: &KeyId) -> io::Result<Option<Key>> {
+    let mut result = Ok(None);
+    for folder in folders {
+        match KeyStore::read_copy(folder, id) {
+            Ok(Some(key)) => return Ok(Some(key)),
+            Ok(None) => {}
+            Err(error) => {
+                let message = format!("cannot read key {id} in {}: {error}", folder.display());
+                result = Err(io::Error::new(error.kind(), message));
+            }
+        }
+    }
+    result
 }

@@ -2,6 +2,8 @@
 
 mod keys;
 mod old_cluster;
+mod owner;
+mod rehearsal;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,18 +12,23 @@ use serde_json::json;
 use snakepit_client::Moment;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_node::config::{Flags, Settings, environment};
-use snakepit_storage::DataDir;
+use snakepit_node::keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
     self, FirstNode, RestoreOptions, Restored, Source, Step, StoppedNodes,
 };
+use snakepit_storage::{Backup, DataDir};
 
+use self::owner::Owner;
+pub(crate) use self::rehearsal::rehearse;
 use crate::backup::keys::SIGNING_KEY;
 use crate::log::MomentArg;
 use crate::log::source::{data_dirs, open_backup};
-use crate::output::{time, without_fraction};
-use crate::{CliError, Context, Result, failed, note};
+use crate::output::{counted, time, without_fraction, without_hint};
+use crate::{CliError, Context, Result, note};
 
+/// Maximum number of names in a note. The JSON output has all.
+const NAMES_MAX: usize = 20;
 /// Time between two notes about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -31,9 +38,13 @@ pub(crate) struct Args {
     /// acknowledged writes
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<PathBuf>,
-    /// Settings file of the first node of the restored cluster. Its data directory must be empty
+    /// Settings file of the first node of the restored cluster. Its data directory must be empty [default: only the
+    /// variables SNAKEPIT_*]
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    config: Option<PathBuf>,
+    /// Make a copy for tests. It does not replace the old cluster, whose nodes and clients are not affected
+    #[arg(long)]
+    copy: bool,
     /// Leave out everything after this moment: a position in the log, or a time such as 2026-11-26T12:00:00Z
     #[arg(long, value_name = "POSITION|TIME")]
     at: Option<MomentArg>,
@@ -46,7 +57,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    let settings = load_settings(&args.config)?;
+    let flags = Flags {
+        config: args.config,
+        ..Flags::default()
+    };
+    let settings = Settings::load(&flags, environment()).map_err(CliError::usage)?;
     let source = Opened::open(&args.sources)?;
     let cluster_id = settings.node.cluster_id.clone();
     let moment = source.moment.clone().filter(|_| args.at.is_none());
@@ -54,6 +69,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         at: args.at,
         keys: args.keys,
         without_pools: args.workers.is_some(),
+        is_copy: args.copy,
     };
     let restored = plan.run(source, settings).await?;
     let moment = moment.unwrap_or_else(|| time(restored.time_ms));
@@ -72,8 +88,16 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
             "sessions": restored.sessions,
             "left_out": restored.left_out,
             "may_lack_writes": restored.may_lack_writes,
+            "replaces": restored.replaces,
+            "erased": restored.erased,
+            "users": restored.users,
         }),
     )?;
+    if restored.replaces {
+        note!(
+            "the nodes of the old cluster must never start again: move their data directories away"
+        );
+    }
     note!(
         "hint: start this node; start the others with empty data directories, and add them with `snakepit cluster add`"
     );
@@ -109,6 +133,7 @@ impl Opened {
                 )));
             }
             let backup = open_backup(path)?;
+            warn_left_out(&backup);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
                 events: Source::Backup(backup),
@@ -131,36 +156,41 @@ pub(crate) struct Plan {
     pub at: Option<MomentArg>,
     pub keys: Option<PathBuf>,
     pub without_pools: bool,
+    pub is_copy: bool,
 }
 
 impl Plan {
     /// Restore into the data directory of the node with these settings.
     pub async fn run(self, source: Opened, settings: Settings) -> Result<Restored> {
-        if let Source::Nodes(nodes) = &source.events {
-            old_cluster::check_stopped(nodes, &settings).await?;
+        let options = RestoreOptions {
+            until: self.at.map(|moment| until(moment.0)).transpose()?,
+            without_pools: self.without_pools,
+            is_copy: self.is_copy,
+            erased: keys::erased(self.keys.as_deref(), &source.events)?,
+        };
+        old_cluster::check(&source.events, &settings, self.is_copy).await?;
+        if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
+            && time(time_ms) > *end
+        {
+            let end = without_fraction(end);
+            note!(
+                "warning: the backup ends at {end}, before the time of --at; later writes are missing"
+            );
         }
-        let work = tokio::task::spawn_blocking(move || self.run_blocking(source, &settings));
+        let work =
+            tokio::task::spawn_blocking(move || self.run_blocking(source, &settings, options));
         let (restored, missing_keys) = work.await.map_err(CliError::failed)??;
-        if restored.may_lack_writes {
-            note!(
-                "warning: the latest writes may be missing, because this is not a majority of the data directories\nhint: if there are others, name them too"
-            );
-        }
-        if let Some(reason) = &restored.unread_log {
-            note!(
-                "warning: if subjects were erased or users were removed in the last second, do this again, because {reason}"
-            );
-        }
-        if missing_keys > 0 {
-            note!(
-                "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: name the folder of `snakepit backup --keys` with --keys"
-            );
-        }
+        report(&restored, missing_keys);
         Ok(restored)
     }
 
     /// Also returns the number of subjects whose keys are missing.
-    fn run_blocking(self, source: Opened, settings: &Settings) -> Result<(Restored, usize)> {
+    fn run_blocking(
+        self,
+        source: Opened,
+        settings: &Settings,
+        options: RestoreOptions,
+    ) -> Result<(Restored, u64)> {
         let node = FirstNode {
             dir: settings.node.data_dir.clone(),
             cluster_id: settings.node.cluster_id.clone(),
@@ -168,27 +198,88 @@ impl Plan {
             address: settings.address(""),
             machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
         };
-        let options = RestoreOptions {
-            until: self.at.map(|moment| until(moment.0)).transpose()?,
-            without_pools: self.without_pools,
-        };
-        let folders: Vec<_> = source.keys.iter().chain(&self.keys).collect();
+        let owner = Owner::of(&node.dir);
+        let folders: Vec<_> = source.keys.into_iter().chain(self.keys.clone()).collect();
         let mut missing_keys = 0;
         let mut progress = Progress::new(source.events.position());
         let restored = restore::restore(&source.events, &node, options, &mut |step, state| {
-            match step {
-                Step::Loaded(position) => progress.show(position),
+            match (step, &self.keys) {
+                // This may fail, so it comes before the long part.
+                (Step::Opened, Some(keys)) => {
+                    copy_signing_key(keys, &settings.audit.signing_key, owner)?
+                }
+                (Step::Loaded(position), _) => progress.show(position),
                 // Now it is certain which subjects are erased.
-                Step::Recorded => missing_keys = keys::copy(&folders, state, &node.dir)?,
+                (Step::Recorded, _) => {
+                    let store = KeyStore::open(&node.dir)?;
+                    missing_keys = keys::find_all(&folders, state, |keys| store.put_all(keys))?;
+                }
                 _ => {}
             }
             Ok(())
         });
         let restored = restored.map_err(CliError::failed)?;
-        if let Some(keys) = &self.keys {
-            copy_signing_key(keys, &settings.audit.signing_key)?;
+        if let Some(owner) = owner {
+            owner.give(&node.dir);
         }
         Ok((restored, missing_keys))
+    }
+}
+
+/// Say what a folder holds beyond a backup.
+pub(crate) fn warn_left_out(backup: &Backup) {
+    let notes = backup.left_out();
+    if !notes.is_empty() {
+        note!(
+            "warning: this is the backup {}, and its folder has events that it leaves out:\n  {}\nhint: `snakepit backup --list` shows all backups; name a manifest to use another one",
+            backup.manifest().name,
+            notes.join("\n  ")
+        );
+    }
+}
+
+/// Say what differs from the restored moment, and what is missing.
+fn report(restored: &Restored, missing_keys: u64) {
+    if restored.left_out > 0 {
+        note!("left out: {}", counted(restored.left_out, "later event"));
+    }
+    if !restored.erased.is_empty() {
+        note!("erased again: subjects {}", some_of(&restored.erased));
+    }
+    if !restored.users.is_empty() {
+        note!(
+            "as at the end of the source, and not as at the restored moment: users {}",
+            some_of(&restored.users)
+        );
+    }
+    if restored.may_lack_writes {
+        note!(
+            "warning: the latest writes may be missing, because this is not a majority of the data directories with their logs\nhint: if there are others, name them too"
+        );
+    }
+    for reason in &restored.unread {
+        note!(
+            "warning: later erasures of subjects and changes of users may be undone, because {}\nhint: check `snakepit subject ls` and `snakepit user ls` before clients connect",
+            without_hint(reason)
+        );
+    }
+    if missing_keys > 0 {
+        note!(
+            "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: delete the new data directory, and restore again with the folder of `snakepit backup --keys` in --keys"
+        );
+    }
+}
+
+/// The first names of a list.
+fn some_of(names: &[String]) -> String {
+    let shown: Vec<_> = names
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| format!("{name:?}"))
+        .collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 
@@ -201,19 +292,20 @@ fn until(moment: Moment) -> Result<restore::Moment> {
 }
 
 /// Copy the key that signs checkpoints, unless the node has one.
-fn copy_signing_key(keys: &Path, target: &Path) -> Result {
+fn copy_signing_key(keys: &Path, target: &Path, owner: Option<Owner>) -> std::io::Result<()> {
     let copy = keys.join(SIGNING_KEY);
     if target.as_os_str().is_empty() || target.exists() || !copy.exists() {
         return Ok(());
     }
     let copied = SigningKey::load(&copy).and_then(|key| key.save(target));
     copied.map_err(|error| {
-        failed!(
-            "cannot copy {} to {}: {error}",
-            copy.display(),
-            target.display()
-        )
-    })
+        let (copy, target) = (copy.display(), target.display());
+        std::io::Error::other(format!("cannot copy {copy} to {target}: {error}"))
+    })?;
+    if let Some(owner) = owner {
+        owner.give(target);
+    }
+    Ok(())
 }
 
 /// Notes about the progress of a long replay.

@@ -41,6 +41,10 @@ pub(crate) async fn ask(client: &Client, status: &StatusResponse) -> BTreeMap<u6
         .into_iter()
         .flatten();
     nodes
+        .filter(|(_, node)| {
+            let is_member = |member| snakepit_client::is_member(&node.status, member);
+            status.members.is_empty() || status.members.iter().any(is_member)
+        })
         .filter(|(_, node)| node.status.cluster_id == status.cluster_id)
         .collect()
 }
@@ -75,6 +79,8 @@ pub(super) fn table(status: &StatusResponse, nodes: &BTreeMap<u64, Node>, pools:
         let problems =
             problems.map(|pool| Text::bad(format!("pool {}: {}", pool.name, pool.problem)));
         let change = (!member.change.is_empty()).then(|| Text::plain(&member.change));
+        let missing = status.missing.unwrap_or_default().describe();
+        let missing = (!missing.is_empty()).then(|| Text::bad(missing));
         cells.extend([
             match status.role.as_str() {
                 "leader" => Text::good("leader"),
@@ -88,7 +94,7 @@ pub(super) fn table(status: &StatusResponse, nodes: &BTreeMap<u64, Node>, pools:
                 status.workers,
                 url("/workers", &[("node", &id.to_string())]),
             ),
-            Text::join(problems.chain(change)),
+            Text::join(problems.chain(missing).chain(change)),
         ]);
         cells
     });

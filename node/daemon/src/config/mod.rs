@@ -73,6 +73,9 @@ pub struct Settings {
     /// Environment variables that are probably meant as settings, but are not.
     #[serde(skip)]
     pub warnings: Vec<String>,
+    /// Whether neither the settings nor a cluster have given the node the id that it runs with.
+    #[serde(skip)]
+    pub has_no_id: bool,
 }
 
 /// Settings could not be loaded. The node has not started and has not written anything. Each problem names the setting,

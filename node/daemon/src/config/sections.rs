@@ -22,8 +22,10 @@ const fn local(port: u16) -> SocketAddr {
 settings_struct! {
     /// Identity of the node, and access to it.
     NodeSettings {
-        /// Id of the node in the cluster. Ids are never reused.
-        id: u64 = 0, 1..=i64::MAX as u64;
+        /// The id that the node asks for while it is empty; 0 for any. Ids are never reused.
+        id: u64 = 0, 0..=i64::MAX as u64;
+        /// Client addresses of nodes, separated by commas. An empty node joins their cluster by itself.
+        join: String = String::new();
         /// Name of the cluster. The node refuses a data directory of a different cluster.
         cluster_id: String = String::new();
         /// Directory for the log, the state and the snapshots. Relative paths start at the working directory.

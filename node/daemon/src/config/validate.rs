@@ -64,6 +64,13 @@ impl Settings {
                     .into(),
             );
         }
+        if let Err(error) = self.node.join_endpoints() {
+            problems.push(format!(
+                "node.join is {:?}, it must be addresses that are separated by commas: {}",
+                self.node.join,
+                error.message()
+            ));
+        }
         problems.extend(label_problems("node.labels", &self.node.labels));
     }
 

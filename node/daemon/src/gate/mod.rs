@@ -4,6 +4,7 @@
 //! A request with a token has the rights of the token's user, whoever has opened the connection.
 
 mod foreign_pages;
+mod history;
 mod pages;
 mod permissions;
 mod receive_limit;
@@ -30,6 +31,7 @@ use tonic::{Code, Status};
 use tower::Layer;
 
 pub(crate) use self::foreign_pages::is_local_host;
+pub(crate) use self::history::HistoryGate;
 pub(crate) use self::pages::PageGate;
 pub(crate) use self::permissions::{INVITATION, role_names};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};

@@ -73,7 +73,8 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ]),
     ("snakepit.cluster.v1.Audit", Operate, &["ArchiveEvents"]),
     ("snakepit.cluster.v1.Cluster", Operate, &[
-        "ChangeNodes", "ControlWorkers", "Initialize", "ReplaceNode", "TakeSnapshot", "TransferLeader",
+        "ChangeNodes", "ControlWorkers", "DescribeNode", "Initialize", "ReplaceNode", "TakeSnapshot",
+        "TransferLeader",
     ]),
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
     ("snakepit.cluster.v1.Cluster", List, &["ListSessions"]),
@@ -83,7 +84,7 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", Node, &["Propose", "ReadIndex"]),
-    ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "PutKey"]),
+    ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
     ("snakepit.peer.v1.Raft", Node, &[
         "Acknowledged", "Append", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),

@@ -98,6 +98,15 @@ impl Users {
         if found.is_ok() {
             return found;
         }
+        if self.replica.group.status().members.is_empty() {
+            let reason = "this node has not joined a cluster, so it knows no users; hint: use another node, or --node-key";
+            return Err(marked_status(
+                Code::Unavailable,
+                ErrorKind::Unavailable,
+                false,
+                reason,
+            ));
+        }
         if !self.read_latest().await {
             return Err(unconfirmed(false));
         }

@@ -8,4 +8,4 @@ mod store;
 
 pub(crate) use self::decryptor::{Decryptor, damaged, item_aad, program_aad, variable_aad};
 pub use self::key::{Key, KeyId, OpenError};
-pub use self::store::KeyStore;
+pub use self::store::{KeyStore, destroy};

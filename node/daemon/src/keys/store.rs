@@ -50,15 +50,7 @@ impl KeyStore {
     ///
     /// The directory of the keys cannot be created or listed.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
-        Self::at(folder(data_dir))
-    }
-
-    /// Like [`Self::open`], for a folder with copies of keys.
-    ///
-    /// # Errors
-    ///
-    /// The folder cannot be created or listed.
-    pub fn at(dir: PathBuf) -> io::Result<Self> {
+        let dir = folder(data_dir);
         let mut builder = fs::DirBuilder::new();
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.recursive(true).create(&dir)?;
@@ -137,10 +129,32 @@ impl KeyStore {
 
     /// Store a key. When this returns, the key is on disk.
     pub fn put(&self, key: Key) -> io::Result<Arc<Key>> {
-        if let Some(existing) = self.get(key.id()) {
-            return Ok(existing);
+        let key = self.get(key.id()).unwrap_or_else(|| Arc::new(key));
+        self.store(std::slice::from_ref(&key))?;
+        Ok(key)
+    }
+
+    /// Like [`Self::put`], for many keys.
+    pub fn put_all(&self, keys: Vec<Key>) -> io::Result<()> {
+        self.store(&keys.into_iter().map(Arc::new).collect::<Vec<_>>())
+    }
+
+    fn store(&self, keys: &[Arc<Key>]) -> io::Result<()> {
+        let new: Vec<_> = keys
+            .iter()
+            .filter(|key| self.get(key.id()).is_none())
+            .collect();
+        if !new.is_empty() {
+            new.iter().try_for_each(|key| self.write(key))?;
+            File::open(&self.dir)?.sync_all()?;
+            let new = new.into_iter().map(|key| (key.id().clone(), key.clone()));
+            self.lock().keys.extend(new);
         }
-        let key = Arc::new(key);
+        Ok(())
+    }
+
+    /// Write the file of a key. Its name is not on disk yet.
+    fn write(&self, key: &Key) -> io::Result<()> {
         let path = self.path(key.id());
         let random = uuid::Uuid::now_v7().simple();
         let temporary = path.with_extension(format!("{random}{TEMPORARY_SUFFIX}"));
@@ -157,10 +171,7 @@ impl KeyStore {
             fs::rename(self.dir.join(replaced), self.dir.join(&aside))?;
             self.lock().unknown.insert(aside);
         }
-        fs::rename(&temporary, &path)?;
-        File::open(&self.dir)?.sync_all()?;
-        self.lock().keys.insert(key.id().clone(), key.clone());
-        Ok(key)
+        fs::rename(&temporary, &path)
     }
 
     /// Destroy a key, in memory and on disk, with all files that have its id in their name. Returns whether this node
@@ -225,7 +236,11 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
 }
 
 /// Overwrite a file with zeros, and remove it.
-fn destroy(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+///
+/// If it cannot be written or removed.
+pub fn destroy(path: &Path) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(0);
     file.seek(SeekFrom::Start(0))?;

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use snakepit_proto::peer::{DropKeyRequest, GetKeyRequest, PutKeyRequest};
-use tonic::Status;
+use snakepit_proto::peer::{DropKeyRequest, GetKeyRequest, GetKeysRequest, PutKeyRequest};
+use tonic::{Code, Status};
 
 use super::Peers;
 use crate::keys::KeyId;
 
+/// Maximum number of keys that are read with one request.
+pub(crate) const KEYS_PER_REQUEST_MAX: usize = 256;
 /// Maximum wait for the response to a request about a key.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of requests to delete a key on a node, and the pause between two of them.
@@ -24,14 +26,27 @@ impl Peers {
         with_timeout(client.put_key(request)).await.map(drop)
     }
 
-    /// Reads the key of a subject from another node. `None` if that node does not have it.
-    pub async fn get_key(&self, node: u64, key_id: &KeyId) -> Result<Option<Vec<u8>>, Status> {
-        let request = GetKeyRequest {
-            key_id: key_id.to_string(),
-        };
+    /// Reads those of these keys from another node that it has.
+    pub async fn get_keys(&self, node: u64, ids: &[KeyId]) -> Result<Vec<bytes::Bytes>, Status> {
+        let key_ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
         let mut client = self.keys_client(node)?;
-        let key = with_timeout(client.get_key(request)).await?.key;
-        Ok((!key.is_empty()).then(|| key.to_vec()))
+        let request = GetKeysRequest {
+            key_ids: key_ids.clone(),
+        };
+        match with_timeout(client.get_keys(request)).await {
+            // Earlier releases give one key at a time.
+            Err(status) if status.code() == Code::Unimplemented => {}
+            result => return Ok(result?.keys),
+        }
+        let mut keys = Vec::new();
+        for key_id in key_ids {
+            keys.push(
+                with_timeout(client.get_key(GetKeyRequest { key_id }))
+                    .await?
+                    .key,
+            );
+        }
+        Ok(keys)
     }
 
     /// Deletes the key of an erased subject on another node. Returns whether that node confirms that the key is gone.

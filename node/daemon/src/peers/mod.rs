@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+pub(crate) use self::keys::KEYS_PER_REQUEST_MAX;
 use crate::error_kind::ErrorKind;
 use crate::failure::marked_status;
 

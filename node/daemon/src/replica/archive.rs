@@ -1,20 +1,23 @@
 //! Moves old events to segment files. The node that gets the request writes the segments and then logs their positions.
 //! After that, every node moves its own events. A node that has neither events nor segment copies the segment.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use snakepit_machine::{Answer, ArchiveEvents, Body, SegmentRow};
 use snakepit_proto::cluster::{self, archive_events_request::Through};
-use snakepit_raft::CopyClient;
+use snakepit_raft::{CopyClient, CopyError};
 use snakepit_storage::state_store::{SEGMENT_EVENTS_MAX, SegmentStanding};
 use tokio_util::sync::CancellationToken;
 
+use super::completeness::Lack;
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::{Replica, RequestContext};
 
-/// Time between two checks for archived events that this node has not moved yet.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which this node looks again whether its segments are there, and asks for those that no member had.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Result of a repair of archived segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,64 +100,91 @@ impl Replica {
 
     /// Move archived events to segment files, copy missing segments, and free disk space, until `stop`.
     pub async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
-        let mut moved_through = 0;
+        // The last archived position that was checked, and until when this check is enough.
+        let mut settled: Option<(u64, Instant)> = None;
         let mut freed = None;
-        let pause = || stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
-        while pause().await.is_some() {
-            let read = self.read_blocking(move |state| {
-                if state.head().archived == moved_through {
-                    return Ok(Vec::new());
-                }
-                let rows = state.segments()?.into_iter();
-                rows.map(|row| Ok((state.standing(&row)?, row))).collect()
-            });
-            let segments: Vec<_> = match read.await {
-                Ok(segments) => segments,
-                Err(failure) => {
-                    tracing::error!(?failure, "the archive cannot be read");
-                    continue;
-                }
-            };
-            let mut last = moved_through;
-            let mut all_moved = true;
+        while let Some(index) = self.next_check(&stop).await {
+            let archived = self.state.head().archived;
+            let is_settled =
+                settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
             let mut has_moved = false;
-            for (standing, row) in segments {
-                last = row.last;
-                let is_moved = self.move_segment(row, standing).await;
-                all_moved &= is_moved;
-                has_moved |= is_moved && standing == SegmentStanding::Held;
-            }
-            if all_moved {
-                moved_through = last;
+            if is_settled && !self.members_change() {
+                self.update_completeness(|completeness| completeness.segments.index = index);
+            } else {
+                let is_done = self.sync_segments(index, &mut has_moved).await;
+                let is_done = is_done
+                    .inspect_err(|failure| tracing::error!(?failure, "the archive cannot be read"));
+                settled = is_done
+                    .unwrap_or(false)
+                    .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
             self.free_space(&mut freed, has_moved).await;
         }
     }
 
-    /// Move the events of a segment to its file, or copy the file. Returns whether the events are only in the file now.
-    async fn move_segment(&self, row: SegmentRow, standing: SegmentStanding) -> bool {
-        let (first, last) = (row.first, row.last);
-        match standing {
-            SegmentStanding::Moved => true,
-            SegmentStanding::Held => {
-                let moved = self.read_blocking(move |state| state.move_out(&row)).await;
-                if let Err(failure) = &moved {
-                    tracing::error!(first, last, ?failure, "events cannot be archived");
-                } else {
-                    tracing::info!(first, last, "events were moved to the archive");
+    /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
+    async fn sync_segments(&self, index: u64, has_moved: &mut bool) -> Result<bool, Failure> {
+        let read = self.read_blocking(|state| {
+            let rows = state.segments()?.into_iter();
+            rows.map(|row| Ok((state.standing(&row)?, row))).collect()
+        });
+        let segments: Vec<_> = read.await?;
+        let damaged = self.completeness().damaged.clone();
+        let missing = segments.iter().filter(|(standing, row)| {
+            *standing == SegmentStanding::Missing || damaged.contains(&row.first)
+        });
+        let mut lack = Lack {
+            missing: missing.clone().count() as u64,
+            ..Lack::default()
+        };
+        for (_, row) in missing {
+            self.update_completeness(|completeness| {
+                completeness.segments.missing = lack.missing;
+                completeness.segments.lost = completeness.segments.lost.min(lack.missing);
+            });
+            match self.copy_segment(row, &mut lack.unasked).await {
+                Ok(true) => lack.missing -= 1,
+                Ok(false) => lack.lost += 1,
+                Err(error) => {
+                    tracing::error!(first = row.first, %error, "a segment cannot be stored")
                 }
-                moved.is_ok()
             }
-            SegmentStanding::Missing => self.copy_segment(&row).await,
         }
+        let mut is_done = lack.missing == lack.lost;
+        self.update_completeness(|completeness| {
+            let index = if is_done {
+                index
+            } else {
+                completeness.segments.index
+            };
+            completeness.segments = Lack { index, ..lack };
+        });
+        let held = segments
+            .into_iter()
+            .filter(|(standing, _)| *standing == SegmentStanding::Held);
+        for (_, row) in held {
+            let (first, last) = (row.first, row.last);
+            match self.read_blocking(move |state| state.move_out(&row)).await {
+                Ok(()) => {
+                    tracing::info!(first, last, "events were moved to the archive");
+                    *has_moved = true;
+                }
+                Err(failure) => {
+                    tracing::error!(first, last, ?failure, "events cannot be archived");
+                    is_done = false;
+                }
+            }
+        }
+        Ok(is_done)
     }
 
     /// Replace damaged segments with copies from other nodes.
     pub(super) async fn repair_archive(&self) -> Result<ArchiveRepair, Failure> {
         let damaged = self.read_blocking(|state| state.damaged_segments()).await?;
+        self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
         let mut repair = ArchiveRepair::NotNeeded;
         for row in &damaged {
-            if !self.copy_segment(row).await {
+            if !self.copy_segment(row, &mut BTreeSet::new()).await? {
                 tracing::error!(
                     first = row.first,
                     last = row.last,
@@ -168,30 +198,39 @@ impl Replica {
         Ok(repair)
     }
 
-    /// Copy a segment from the first node that has it. Returns whether there was one.
-    async fn copy_segment(&self, row: &SegmentRow) -> bool {
+    /// Copy a segment from the first node that has it. Returns whether there was one. Nodes that do not respond are added
+    /// to `unasked`, and those that are already there are skipped.
+    async fn copy_segment(
+        &self,
+        row: &SegmentRow,
+        unasked: &mut BTreeSet<u64>,
+    ) -> io::Result<bool> {
+        let (first, last) = (row.first, row.last);
         for member in self.group.status().members {
-            if member.id == self.id() {
+            let from = member.id;
+            if from == self.id() || unasked.contains(&from) {
                 continue;
             }
-            let client = CopyClient::new(self.group.local(), member.id, &member.address);
+            let client = CopyClient::new(self.group.local(), from, &member.address);
             match client.pull_segment(&self.state, row).await {
                 Ok(()) => {
-                    tracing::info!(
-                        first = row.first,
-                        last = row.last,
-                        from = member.id,
-                        "a segment was copied into the archive"
-                    );
-                    return true;
+                    tracing::info!(first, last, from, "a segment was copied into the archive");
+                    self.completeness().damaged.remove(&first);
+                    return Ok(true);
                 }
                 Err(error) if error.is_not_found() => {}
+                Err(CopyError::Disk(error)) if error.kind() != io::ErrorKind::InvalidData => {
+                    return Err(error);
+                }
                 Err(error) => {
-                    tracing::warn!(first = row.first, from = member.id, %error, "a segment cannot be copied");
+                    tracing::warn!(first, from, %error, "a segment cannot be copied");
+                    if let CopyError::Peer(_) = error {
+                        unasked.insert(from);
+                    }
                 }
             }
         }
-        false
+        Ok(false)
     }
 }
 

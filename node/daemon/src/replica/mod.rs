@@ -13,6 +13,8 @@
 //! | `commits` | proposes several changes in one step |
 //! | `sealing` | encrypts and decrypts the values of sealed sessions |
 //! | `subjects` | manages the keys of sealed sessions |
+//! | `key_sync` | copies missing keys from other nodes |
+//! | `completeness` | which keys and segments this node lacks |
 //! | `expired` | explains why a session does not exist |
 //! | `status` | the gRPC status of a failed request |
 //! | `touches` | extends the life of sessions that are read |
@@ -25,10 +27,12 @@
 mod archive;
 mod backup;
 mod commits;
+mod completeness;
 mod disk_space;
 mod expired;
 pub(crate) mod history;
 pub mod integrity;
+mod key_sync;
 mod monitor;
 mod options;
 mod prepare;
@@ -94,6 +98,7 @@ pub struct Replica {
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
     touches: touches::Touches,
+    completeness: completeness::SharedCompleteness,
     /// Keys that belong to no subject, and when each of them was first noticed.
     unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
     /// Start of the latest read that the leader confirmed.
@@ -125,7 +130,7 @@ impl Replica {
         let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
         let user = settings.node.same_user_only.then(crate::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
-        Arc::new(Self {
+        let replica = Arc::new(Self {
             settings,
             group,
             state: stored.state,
@@ -139,7 +144,11 @@ impl Replica {
             touches: touches::Touches::default(),
             unused_keys: Mutex::default(),
             confirmed_read: Mutex::default(),
-        })
+            completeness: Mutex::default(),
+        });
+        // Nothing is checked yet, and the leader must not assume otherwise.
+        replica.update_completeness(|_| {});
+        replica
     }
 
     /// This node's id.

@@ -65,6 +65,15 @@ impl Replica {
             .is_some_and(|age| age < CONFIRMATION_MAX_AGE)
     }
 
+    /// Whether the leader reaches this node. A firewall may allow only the calls in the other direction.
+    pub(crate) fn is_reached(&self) -> bool {
+        let limit = CONFIRMATION_MAX_AGE
+            + Duration::from_millis(self.settings.raft.election_timeout_max_ms);
+        self.group
+            .leader_silence()
+            .is_some_and(|silence| silence < limit)
+    }
+
     /// Time since this node was known to have all acknowledged writes.
     pub(crate) fn confirmed_read_age(&self) -> Option<Duration> {
         let latest = self.confirmed_read.lock();
@@ -94,6 +103,7 @@ impl Replica {
         let mut members = MemberMetrics::default();
         loop {
             self.confirm_leader().await;
+            self.group.leader_silence();
             let (status, head) = (self.group.status(), self.state.head());
             let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
             let is_leader = u64::from(status.role == Role::Leader);

@@ -12,7 +12,7 @@ use snakepit_proto::cluster::*;
 
 use super::rows::{self, PAGE_SIZE_MAX};
 use super::serve::service;
-use super::{members, users};
+use super::{members, relay, users};
 use crate::convert;
 use crate::failure::{Failure, invalid_data};
 use crate::gate::may_run_programs;
@@ -41,6 +41,7 @@ service! {
     always "ControlWorkers" control_workers(ControlWorkersRequest)
         -> ControlWorkersResponse = control_workers;
     "ChangeNodes" change_nodes(ChangeNodesRequest) -> ChangeNodesResponse = members::change_nodes;
+    "DescribeNode" describe_node(DescribeNodeRequest) -> StatusResponse = relay::describe_node;
     "Join" join(JoinRequest) -> JoinResponse = members::join;
     "ReplaceNode" replace_node(ReplaceNodeRequest) -> ReplaceNodeResponse = members::replace_node;
     "ListSessions" list_sessions(ListSessionsRequest) -> ListSessionsResponse = list_sessions;
@@ -52,8 +53,23 @@ service! {
     "ListUsers" list_users(ListUsersRequest) -> ListUsersResponse = users::list;
 }
 
-pub(crate) async fn status(scope: Scope, _: StatusRequest) -> Reply<StatusResponse> {
+pub(crate) async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     let node = &scope.node;
+    if ![0, node.replica.id()].contains(&request.of_node) {
+        return relay::member_status(&scope, request.of_node).await;
+    }
+    let history = node
+        .replica
+        .read_blocking(|state| Ok(state.history()?.cloned()));
+    let history = history.await.ok().flatten().map(|history| History {
+        ids: history
+            .beginnings
+            .into_iter()
+            .map(|first| first.id)
+            .collect(),
+        line: history.line,
+        rank: history.rank,
+    });
     let backup = node.replica.last_backup().await;
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
@@ -67,12 +83,12 @@ pub(crate) async fn status(scope: Scope, _: StatusRequest) -> Reply<StatusRespon
         voter: member.voter,
         matched_index: member.matched,
         change: member.change.to_owned(),
+        silent_ms: member
+            .silence
+            .map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
         ..members::message(member.id, member.address.clone())
     });
     let workers = node.router.pools.readiness();
-    let own_incarnation = node.replica.group.local().incarnation();
-    let own_address = node.replica.settings.address(own_incarnation);
-    let version_max = node.replica.settings.raft.machine_version_max;
     let response = StatusResponse {
         node_id: node.replica.id(),
         cluster_id: node.replica.settings.node.cluster_id.clone(),
@@ -94,24 +110,44 @@ pub(crate) async fn status(scope: Scope, _: StatusRequest) -> Reply<StatusRespon
         workers: count(workers.iter().map(|pool| pool.size)),
         workers_ready: count(workers.iter().map(|pool| pool.ready)),
         labels: node.replica.settings.node.labels.clone(),
-        own: Some(Member {
-            web_address: own_web,
-            machine_version: u32::try_from(version_max).unwrap_or(u32::MAX),
-            ..members::message(node.replica.id(), own_address)
-        }),
+        own: Some(own_member(node)),
         clock_offset_ms: status.clock_offset_ms,
         disk_free_bytes: node.replica.space().1,
         machine_version: head.machine_version,
         backup_ms: backup.time_ms,
         backup_position: backup.position,
+        history,
+        missing: Some(node.replica.missing()),
+        highest_node_id: node.replica.group.highest_id(),
+        refuses_writes: node.replica.group.is_short_of_space(),
+        relayed: false,
     };
     Ok((0, response))
+}
+
+/// The entry of this node for a cluster.
+pub(crate) fn own_member(node: &Node) -> Member {
+    let (settings, group) = (&node.replica.settings, &node.replica.group);
+    let is_empty = group.status().members.is_empty();
+    Member {
+        web_address: settings.web_address(),
+        machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
+        takes_any_id: is_empty,
+        has_no_id: is_empty && settings.has_no_id,
+        ..members::message(
+            node.replica.id(),
+            settings.address(group.local().incarnation()),
+        )
+    }
 }
 
 pub(crate) async fn transfer_leader(
     scope: Scope,
     request: TransferLeaderRequest,
 ) -> Reply<TransferLeaderResponse> {
+    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+        return Ok((0, leader.forward_transfer(request).await?));
+    }
     let target = (request.to != 0).then_some(request.to);
     let result = scope.node.replica.group.transfer_leader(target).await;
     result.map_err(|error| Failure::Refused(error.to_string()))?;

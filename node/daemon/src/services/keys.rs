@@ -17,6 +17,7 @@ service! {
     impl keys_server::Keys for KeyService {}
     always "PutKey" put_key(PutKeyRequest) -> PutKeyResponse = put_key;
     always "GetKey" get_key(GetKeyRequest) -> GetKeyResponse = get_key;
+    always "GetKeys" get_keys(GetKeysRequest) -> GetKeysResponse = get_keys;
     always "DropKey" drop_key(DropKeyRequest) -> DropKeyResponse = drop_key;
 }
 
@@ -37,10 +38,19 @@ async fn get_key(scope: Scope, request: GetKeyRequest) -> Reply<GetKeyResponse> 
     Ok((0, GetKeyResponse { key }))
 }
 
+async fn get_keys(scope: Scope, request: GetKeysRequest) -> Reply<GetKeysResponse> {
+    let mut keys = Vec::new();
+    for id in &request.key_ids {
+        let key = scope.node.replica.keys.get(&parse_id(id)?);
+        keys.extend(key.map(|key| bytes::Bytes::copy_from_slice(key.bytes())));
+    }
+    Ok((0, GetKeysResponse { keys }))
+}
+
 async fn drop_key(scope: Scope, request: DropKeyRequest) -> Reply<DropKeyResponse> {
     let id = parse_id(&request.key_id)?;
     // A request alone cannot destroy a key: its subject must be erased in the log.
-    scope.node.replica.sync_keys().await?;
+    scope.node.replica.destroy_erased_keys().await?;
     let gone = scope.node.replica.keys.get(&id).is_none();
     Ok((0, DropKeyResponse { gone }))
 }

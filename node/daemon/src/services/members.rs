@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use snakepit_machine::{ChangeNodes, NodeRow};
 use snakepit_proto::cluster::{
     ChangeNodesRequest, ChangeNodesResponse, InitializeRequest, InitializeResponse, JoinRequest,
     JoinResponse, Member, ReplaceNodeRequest, ReplaceNodeResponse,
 };
-use snakepit_raft::{MembershipError, Replacement};
+use snakepit_raft::{MembershipError, Newcomer, ProposeError};
 use snakepit_storage::NodeAddress;
 
+use super::relay;
 use crate::config::is_address;
 use crate::failure::Failure;
 use crate::services::{Node, Reply, Scope};
@@ -56,28 +56,39 @@ pub(crate) async fn change_nodes(
     scope: Scope,
     request: ChangeNodesRequest,
 ) -> Reply<ChangeNodesResponse> {
-    let version = scope.node.replica.state.head().machine_version;
-    let put = request.put.into_iter().map(|member| {
-        if member.machine_version < version {
-            return Err(Failure::Refused(format!(
-                "node {} runs an earlier release, which does not know version {version} of the state machine; \
-                 hint: install the release of the other nodes",
-                member.node_id
-            )));
-        }
-        let voter = member.voter;
-        let (id, address) = parse(member)?;
-        Ok((id, address.to_row(voter)))
-    });
-    let change = ChangeNodes {
-        put: put.collect::<Result<BTreeMap<u64, NodeRow>, Failure>>()?,
-        remove: request.remove.into_iter().collect(),
-        ..ChangeNodes::default()
-    };
+    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+        return Ok((0, leader.forward_change(request).await?));
+    }
+    let put = request
+        .put
+        .into_iter()
+        .map(|member| newcomer(&scope, member));
+    let put = put.collect::<Result<Vec<_>, Failure>>()?;
+    let remove = request.remove.into_iter().collect();
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();
-    group.change_nodes(origin, change, context.deadline).await?;
-    Ok((0, ChangeNodesResponse {}))
+    let node_ids = group.admit(origin, &put, remove, context.deadline).await?;
+    Ok((0, ChangeNodesResponse { node_ids }))
+}
+
+/// Check a node that shall be added or changed.
+fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
+    let version = scope.node.replica.state.head().machine_version;
+    if member.machine_version < version {
+        return Err(Failure::Refused(format!(
+            "node {} runs an earlier release, which does not know version {version} of the state machine; \
+             hint: install the release of the other nodes",
+            member.node_id
+        )));
+    }
+    let (voter, takes_any_id) = (member.voter, member.takes_any_id);
+    let (id, address) = parse(member)?;
+    Ok(Newcomer {
+        id,
+        address,
+        voter,
+        takes_any_id,
+    })
 }
 
 /// Give a new node what it needs to join.
@@ -111,18 +122,21 @@ pub(crate) async fn replace_node(
     scope: Scope,
     request: ReplaceNodeRequest,
 ) -> Reply<ReplaceNodeResponse> {
+    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+        return Ok((0, leader.forward_replacement(request).await?));
+    }
     let missing = || Failure::Invalid("by is missing; hint: name the new node".into());
-    let (node, address) = parse(request.by.ok_or_else(missing)?)?;
-    let replacement = Replacement {
-        lost: request.lost,
-        node,
-        address,
-    };
+    let mut by = request.by.ok_or_else(missing)?;
+    // Callers of the first releases do not say which version the node supports.
+    if by.machine_version == 0 {
+        by.machine_version = u32::MAX;
+    }
+    let by = newcomer(&scope, by)?;
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();
-    let replaced = group.replace_member(origin, &replacement, context.deadline);
-    replaced.await?;
-    Ok((0, ReplaceNodeResponse {}))
+    let replaced = group.replace_member(origin, request.lost, &by, context.deadline);
+    let node_id = replaced.await?;
+    Ok((0, ReplaceNodeResponse { node_id }))
 }
 
 /// A node in a response.
@@ -160,6 +174,10 @@ impl From<MembershipError> for Failure {
     fn from(error: MembershipError) -> Self {
         match &error {
             MembershipError::NotLeader { .. } => Self::Unavailable(error.to_string()),
+            // The change goes on, so the caller may ask again.
+            MembershipError::Interrupted(_) | MembershipError::NotCaughtUp(_) => {
+                Self::Propose(ProposeError::Unknown(error.to_string()))
+            }
             _ => Self::Refused(error.to_string()),
         }
     }

@@ -12,6 +12,7 @@ mod health;
 mod keys;
 mod members;
 mod ready;
+mod relay;
 mod request_metrics;
 mod row_streams;
 mod rows;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use snakepit_proto::transport::last_failure;
 use snakepit_raft::{CLOCKS_AGREE_MS, GroupStatus, Role};
 use tokio::sync::watch;
 
@@ -76,6 +77,15 @@ impl ReadyChecks for Readiness {
         let is_current = committed.saturating_sub(applied) <= LAG_MAX;
         let lag = format!("{applied} of {committed}");
         let has_leader = replica.leader_confirmed();
+        let is_reached = status.role == Role::Leader || replica.is_reached();
+        let leader = match status.leader {
+            Some(leader) if has_leader && !is_reached => {
+                let address = replica.settings.address("").peer;
+                format!("node {leader} does not reach this node at {address}")
+            }
+            _ => leader(&status, has_leader),
+        };
+        let missing = replica.missing().describe();
         let (log, log_detail) = log(replica.integrity.standing());
         let (space, free_bytes) = replica.space();
         let disk_detail = format!("{} MiB are free", free_bytes >> 20);
@@ -91,13 +101,11 @@ impl ReadyChecks for Readiness {
         let is_running = status.role != Role::Stopped;
         vec![
             check("raft", Verdict::of(is_running), status.role.name().into()),
-            check(
-                "leader",
-                Verdict::of(has_leader),
-                leader(&status, has_leader),
-            ),
+            check("leader", Verdict::of(has_leader && is_reached), leader),
             check("applied", Verdict::of(is_current), lag),
             check("log", log, log_detail),
+            // The node copies a key when a request needs it, and other nodes serve old events.
+            check("complete", warn_unless(missing.is_empty()), missing),
             // The cluster does not depend on the clock of one node.
             check("clock", warn_unless(clock_is_correct), clock_detail),
             // The node still serves reads and deletions.
@@ -128,14 +136,30 @@ fn warn_unless(is_ok: bool) -> Verdict {
 fn leader(status: &GroupStatus, is_confirmed: bool) -> String {
     match status.leader {
         Some(leader) if is_confirmed => format!("node {leader}"),
-        Some(leader) => format!("node {leader} does not confirm reads"),
+        Some(leader) => match connection_failure(status) {
+            Some(failure) => format!("node {leader} does not confirm reads: {failure}"),
+            None => format!("node {leader} does not confirm reads"),
+        },
         None if status.role == Role::Waiting => {
             "this node has not joined a cluster; hint: run `snakepit cluster init` for a new cluster, \
              or `snakepit cluster add` to add this node to a cluster"
                 .into()
         }
-        None => "no leader is known".into(),
+        None => match connection_failure(status) {
+            Some(failure) => format!("no leader is known: {failure}"),
+            None => "no leader is known".into(),
+        },
     }
+}
+
+/// Why this node cannot connect to the leader, or else to another member.
+fn connection_failure(status: &GroupStatus) -> Option<String> {
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.sort_by_key(|member| Some(member.id) != status.leader);
+    members.into_iter().find_map(|member| {
+        let failure = last_failure(&member.address.peer)?;
+        Some(format!("node {} cannot be reached: {failure}", member.id))
+    })
 }
 
 fn log(standing: Standing) -> (Verdict, String) {

@@ -360,6 +360,7 @@ fn add_node_events(log: &mut Log) {
         source: "c-1".into(),
         position: 7,
         left_out: 300,
+        ..Default::default()
     });
     log.add("", "", restored, Some(Answer::Done { existed: true }));
 }

@@ -101,6 +101,11 @@ impl copies_server::Copies for CopiesService {
         self.check_trusted()?;
         let (first, last) = (request.first, request.last);
         let Some(path) = self.store.segment_file(first, last) else {
+            if self.store.holds(first, last) {
+                return Err(Status::unavailable(
+                    "this node has the events, but has not written their segment yet",
+                ));
+            }
             return Err(Status::not_found(format!(
                 "this node has no segment of events {first} to {last}; hint: ask another node"
             )));

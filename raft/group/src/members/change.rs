@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use snakepit_machine::{
-    Body, ChangeNodes, Command, LogPoint, MemoryRows, NodeRow, Origin, Row, RowKey, RowsExt as _,
-    RowsMut as _, Stamp, VERSIONS, step,
+    Body, ChangeNodes, Command, LogPoint, MemoryRows, NodeRow, Origin, Rejection, Row, RowKey,
+    RowsExt as _, RowsMut as _, Stamp, VERSIONS, step,
 };
-use snakepit_storage::{MembershipRecord, NodeAddress, StateStorage as _};
+use snakepit_storage::{MembershipRecord, StateStorage as _};
 
 use crate::ProposeError;
 use crate::group::Group;
 use crate::members::membership::MembershipError;
 use crate::members::next_step::{Step, View, is_majority, next_step, voters};
+use crate::members::reports::is_complete;
 use crate::runtime::{self, Instant, lock, planted};
 use crate::status::{GroupStatus, Role, hears_from};
 
@@ -24,18 +25,9 @@ const STEP_INTERVAL: Duration = Duration::from_millis(200);
 const SILENCE: Duration = Duration::from_secs(5);
 /// A new leader does not know immediately which nodes respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that lacks at most this many entries does not wait for the log.
+const LAG_MAX: u64 = 1_000;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-
-/// The replacement of a node by a new one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replacement {
-    /// Id of the old node.
-    pub lost: u64,
-    /// Id of the new node. It must be higher than all ids of the cluster so far.
-    pub node: u64,
-    /// Addresses and data directory of the new node.
-    pub address: NodeAddress,
-}
 
 /// What a leader remembers between two steps.
 #[derive(Debug)]
@@ -43,6 +35,9 @@ struct Term {
     began: Instant,
     /// The last log entry at the previous step.
     last_log: u64,
+    /// The nodes that the cluster shall have, and the applied index when this leader first saw them. Nodes must be
+    /// complete up to there.
+    goal: Option<(BTreeMap<u64, NodeRow>, u64)>,
 }
 
 impl Group {
@@ -62,8 +57,12 @@ impl Group {
             let term = term.get_or_insert_with(|| Term {
                 began: Instant::now(),
                 last_log: u64::MAX,
+                goal: None,
             });
             let goal = self.goal();
+            if term.goal.as_ref().is_none_or(|(known, _)| *known != goal) {
+                term.goal = Some((goal.clone(), self.applied_index().get()));
+            }
             let next = next_step(&self.view(&goal, &current.members, term));
             term.last_log = self.status().last_log.unwrap_or(0);
             let result = match next {
@@ -84,7 +83,7 @@ impl Group {
     }
 
     /// The nodes that the cluster shall have: those in the log, or the present members.
-    fn goal(&self) -> BTreeMap<u64, NodeRow> {
+    pub(super) fn goal(&self) -> BTreeMap<u64, NodeRow> {
         if let Some(row) = self.inner.store.nodes() {
             return row.nodes.clone();
         }
@@ -106,7 +105,15 @@ impl Group {
             let member = status.members.iter().find(|member| member.id == *node);
             member.and_then(|member| member.matched) >= Some(term.last_log)
         };
+        let index = term.goal.as_ref().map_or(u64::MAX, |(_, index)| *index);
+        let is_complete = |node: &u64| {
+            let report = self.inner.channels.reports.of(*node, self.local().id());
+            // Nobody can wait for what only a lost node has.
+            let is_excused = |other: u64| is_silent(&other) || !members.nodes.contains_key(&other);
+            report.is_some_and(|report| is_complete(&report, index, is_excused))
+        };
         View {
+            complete: responds.iter().copied().filter(is_complete).collect(),
             goal,
             members,
             leader: self.local().id(),
@@ -134,16 +141,24 @@ impl Group {
         };
         let is_leader = status.role == Role::Leader;
         let responds = self.responding(status.members.iter().map(|member| member.id));
+        let last_log = status.last_log.unwrap_or(0);
+        let present = status.members.iter().filter(|member| member.voter);
+        let counted =
+            &voters(&row.nodes) & &(&present.map(|member| member.id).collect() | &responds);
         for member in &mut status.members {
+            let has_log = member
+                .matched
+                .is_some_and(|index| index + LAG_MAX >= last_log);
             member.change = match row.nodes.get(&member.id) {
                 None => "leaves",
                 Some(node) if node.voter == member.voter => "",
                 Some(node) if !node.voter => "loses its vote",
                 Some(_) if !is_leader => "joins",
                 Some(_) if !responds.contains(&member.id) => "joins: it does not respond",
-                Some(_) if !is_majority(&voters(&row.nodes), &responds) => {
+                Some(_) if !is_majority(&counted, &responds) => {
                     "joins: too few of the voters respond"
                 }
+                Some(_) if has_log => "joins: it still copies keys and archived events",
                 Some(_) => "joins: it still copies data",
             };
         }
@@ -160,6 +175,10 @@ impl Group {
         change: ChangeNodes,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
+        if let Some(id) = change.put.keys().find(|id| change.remove.contains(id)) {
+            let reason = format!("node {id} cannot both stay and leave; hint: name each node once");
+            return Err(Rejection::invalid(reason).into());
+        }
         let goal = self.preview(&change)?;
         self.check_majority(&voters(&goal)).await?;
         let command = Command {
@@ -173,46 +192,11 @@ impl Group {
         }
     }
 
-    /// Replace a node by a new one, and wait until the new one has its vote. Only the leader can do this.
-    pub async fn replace_member(
-        &self,
-        origin: Origin,
-        replacement: &Replacement,
-        deadline: Instant,
-    ) -> Result<(), MembershipError> {
-        let Replacement {
-            lost,
-            node,
-            address,
-        } = replacement;
-        let goal = self.goal();
-        let similar = goal.get(node).or_else(|| goal.get(lost));
-        let has_vote = similar.is_none_or(|node| node.voter);
-        let change = ChangeNodes {
-            put: [(*node, address.to_row(has_vote))].into(),
-            remove: [*lost].into(),
-            ..ChangeNodes::default()
-        };
-        match self.change_nodes(origin, change.clone(), deadline).await {
-            // During an upgrade, a dead node of the earlier release must be replaced before the change can be logged.
-            Err(MembershipError::Unsupported(_)) => {
-                self.check_lost(*lost).await?;
-                let goal = self.preview(&change)?;
-                *lock(&self.inner.unlogged_goal) = Some(goal);
-            }
-            result => result?,
-        }
-        while self.current_members()?.members.configs != [voters(&self.goal())] {
-            if Instant::now() >= deadline {
-                return Err(MembershipError::NotCaughtUp(*node));
-            }
-            runtime::sleep(RETRY_AFTER).await;
-        }
-        Ok(())
-    }
-
     /// The nodes that the cluster would have after a change, by the rules of the state machine.
-    fn preview(&self, change: &ChangeNodes) -> Result<BTreeMap<u64, NodeRow>, MembershipError> {
+    pub(super) fn preview(
+        &self,
+        change: &ChangeNodes,
+    ) -> Result<BTreeMap<u64, NodeRow>, MembershipError> {
         self.current_members()?;
         let mut rows = MemoryRows::default();
         if let Some(row) = self.inner.store.nodes() {
@@ -240,7 +224,7 @@ impl Group {
     }
 
     /// Check that a majority of these voters responds. New nodes count, because they get their votes only when they have
-    /// copied all data.
+    /// copied all data. For the same reason, members that never had a vote do not count against it.
     async fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<(), MembershipError> {
         planted!(IgnoreMajority => return Ok(()));
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
@@ -252,7 +236,9 @@ impl Group {
                     .iter()
                     .filter(|node| !members.nodes.contains_key(node)),
             );
-            if is_majority(voters, &responds) {
+            let present: BTreeSet<u64> = members.configs.into_iter().flatten().collect();
+            let counted = voters & &(&present | &responds);
+            if is_majority(&counted, &responds) || counted == present {
                 return Ok(());
             }
             if Instant::now() >= deadline {
@@ -263,27 +249,26 @@ impl Group {
         }
     }
 
-    /// Check that a node is lost. A node that has just stopped counts as up until its lease time is over, so wait for
-    /// that.
-    async fn check_lost(&self, lost: u64) -> Result<(), MembershipError> {
+    /// Whether a node is lost. A node that has just stopped counts as up until its lease time is over, so wait for that.
+    pub(super) async fn is_lost(&self, node: u64) -> bool {
+        self.waits_for_response(node, false).await
+    }
+
+    /// Whether a node responds, also if it was only just added.
+    pub(super) async fn responds_soon(&self, node: u64) -> bool {
+        self.waits_for_response(node, true).await
+    }
+
+    /// Wait a while until a node responds, or no longer does. Returns whether this has happened.
+    async fn waits_for_response(&self, node: u64, responds: bool) -> bool {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        while self.responds(lost, self.inner.options.lease()) {
+        while self.responds(node, self.inner.options.lease()) != responds {
             if Instant::now() >= deadline {
-                return Err(MembershipError::NotLost(lost));
+                return false;
             }
             runtime::sleep(RETRY_AFTER).await;
         }
-        Ok(())
-    }
-
-    /// A number for a new node, which this node has not returned before.
-    pub fn new_id(&self) -> u64 {
-        let row = self.inner.store.nodes();
-        let members = self.inner.leadership.members().into_iter().max();
-        let highest = row.map(|row| row.highest).max(members).unwrap_or(0);
-        let mut last = lock(&self.inner.last_new_id);
-        *last = highest.max(*last) + 1;
-        *last
+        true
     }
 
     /// Wait until this node was removed from the cluster and has no vote any more. It must not stop earlier, because its

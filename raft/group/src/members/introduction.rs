@@ -23,6 +23,8 @@ use crate::runtime::{self, Instant, LogBackend, StateBackend, lock, planted};
 /// Maximum time for a node to confirm a claim, and time until it is asked again.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const CONFIRM_RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Time without a call after which a process has ended. Running nodes call each other every second.
+const RUN_SILENCE: Duration = Duration::from_secs(5);
 /// Minimum time before the same refusal is logged again.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of refusals that are remembered for this.
@@ -37,6 +39,7 @@ pub struct LocalNode {
     /// Where other nodes reach this one; empty if it never moves.
     address: NodeAddress,
     security: Security,
+    is_visitor: bool,
 }
 
 impl LocalNode {
@@ -52,6 +55,7 @@ impl LocalNode {
             run,
             address: NodeAddress::default(),
             security: Security::Plain,
+            is_visitor: false,
         }
     }
 
@@ -69,6 +73,15 @@ impl LocalNode {
     #[must_use]
     pub fn with_security(self, security: Security) -> Self {
         Self { security, ..self }
+    }
+
+    /// The same node for calls that leave no trace. Earlier releases also ignore an empty address, and no start.
+    pub(crate) fn as_visitor(&self) -> Self {
+        Self {
+            address: NodeAddress::default(),
+            is_visitor: true,
+            ..self.clone()
+        }
     }
 
     /// How connections to other nodes are protected.
@@ -98,7 +111,8 @@ impl LocalNode {
             cluster_id: identity.cluster_id.clone(),
             from: identity.node_id,
             from_incarnation: identity.incarnation.clone(),
-            from_starts: identity.starts,
+            from_starts: if self.is_visitor { 0 } else { identity.starts },
+            is_visitor: self.is_visitor,
             from_run: self.run,
             to: node,
             to_incarnation: address.incarnation.clone(),
@@ -147,11 +161,22 @@ struct Shared {
     log: Arc<LogBackend>,
     state: Arc<StateBackend>,
     addresses: Arc<Addresses>,
-    /// By calling data directory: how often it was started, and the number of its process.
-    runs: Mutex<BTreeMap<String, (u64, u64)>>,
+    /// The process of each calling data directory.
+    runs: Mutex<BTreeMap<String, Run>>,
+    /// The id by which a cluster calls this empty data directory, if it is another one than its own.
+    given_id: watch::Sender<Option<u64>>,
     /// The latest claim that this node's data directory is an old copy. While there is one, all calls are refused.
     claim: watch::Sender<Option<Claim>>,
     refusals: Refusals,
+}
+
+/// A process that uses a data directory.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    /// How often the directory was started.
+    starts: u64,
+    number: u64,
+    last_call: Instant,
 }
 
 /// Another node says that this one has acknowledged an entry that it does not have.
@@ -176,9 +201,20 @@ impl Guard {
                 state,
                 addresses,
                 runs: Mutex::default(),
+                given_id: watch::Sender::new(None),
                 claim: watch::Sender::new(None),
                 refusals: Refusals::default(),
             }),
+        }
+    }
+
+    /// Wait until a cluster gives this empty node another id, and return it. The node must restart with it.
+    pub async fn given_id(&self) -> u64 {
+        let mut ids = self.shared.given_id.subscribe();
+        let id = ids.wait_for(Option::is_some).await.ok().and_then(|id| *id);
+        match id {
+            Some(id) => id,
+            None => std::future::pending().await,
         }
     }
 
@@ -219,6 +255,9 @@ impl Interceptor for Guard {
                     "only nodes of the cluster may call here; hint: clients use the client address",
                 )
             })?;
+        if self.shared.takes_id(&introduction) {
+            return Err(Status::unavailable("the node restarts with its new id"));
+        }
         match self.shared.check(&introduction) {
             Ok(()) => {
                 let address = NodeAddress {
@@ -233,10 +272,19 @@ impl Interceptor for Guard {
             Err(reason) => {
                 self.shared.refusals.log(introduction.from, &reason);
                 // A claim may be wrong, so this refusal is temporary.
-                Err(match self.shared.claim.borrow().is_some() {
+                let mut status = match self.shared.claim.borrow().is_some() {
                     true => Status::unavailable(reason),
                     false => Status::failed_precondition(reason),
-                })
+                };
+                // So old nodes learn that a restored cluster has replaced theirs.
+                if let Some(rank) = self.shared.state.history_rank() {
+                    headers::insert_text(
+                        status.metadata_mut(),
+                        headers::HISTORY,
+                        &rank.to_string(),
+                    );
+                }
+                Err(status)
             }
         }
     }
@@ -245,20 +293,57 @@ impl Interceptor for Guard {
 impl Shared {
     fn check(&self, introduction: &peer::Introduction) -> Result<(), String> {
         planted!(AnyDirectory => return Ok(()));
-        self.check_receiver(introduction)?;
         let applied = self.state.applied().map_err(|error| error.to_string())?;
+        self.check_receiver(introduction, &applied)?;
         check_sender(introduction, &applied)?;
         self.check_run(introduction)?;
         self.check_log(introduction, &applied)
     }
 
-    fn check_receiver(&self, introduction: &peer::Introduction) -> Result<(), String> {
+    /// Whether this node takes another id. It can, as long as it has neither voted nor stored anything under its own.
+    fn takes_id(&self, introduction: &peer::Introduction) -> bool {
+        let identity = &self.local.identity;
+        let is_offer = introduction.to != identity.node_id
+            && introduction.to_incarnation == identity.incarnation
+            && introduction.cluster_id == identity.cluster_id;
+        let is_empty = || {
+            self.log
+                .vote()
+                .is_ok_and(|vote| vote.is_none_or(|vote| vote.term == 0))
+                && self.log.bounds().is_ok_and(|(_, last)| last.is_none())
+                && self.state.applied().is_ok_and(|state| state.last.is_none())
+        };
+        if is_offer && is_empty() {
+            self.given_id.send_replace(Some(introduction.to));
+        }
+        self.given_id.borrow().is_some()
+    }
+
+    fn check_receiver(
+        &self,
+        introduction: &peer::Introduction,
+        applied: &AppliedState,
+    ) -> Result<(), String> {
         let identity = &self.local.identity;
         let id = identity.node_id;
         if introduction.cluster_id != identity.cluster_id {
             return Err(format!(
                 "node {id} belongs to cluster {}, not to {}; hint: correct the addresses of the nodes",
                 identity.cluster_id, introduction.cluster_id
+            ));
+        }
+        let is_member = |incarnation: &String| {
+            let mut members = applied.membership.nodes.values();
+            members.any(|member| member.incarnation == *incarnation)
+        };
+        if introduction.to_incarnation != identity.incarnation
+            && is_member(&identity.incarnation)
+            && !is_member(&introduction.from_incarnation)
+        {
+            return Err(format!(
+                "node {} belongs to another history of cluster {}, in which node {} had this address; \
+                 hint: the cluster was restored or founded again, so stop the nodes of the one that was given up",
+                introduction.from, identity.cluster_id, introduction.to
             ));
         }
         if introduction.to != id {
@@ -270,24 +355,32 @@ impl Shared {
         if introduction.to_incarnation != identity.incarnation {
             return Err(format!(
                 "the data directory of node {id} is not the one that the cluster knows, so the node has no vote; \
-                 hint: start it with its original directory; if that is lost, start a node with an empty directory \
-                 and a new node.id, and run `snakepit cluster replace {id}`"
+                 hint: start it with its original directory; if that is lost, run `snakepit cluster replace {id}`"
             ));
         }
         Ok(())
     }
 
-    /// If two processes use copies of one data directory, refuse the one that was started less often.
+    /// If two processes use copies of one data directory, refuse the one that was started less often, until the other
+    /// one has ended.
     fn check_run(&self, introduction: &peer::Introduction) -> Result<(), String> {
-        let run = (introduction.from_starts, introduction.from_run);
+        if introduction.is_visitor {
+            return Ok(());
+        }
+        let run = Run {
+            starts: introduction.from_starts,
+            number: introduction.from_run,
+            last_call: Instant::now(),
+        };
         let mut runs = lock(&self.runs);
         let latest = runs
             .entry(introduction.from_incarnation.clone())
             .or_insert(run);
-        if run.0 > latest.0 {
+        if run.starts > latest.starts
+            || (run.starts, run.number) == (latest.starts, latest.number)
+            || latest.last_call.elapsed() > RUN_SILENCE
+        {
             *latest = run;
-        }
-        if run == *latest {
             return Ok(());
         }
         Err(format!(
@@ -310,10 +403,7 @@ impl Shared {
         if introduction.acknowledged <= last {
             return Ok(());
         }
-        let reason = format!(
-            "its log ends at entry {last}, but it has acknowledged entry {} to node {}: the directory is an old copy",
-            introduction.acknowledged, introduction.from
-        );
+        let reason = old_copy(last, introduction.acknowledged, introduction.from);
         self.claim.send_replace(Some(Claim {
             from: introduction.from,
             acknowledged: introduction.acknowledged,
@@ -342,6 +432,13 @@ impl Shared {
             },
         }
     }
+}
+
+/// The reason why a data directory is an old copy.
+pub(super) fn old_copy(last: u64, acknowledged: u64, to: u64) -> String {
+    format!(
+        "its log ends at entry {last}, but it has acknowledged entry {acknowledged} to node {to}: the directory is an old copy"
+    )
 }
 
 /// Check that the sender is a member and uses the data directory with which it joined. An unknown sender with a new id

@@ -49,6 +49,14 @@ pub enum MembershipError {
         "nodes {0:?} do not respond, so the other voters would be no majority; hint: start or replace them first"
     )]
     NoMajority(Vec<u64>),
+    /// The leader cannot reach a node that shall replace another one.
+    #[error("the leader cannot reach the new node at {address}, so nothing was changed: {reason}")]
+    Unreachable {
+        /// Its address for other nodes.
+        address: String,
+        /// The last error.
+        reason: String,
+    },
     /// The new node does not respond, or is too slow.
     #[error(
         "node {0} did not catch up in time; hint: it continues to catch up, see `snakepit cluster status`"

@@ -4,14 +4,17 @@
 //! |---|---|
 //! | `addresses`, `announce` | Where the nodes are, also if they move |
 //! | `introduction` | Which nodes and data directories may take part |
-//! | `change`, `next_step`, `membership` | How the members change |
+//! | `admission`, `change`, `next_step`, `membership` | How the members change |
+//! | `inquiry` | Whether this node may run, or stop |
 //! | `leadership`, `transfer` | The leader, and how another one takes over |
 //! | `reports`, `stalled` | What members tell the leader, and members that accept no entries |
 //! | `recovery`, `trust` | Repairs when a node starts, and whether its data is right |
 
 pub(crate) mod addresses;
+pub(crate) mod admission;
 pub(crate) mod announce;
 pub(crate) mod change;
+pub(crate) mod inquiry;
 pub(crate) mod introduction;
 pub(crate) mod leadership;
 pub(crate) mod membership;

@@ -22,6 +22,8 @@ pub(crate) struct View<'a> {
     pub(crate) responds: BTreeSet<u64>,
     /// Those of them that lack only the latest entries.
     pub(crate) caught_up: BTreeSet<u64>,
+    /// Those of them that have all keys and archived segments.
+    pub(crate) complete: BTreeSet<u64>,
     /// The nodes that have not responded for some time.
     pub(crate) silent: BTreeSet<u64>,
 }
@@ -70,27 +72,39 @@ pub(crate) fn next_step(view: &View<'_>) -> Step {
         }
         return write(vec![last.clone()], nodes);
     }
-    let voters = voters(goal);
-    if voters != *last {
-        let have_caught_up = voters
-            .difference(last)
-            .all(|node| view.caught_up.contains(node));
+    let wanted = voters(goal);
+    let next = next_voters(view, last, &wanted);
+    if next != *last {
         // The new set counts as soon as it is written, so without its majority all writes would stop.
-        let mut is_safe = is_majority(&voters, &view.responds);
+        let mut is_safe = is_majority(&next, &view.responds);
         planted!(IgnoreMajority => is_safe = true);
-        return match have_caught_up && is_safe {
-            true => write(vec![last.clone(), voters], nodes),
-            false => Step::Wait,
-        };
+        if is_safe {
+            return write(vec![last.clone(), next], nodes);
+        }
     }
-    let has_left = |node: &u64| !goal.contains_key(node) && view.silent.contains(node);
+    let has_left =
+        |node: &u64| !goal.contains_key(node) && !last.contains(node) && view.silent.contains(node);
     if nodes.keys().any(has_left) {
         nodes.retain(|node, _| !has_left(node));
         return write(vec![last.clone()], nodes);
     }
-    match nodes.len() > goal.len() {
+    match nodes.len() > goal.len() || wanted != *last {
         true => Step::Wait,
         false => Step::Done,
+    }
+}
+
+/// The voters after the next change. Each new node gets its vote when it is ready, whatever the others do.
+fn next_voters(view: &View<'_>, last: &BTreeSet<u64>, wanted: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let ready = &view.caught_up & &view.complete;
+    let next = wanted & &(last | &ready);
+    // Old voters wait for the nodes that replace them, and until those that stay have all that they have.
+    let is_enough = next.len() >= wanted.len().min(last.len());
+    let mut is_complete = is_majority(&next, &view.complete);
+    planted!(IgnoreMajority => is_complete = true);
+    match is_enough && is_complete {
+        true => next,
+        false => &next | last,
     }
 }
 
@@ -140,6 +154,7 @@ mod tests {
             members,
             leader,
             caught_up: responds.clone(),
+            complete: responds.clone(),
             silent: members
                 .nodes
                 .keys()
@@ -179,11 +194,41 @@ mod tests {
             leader: 1,
             responds: ids(&[1, 2, 3]),
             caught_up: ids(&[1, 2]),
+            complete: ids(&[1, 3]),
             silent: BTreeSet::new(),
         };
         assert_eq!(next_step(&view), Step::Wait);
         view.caught_up.insert(3);
+        let alone = self::members(&[&[1], &[1, 3]], &[1, 2, 3]);
+        assert_eq!(next_step(&view), Step::Write(alone));
+    }
+
+    #[test]
+    fn a_voter_stays_until_the_others_have_all_that_it_has() {
+        let goal = goal(&[2, 3], &[]);
+        let members = members(&[&[1, 2, 3]], &[1, 2, 3]);
+        let mut view = View {
+            goal: &goal,
+            members: &members,
+            leader: 1,
+            responds: ids(&[1, 2, 3]),
+            caught_up: ids(&[1, 2, 3]),
+            complete: ids(&[1, 2]),
+            silent: BTreeSet::new(),
+        };
+        assert_eq!(next_step(&view), Step::Wait);
+        view.complete.insert(3);
         assert!(matches!(next_step(&view), Step::Write(next) if next.configs.len() == 2));
+    }
+
+    #[test]
+    fn a_failed_join_holds_up_only_the_node_that_it_replaces() {
+        let begin = members(&[&[1, 2, 3]], &[1, 2, 3, 4, 5]);
+        let up = ids(&[1, 2, 3, 5]);
+        assert_eq!(step(&goal(&[1, 2, 4], &[5]), &begin, 1, &up), Step::Wait);
+        let replaced = members(&[&[1, 2, 3], &[1, 2, 5]], &[1, 2, 3, 4, 5]);
+        let second_try = goal(&[1, 2, 4, 5], &[]);
+        assert_eq!(step(&second_try, &begin, 1, &up), Step::Write(replaced));
     }
 
     #[test]

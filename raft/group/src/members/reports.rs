@@ -1,5 +1,5 @@
 //! Reports that nodes add to each response to the leader: their wall clock, the state machine versions that they
-//! support, and whether their disk is nearly full.
+//! support, whether their disk is nearly full, and whether they have all keys and segments.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use snakepit_proto::peer;
 
 use crate::propose::clock::ClusterClock;
-use crate::runtime::lock;
+use crate::runtime::{Instant, lock};
 
 /// The latest reports of all nodes.
 pub(crate) struct Reports {
@@ -16,7 +16,12 @@ pub(crate) struct Reports {
     /// Highest version of the state machine that this node may run.
     machine_version_max: u32,
     is_short_of_space: AtomicBool,
+    /// `None` if nobody checks it.
+    completeness: Mutex<Option<peer::Completeness>>,
     others: Mutex<BTreeMap<u64, peer::Report>>,
+    /// Whether a leader has sent a message since the last look at `called`.
+    was_called: AtomicBool,
+    called: Mutex<Option<Instant>>,
 }
 
 impl Reports {
@@ -25,7 +30,10 @@ impl Reports {
             clock,
             machine_version_max,
             is_short_of_space: AtomicBool::new(false),
+            completeness: Mutex::default(),
             others: Mutex::default(),
+            was_called: AtomicBool::new(false),
+            called: Mutex::default(),
         }
     }
 
@@ -38,7 +46,34 @@ impl Reports {
             wall_ms: self.clock.wall_ms(),
             machine_version: self.machine_version_max,
             short_of_space: self.is_short_of_space.load(Ordering::Relaxed),
+            completeness: lock(&self.completeness).clone(),
         }
+    }
+
+    pub(crate) fn set_completeness(&self, completeness: peer::Completeness) {
+        *lock(&self.completeness) = Some(completeness);
+    }
+
+    /// The latest report of a node.
+    pub(crate) fn of(&self, node: u64, local: u64) -> Option<peer::Report> {
+        match node == local {
+            true => Some(self.own()),
+            false => lock(&self.others).get(&node).cloned(),
+        }
+    }
+
+    /// Record a message of a leader. This reads no clock, because it runs for each message.
+    pub(crate) fn record_call(&self) {
+        self.was_called.store(true, Ordering::Relaxed);
+    }
+
+    /// About when a leader has last sent a message, if this is asked regularly.
+    pub(crate) fn last_call(&self) -> Option<Instant> {
+        let mut called = lock(&self.called);
+        if self.was_called.swap(false, Ordering::Relaxed) {
+            *called = Some(Instant::now());
+        }
+        *called
     }
 
     pub(crate) fn record(&self, node: u64, report: Option<peer::Report>) {
@@ -80,6 +115,18 @@ impl Reports {
     }
 }
 
+/// Whether a node has all keys and segments up to a log index, except those that no member has or that only excused
+/// members may have. Nodes of earlier releases do not say.
+pub(crate) fn is_complete(
+    report: &peer::Report,
+    index: u64,
+    is_excused: impl Fn(u64) -> bool,
+) -> bool {
+    report.completeness.as_ref().is_none_or(|completeness| {
+        completeness.index >= index && completeness.unasked.iter().copied().all(is_excused)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,6 +142,7 @@ mod tests {
             wall_ms: 0,
             machine_version,
             short_of_space,
+            completeness: None,
         })
     }
 

@@ -85,9 +85,9 @@ where
     let (reports, target) = (connection.channels.reports.clone(), connection.target);
     let acknowledged = connection.acknowledged.clone();
     let results = responses.map(move |response| match response {
-        Ok(response) => {
+        Ok(mut response) => {
             immediate_commits.set(response.eager);
-            reports.record(target, response.report);
+            reports.record(target, response.report.take());
             let result = wire::from_appended(response).map_err(bad_message)?;
             if let Ok(Some(last)) = &result {
                 let index = last.index().min(committed.load(Ordering::Relaxed));

@@ -48,9 +48,9 @@ async fn send(
         None => open(connection, option).await?,
     };
     let response = idle.request(request).await;
-    let (response, idle) = response.map_err(|status| unreachable_peer(&status))?;
+    let (mut response, idle) = response.map_err(|status| unreachable_peer(&status))?;
     let reports = &connection.channels.reports;
-    reports.record(connection.target, response.report);
+    reports.record(connection.target, response.report.take());
     let result = wire::from_appended(response).map_err(bad_message)?;
     // After a conflict or a higher vote, the other node closes the stream.
     if result.is_ok() {

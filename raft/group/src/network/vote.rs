@@ -32,7 +32,7 @@ pub(super) async fn request(
         .into_inner();
     // With these reports, a new leader knows the wall clocks of a majority.
     let reports = &connection.channels.reports;
-    reports.record(connection.target, response.report);
+    reports.record(connection.target, response.report.clone());
     wire::from_vote_response(response).map_err(bad_message)
 }
 

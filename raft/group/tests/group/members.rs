@@ -7,7 +7,7 @@ use prost::Message as _;
 use snakepit_machine::{ChangeNodes, Origin};
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::{headers, peer};
-use snakepit_raft::{Group, GroupStatus, MembershipError, Replacement, Role};
+use snakepit_raft::{Group, GroupStatus, MembershipError, Newcomer, Role};
 use snakepit_storage::{Identity, StateStorage as _};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
@@ -42,18 +42,20 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn replacement(cluster: &Cluster, lost: u64, node: u64) -> Replacement {
-    Replacement {
-        lost,
-        node,
-        address: cluster.members()[&node].clone(),
-    }
+fn replacement(cluster: &Cluster, lost: u64, id: u64) -> (u64, Newcomer) {
+    let by = Newcomer {
+        id,
+        address: cluster.members()[&id].clone(),
+        voter: true,
+        takes_any_id: false,
+    };
+    (lost, by)
 }
 
 /// Replace a node on the leader.
-async fn replace(group: Group, change: Replacement) -> Result<(), MembershipError> {
+async fn replace(group: Group, (lost, by): (u64, Newcomer)) -> Result<u64, MembershipError> {
     let origin = Origin::default();
-    group.replace_member(origin, &change, deadline()).await
+    group.replace_member(origin, lost, &by, deadline()).await
 }
 
 fn voters(status: &GroupStatus) -> Vec<u64> {
@@ -133,7 +135,7 @@ async fn invalid_changes_are_refused() {
     assert_eq!(result, Err(not_leader));
     for (lost, node) in [(follower, 2), (9, 4)] {
         let mut change = replacement(&cluster, lost, node);
-        change.address.incarnation = "another".into();
+        change.1.address.incarnation = "another".into();
         let result = replace(cluster.group(leader), change).await;
         assert!(
             matches!(result, Err(MembershipError::Refused(_))),

@@ -27,6 +27,7 @@ impl CommandBody for RestoreCluster {
             source: self.source.clone(),
             position: context.position - 1,
             left_out: self.left_out,
+            ..Default::default()
         };
         Ok(Decision {
             answer: Answer::Done { existed: true },

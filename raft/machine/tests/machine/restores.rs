@@ -26,6 +26,9 @@ fn a_restored_cluster_forgets_its_nodes() {
     };
     let effects = machine.run(T0, Body::RestoreCluster(restore));
     let restored = Payload::ClusterRestored(stored::ClusterRestored {
+        line: String::new(),
+        rank: 0,
+        incarnation: String::new(),
         source: "c-1".into(),
         position: last,
         left_out: 3,

@@ -9,6 +9,7 @@ use snakepit_machine::{Payload, Rejection, RowsExt as _, VariableRow};
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
 use snakepit_proto::times;
 use snakepit_proto::values::Arrays;
+use snakepit_storage::history::Beginning;
 use snakepit_storage::restore::restores_before;
 use snakepit_storage::{StateStore, StateView};
 use tokio::sync::broadcast::error::RecvError;
@@ -24,6 +25,8 @@ use crate::lists;
 use crate::replica::history::event_at;
 use crate::services::{Node, Reply, Scope, rows};
 
+/// Maximum number of log entries that a client may have seen beyond those of this node.
+const UNSEEN_ENTRIES_MAX: u64 = 10_000_000;
 /// Maximum number of updates that wait for the connection. Later changes wait in the feed.
 const UPDATE_BUFFER: usize = 16;
 /// Maximum number of variables that a request may name.
@@ -140,24 +143,21 @@ fn initial_value(
 fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Result<u64, Failure> {
     let end = state.head().position;
     // After a restore, the position may belong to another event.
-    let applied = state.head().applied.map_or(0, |last| last.index);
-    let known = restores_before(request.known_index);
-    let was_restored = request.known_index > 0 && restores_before(applied) > known;
+    let known_index = match request.after_position {
+        0 => request.after_index,
+        _ => request.known_index,
+    };
+    let shared_end = shared_end(state, known_index)?;
+    if shared_end.is_some_and(|shared_end| request.after_position > shared_end || shared_end == 0) {
+        return Err(restored());
+    }
     if request.after_position > end {
-        if was_restored {
-            return Err(restored());
-        }
         return Err(Failure::Invalid(format!(
             "after_position is {}, but the log ends at {end}; hint: use the position of an update from this cluster",
             request.after_position
         )));
     }
     if request.after_position > 0 {
-        if was_restored
-            && restores_before(event_at(state, request.after_position)?.raft_index) > known
-        {
-            return Err(restored());
-        }
         return Ok(request.after_position);
     }
     // Find the last event whose log index is not after the given one.
@@ -178,6 +178,34 @@ fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Resul
         return Err(restored());
     }
     Ok(low)
+}
+
+/// The last event that this history certainly shares with the one in which a client has seen a log index. `None` if it is
+/// the same history.
+fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
+    let applied = state.head().applied.map_or(0, |last| last.index);
+    let restores = restores_before(index);
+    if index == 0 || (restores == 0 && restores_before(applied) == 0) {
+        return Ok(None);
+    }
+    let beginnings = state
+        .history()?
+        .map_or(&[][..], |history| &history.beginnings);
+    let is_known = |first: &Beginning| restores_before(first.index) == restores;
+    let Some(place) = beginnings.iter().position(is_known) else {
+        return Ok(Some(0));
+    };
+    let end = beginnings.get(place + 1).map(|next| next.position - 1);
+    let last_index = match end {
+        Some(end) if restores > 0 => event_at(state, end)?.raft_index,
+        _ => applied,
+    };
+    // Two restores of the same events begin at random indexes, which are far apart.
+    let indexes = beginnings[place].index..=last_index + UNSEEN_ENTRIES_MAX;
+    Ok(match restores == 0 || indexes.contains(&index) {
+        true => end,
+        false => Some(0),
+    })
 }
 
 fn restored() -> Failure {

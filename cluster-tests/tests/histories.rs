@@ -1,0 +1,182 @@
+//! Two clusters with one id: which of them may go on, and what a backup says.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use futures_util::StreamExt as _;
+use serde_json::json;
+use snakepit_client::WatchQuery;
+use snakepit_cluster_tests::{Cluster, Spec, skip};
+
+use crate::joins::{run, succeed, text};
+
+/// A cluster with `x` in the session `s`.
+async fn with_variable(nodes: u64) -> Cluster {
+    let cluster = Cluster::start(Spec::nodes(nodes)).await;
+    succeed(&cluster, &["session", "create", "s"]);
+    succeed(&cluster, &["var", "set", "x", "1", "-s", "s"]);
+    cluster
+}
+
+/// Kill all nodes, and move the directory of the first one away.
+fn lose(cluster: &mut Cluster) -> PathBuf {
+    cluster.kill(&cluster.up());
+    let old = cluster.node_ref(1).dir.join("old");
+    fs::rename(cluster.node_ref(1).data(), &old).unwrap();
+    old
+}
+
+/// Restore into the directory of the first node, and start it.
+async fn restore(cluster: &mut Cluster, words: &[&str]) {
+    cluster.node(1).kill();
+    let _ = fs::remove_dir_all(cluster.node_ref(1).data());
+    let settings = cluster.node_ref(1).settings();
+    succeed(
+        cluster,
+        &[&["restore", "--config", text(&settings)], words].concat(),
+    );
+    cluster.node(1).start();
+    cluster.status(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
+    let mut cluster = with_variable(3).await;
+    let old = lose(&mut cluster);
+    restore(&mut cluster, &[text(&old), "--copy"]).await;
+    cluster.node(2).start();
+    cluster.node(3).start();
+    cluster.client_of(2).get_session("s").await.unwrap();
+    let (output, error) = run(&cluster, &["cluster", "status"]);
+    assert!(
+        !output.status.success() && error.contains("two clusters have the id"),
+        "{error}"
+    );
+    assert!(!cluster.node_ref(1).log().contains("cluster replace"));
+
+    cluster.kill(&[3]);
+    let folder = cluster.node_ref(1).dir.join("backup");
+    let second = cluster.endpoint(2).to_string();
+    // Without a majority, a backup saves what it can, and does not call this a success.
+    let (output, error) = run(
+        &cluster,
+        &[
+            "backup",
+            text(&folder),
+            "--endpoints",
+            &second,
+            "--timeout",
+            "3s",
+        ],
+    );
+    assert_eq!(output.status.code(), Some(3), "{error}");
+    assert!(error.contains("later writes may be missing"), "{error}");
+    restore(&mut cluster, &[text(&folder)]).await;
+    assert!(!cluster.node(2).join().success());
+    for id in [2, 3] {
+        let (_, error) = cluster.node_ref(id).run_until_exit();
+        assert!(
+            error.contains("a restored cluster has replaced this one"),
+            "{error}"
+        );
+    }
+
+    for id in [2, 3] {
+        succeed(
+            &cluster,
+            &["cluster", "reinstate", text(&cluster.node_ref(id).data())],
+        );
+        cluster.node(id).start();
+    }
+    cluster.client_of(2).get_session("s").await.unwrap();
+    // The restored cluster does not give way to them either.
+    cluster.client_of(1).get_session("s").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_notices_a_second_restore_of_the_same_events() {
+    let mut cluster = with_variable(1).await;
+    let old = lose(&mut cluster);
+    restore(&mut cluster, &[text(&old)]).await;
+    succeed(&cluster, &["var", "set", "x", "2", "-s", "s"]);
+    let mut watch = cluster.client().watch_variables(WatchQuery {
+        session: "s".into(),
+        initial: true,
+        ..WatchQuery::default()
+    });
+    assert_eq!(
+        watch.next().await.unwrap().unwrap().variable.value,
+        json!(2)
+    );
+    restore(&mut cluster, &[text(&old)]).await;
+    for value in ["3", "4", "5"] {
+        succeed(&cluster, &["var", "set", "x", value, "-s", "s"]);
+    }
+    let error = watch.next().await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("restored"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
+    let cluster = with_variable(1).await;
+    let dir = &cluster.node_ref(1).dir;
+    let (folder, unmounted) = (dir.join("backup"), dir.join("share/backup"));
+    assert_eq!(succeed(&cluster, &["backup", text(&folder)]).1, "");
+    let (_, warnings) = succeed(&cluster, &["backup", text(&unmounted)]);
+    assert!(
+        warnings.contains("does not exist, and is created"),
+        "{warnings}"
+    );
+    assert!(warnings.contains("was backed up before"), "{warnings}");
+    succeed(&cluster, &["backup", text(&folder)]);
+    let (listed, _) = succeed(&cluster, &["backup", text(&folder), "--list"]);
+    let states: Vec<_> = listed
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| &row["state"])
+        .collect();
+    assert_eq!(states, ["earlier", "latest"]);
+    let (rehearsed, _) = succeed(&cluster, &["backup", text(&folder), "--rehearse"]);
+    assert_eq!(rehearsed["events"], listed[1]["last"]);
+
+    let other = Cluster::prepare(Spec::nodes(1));
+    let (settings, late) = (other.node_ref(1).settings(), "2100-01-01T00:00:00Z");
+    let (_, warnings) = succeed(
+        &cluster,
+        &[
+            "restore",
+            text(&folder),
+            "--at",
+            late,
+            "--config",
+            text(&settings),
+        ],
+    );
+    assert!(warnings.contains("before the time of --at"), "{warnings}");
+    assert!(warnings.contains("still runs at"), "{warnings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_restores_for_the_user_of_the_service() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root can run programs as another user");
+    }
+    const NOBODY: u32 = 65_534;
+    let mut cluster = with_variable(1).await;
+    let old = lose(&mut cluster);
+    let node = cluster.node_ref(1);
+    std::os::unix::fs::chown(&node.dir, Some(NOBODY), Some(NOBODY)).unwrap();
+    succeed(
+        &cluster,
+        &["restore", text(&old), "--config", text(&node.settings())],
+    );
+    for name in ["", "lock", "identity.json", "raft/CURRENT", "keys"] {
+        assert_eq!(
+            node.data().join(name).metadata().unwrap().uid(),
+            NOBODY,
+            "{name}"
+        );
+    }
+}

@@ -1,0 +1,164 @@
+//! Selects the node from which a backup reads, and the last event that it must copy.
+
+use std::iter;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use snakepit_client::{
+    Client, ClientError, Consistency, GetCheckpointResponse, SessionQuery, StatusResponse,
+};
+use snakepit_storage::History;
+use snakepit_storage::history::Beginning;
+use tokio::time::{Instant, sleep};
+
+use crate::output::time;
+use crate::{CliError, Result, failed};
+
+/// Time limit for a node to return its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// A cluster, at the moment of a backup.
+pub(super) struct Source {
+    pub client: Client,
+    pub status: StatusResponse,
+    /// The tree of all events up to this moment.
+    pub end: GetCheckpointResponse,
+    pub time: String,
+    /// The id of the first history of the cluster.
+    pub founding: String,
+    /// Why no majority has confirmed that these are all acknowledged writes.
+    pub unconfirmed: Option<String>,
+}
+
+impl Source {
+    pub async fn open(client: Client) -> Result<Self> {
+        let client = away_from_leader(client).await?;
+        // If old nodes and a restored cluster both run, the client learns here which of them to use.
+        statuses(&client).await;
+        let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+        let confirming = client.clone().with_consistency(Consistency::Linearizable);
+        let read = confirming
+            .find_sessions(&SessionQuery::default(), 1, "")
+            .await;
+        let (index, unconfirmed) = match read {
+            Ok(read) => (read.index, None),
+            Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => {
+                (0, Some(reason))
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let client = client.with_consistency(match unconfirmed {
+            Some(_) => Consistency::Stale,
+            None => Consistency::Linearizable,
+        });
+        let status = status_after(&client, index).await?;
+        if status.position == 0 {
+            return Err(match unconfirmed {
+                Some(reason) => CliError::unavailable(reason),
+                None => failed!("the cluster has no events yet"),
+            });
+        }
+        let end = client.checkpoint(status.position).await?;
+        if end.chain_hash != status.chain_head {
+            return Err(
+                failed!("the nodes have different events").hint("see `snakepit cluster status`")
+            );
+        }
+        let founding = match status
+            .history
+            .as_ref()
+            .and_then(|history| history.ids.first())
+        {
+            Some(id) => id.clone(),
+            None => History::id_of(&client.checkpoint(1).await?.chain_hash),
+        };
+        Ok(Self {
+            client,
+            status,
+            end,
+            time: time(now_ms),
+            founding,
+            unconfirmed,
+        })
+    }
+
+    /// The history of the cluster. Nodes of earlier releases do not say whether it was restored, so only its founding is
+    /// known then.
+    pub fn history(&self) -> History {
+        let beginning = |id: &String| Beginning {
+            id: id.clone(),
+            ..Beginning::default()
+        };
+        match &self.status.history {
+            Some(history) => History {
+                beginnings: history.ids.iter().map(beginning).collect(),
+                line: history.line.clone(),
+                rank: history.rank,
+            },
+            None => History {
+                beginnings: vec![beginning(&self.founding)],
+                line: self.founding.clone(),
+                rank: 0,
+            },
+        }
+    }
+}
+
+/// The status of a node that has applied a log index. Behind a proxy, each request may go to another node.
+async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
+    let deadline = Instant::now() + client.options().timeout;
+    loop {
+        let status = client.status().await?;
+        if status.applied_index >= index {
+            return Ok(status);
+        }
+        if Instant::now() >= deadline {
+            let reason = format!("node {} lacks the latest writes", status.node_id);
+            return Err(CliError::unavailable(reason).hint("see `snakepit cluster status`"));
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+async fn statuses(client: &Client) -> Vec<Option<StatusResponse>> {
+    let client = client
+        .clone()
+        .with_timeout(STATUS_TIMEOUT.min(client.options().timeout));
+    let endpoints = client.endpoints();
+    let statuses = join_all(endpoints.iter().map(|endpoint| client.status_at(endpoint))).await;
+    statuses.into_iter().map(Result::ok).collect()
+}
+
+/// Prefer a node that has all archived events and does not lead, because the leader has the most work.
+async fn away_from_leader(client: Client) -> Result<Client> {
+    let members = client.status().await?.members;
+    // A connection string without a key allows only its own addresses.
+    for member in &members {
+        let _ = member
+            .client_address
+            .parse()
+            .and_then(|endpoint| client.at(&endpoint));
+    }
+    let nodes = statuses(&client).await.into_iter().zip(client.endpoints());
+    let nodes = nodes.filter_map(|(status, endpoint)| Some((status?, endpoint)));
+    let best = nodes.max_by_key(|(status, _)| {
+        let rank = status.history.as_ref().map_or(0, |history| history.rank);
+        let is_whole = status.missing.is_none_or(|missing| missing.segments == 0);
+        (
+            rank,
+            status.leader_id != 0,
+            is_whole,
+            status.role == "follower",
+            status.applied_index,
+        )
+    });
+    match best {
+        Some((_, endpoint)) => {
+            let endpoints = iter::once(endpoint).chain(client.endpoints());
+            Client::new(endpoints, client.options().clone()).map_err(CliError::from)
+        }
+        None => Ok(client),
+    }
+}

@@ -1,0 +1,76 @@
+//! Why a node stops by itself for good, or gives up its id. Its data directory records this.
+
+use std::time::Duration;
+
+use snakepit_raft::Successor;
+use snakepit_storage::Identity;
+use snakepit_storage::identity::IdentityError;
+
+use crate::config::Settings;
+use crate::run::StopReason;
+use crate::services::Node;
+
+/// Time between two searches for a restored cluster.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Retire the data directory, so that no node starts with it again. Another node has proved that it lacks acknowledged
+/// writes.
+pub(crate) fn retire(settings: &Settings, reason: &str) -> anyhow::Error {
+    refusal(settings, Identity::retire(&settings.node.data_dir, reason))
+}
+
+/// The error that each later start with a retired directory gives too. It says what to do.
+fn refusal(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::Error {
+    let dir = &settings.node.data_dir;
+    match retired.and_then(|()| Identity::open_or_create(dir, settings.node.id, None)) {
+        Ok(_) => anyhow::anyhow!("{} must not be used any more", dir.display()),
+        Err(error) => error.into(),
+    }
+}
+
+/// A restored cluster that answers at the address of a member, unless an operator has overruled it.
+pub(crate) async fn successor(node: &Node, ignored_rank: u64) -> Option<Successor> {
+    let successor = node.replica.group.replaced_by().await;
+    successor.filter(|successor| successor.rank > ignored_rank)
+}
+
+/// Wait until a restored cluster has replaced that of this node, and retire the data directory.
+pub(crate) async fn until_replaced(
+    node: &Node,
+    ignored_rank: u64,
+    mut found: Option<Successor>,
+) -> anyhow::Error {
+    loop {
+        if let Some(Successor { rank, address }) = found {
+            let settings = &node.replica.settings;
+            let retired = Identity::retire_replaced(&settings.node.data_dir, rank, &address);
+            return refusal(settings, retired);
+        }
+        tokio::time::sleep(SUCCESSOR_INTERVAL).await;
+        found = successor(node, ignored_rank).await;
+    }
+}
+
+/// Wait until this node was removed from its cluster and the others have all that it has. Then retire its data directory.
+/// This is no error, so that no supervisor starts the node again.
+pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
+    node.replica.group.removed().await;
+    tracing::info!(
+        "this node was removed from its cluster; it stops when the others have all keys and segments"
+    );
+    node.replica.group.handed_over().await;
+    let dir = &node.replica.settings.node.data_dir;
+    Identity::retire(dir, "the node was removed from its cluster")?;
+    tracing::warn!(data = %dir.display(), "this node was removed from its cluster; hint: delete its data directory, which still has the keys of sealed sessions");
+    Ok(StopReason::Requested)
+}
+
+/// Record the id that a cluster has given to this empty node.
+pub(crate) fn take_id(node: &Node, id: u64, configured_id: u64) -> anyhow::Result<StopReason> {
+    Identity::take_id(&node.replica.settings.node.data_dir, id, configured_id)?;
+    tracing::info!(
+        id,
+        "the cluster has given this node an id; it restarts with it"
+    );
+    Ok(StopReason::NewId)
+}

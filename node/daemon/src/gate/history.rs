@@ -1,0 +1,81 @@
+//! Keeps clients away from a history that a restore has replaced. A restored cluster names its rank in each response.
+//! Clients send it back, and nodes with a lower one refuse them.
+
+use std::future::{Ready, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::future::{BoxFuture, Either};
+use hyper::header::HeaderValue;
+use snakepit_proto::headers;
+use snakepit_proto::history::HistoryRank;
+use snakepit_storage::{StateStorage as _, StateStore};
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, Response};
+use tower::Layer;
+
+use crate::error_kind::ErrorKind;
+use crate::failure::marked_status;
+
+/// Compares the histories of this node and of its clients.
+#[derive(Clone)]
+pub(crate) struct HistoryGate(pub(crate) Arc<StateStore>);
+
+impl<S> Layer<S> for HistoryGate {
+    type Service = HistoryGated<S>;
+
+    fn layer(&self, inner: S) -> HistoryGated<S> {
+        let state = self.0.clone();
+        HistoryGated { state, inner }
+    }
+}
+
+/// A service behind a [`HistoryGate`].
+#[derive(Clone)]
+pub(crate) struct HistoryGated<S> {
+    state: Arc<StateStore>,
+    inner: S,
+}
+
+type Outcome<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
+
+impl<S> Service<Request<Body>> for HistoryGated<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, Either<Ready<Outcome<S>>, BoxFuture<'static, Outcome<S>>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let seen = request.headers().get(headers::HISTORY);
+        if let Some(seen) = seen.and_then(|value| value.to_str().ok())
+            && let Some(own) = self.state.history_rank()
+            && HistoryRank::list(seen).any(|seen| seen.replaces(&own))
+        {
+            let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
+                 hint: stop the old nodes; if the restore was a mistake, restart the client";
+            let status = marked_status(Code::Unavailable, ErrorKind::Unavailable, false, reason);
+            return Either::Right(Either::Left(ready(Ok(status.into_http()))));
+        }
+        let history = self.state.history().ok().flatten();
+        let restored = history.filter(|history| history.rank > 0);
+        let value = restored.and_then(|own| HeaderValue::try_from(own.ranked().to_string()).ok());
+        let response = self.inner.call(request);
+        let Some(value) = value else {
+            return Either::Left(response);
+        };
+        Either::Right(Either::Right(Box::pin(async move {
+            let mut response = response.await?;
+            response.headers_mut().insert(headers::HISTORY, value);
+            Ok(response)
+        })))
+    }
+}

@@ -1,0 +1,97 @@
+//! What this node lacks besides the log: keys of subjects, and archived segments. A node counts for a change of the
+//! members only when it has all of them that any member can give it.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use snakepit_proto::cluster::Missing;
+use tokio_util::sync::CancellationToken;
+
+use crate::replica::Replica;
+
+/// Time between two checks, and the same while the members change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(200);
+
+/// What this node lacks.
+#[derive(Debug, Default)]
+pub(super) struct Completeness {
+    pub keys: Lack,
+    pub segments: Lack,
+    /// The first positions of segments whose files are here, but damaged.
+    pub damaged: BTreeSet<u64>,
+}
+
+/// What this node lacks of one kind.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lack {
+    /// Up to this log index, the node has all but the lost ones.
+    pub index: u64,
+    /// Number of missing ones, including the lost ones.
+    pub missing: u64,
+    /// Number of those that no responding member has.
+    pub lost: u64,
+    /// The members that did not respond when they were asked for these.
+    pub unasked: BTreeSet<u64>,
+}
+
+pub(super) type SharedCompleteness = Mutex<Completeness>;
+
+impl Replica {
+    pub(super) fn completeness(&self) -> MutexGuard<'_, Completeness> {
+        let completeness = self.completeness.lock();
+        completeness.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Record the result of a check, for the leader and the metrics.
+    pub(super) fn update_completeness(&self, update: impl FnOnce(&mut Completeness)) {
+        let mut completeness = self.completeness();
+        update(&mut completeness);
+        let Completeness { keys, segments, .. } = &*completeness;
+        let with_losses = [keys, segments].into_iter().filter(|lack| lack.lost > 0);
+        let unasked = with_losses.flat_map(|lack| &lack.unasked).copied();
+        self.group
+            .set_complete(keys.index.min(segments.index), unasked.collect());
+        metrics::gauge!("snakepit_missing_keys").set(keys.missing as f64);
+        metrics::gauge!("snakepit_missing_segments").set(segments.missing as f64);
+        metrics::gauge!("snakepit_lost_keys").set(keys.lost as f64);
+        metrics::gauge!("snakepit_lost_segments").set(segments.lost as f64);
+    }
+
+    /// What this node lacks.
+    pub(crate) fn missing(&self) -> Missing {
+        let Completeness { keys, segments, .. } = &*self.completeness();
+        Missing {
+            keys: keys.missing,
+            segments: segments.missing,
+            lost_keys: keys.lost,
+            lost_segments: segments.lost,
+            checked_index: keys.index.min(segments.index),
+        }
+    }
+
+    /// Whether nodes join or leave.
+    pub(super) fn members_change(&self) -> bool {
+        let members = self.group.status().members;
+        members.iter().any(|member| !member.change.is_empty())
+    }
+
+    /// Wait until the next check. Returns the log index that it covers, or `None` at `stop`.
+    pub(super) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
+        let is_urgent = self.members_change() || self.missing().checked_index == 0;
+        let pause = tokio::time::sleep(match is_urgent {
+            true => CHECK_INTERVAL_IN_CHANGE,
+            false => CHECK_INTERVAL,
+        });
+        stop.run_until_cancelled(pause).await?;
+        Some(self.state.head().applied.map_or(0, |id| id.index))
+    }
+
+    /// The ids of the other members.
+    pub(super) fn other_members(&self) -> Vec<u64> {
+        let members = self.group.status().members.into_iter();
+        let ids = members.map(|member| member.id);
+        ids.filter(|id| *id != self.id()).collect()
+    }
+}

@@ -1,0 +1,82 @@
+//! Requests of operators that this node passes on to another one, with the node key. An empty node knows no users, and a
+//! proxy may hide the leader.
+
+use std::time::Duration;
+
+use snakepit_client::{Client, ClientError, ClientOptions};
+use snakepit_proto::cluster::{DescribeNodeRequest, StatusResponse};
+use snakepit_raft::ProposeError;
+
+use crate::failure::Failure;
+use crate::services::{Reply, Scope};
+
+/// Time limit for another node to return its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A client of the node with this address, in the name of the caller.
+fn client(scope: &Scope, address: &str, timeout: Duration) -> Result<Client, Failure> {
+    let options = ClientOptions {
+        access: scope.node.replica.settings.node.access()?,
+        principal: scope.context.origin.principal.name.clone(),
+        timeout,
+        ..ClientOptions::default()
+    };
+    Ok(Client::new([address.parse()?], options)?)
+}
+
+/// A client of the leader, if it is another node and the request was not passed on before.
+pub(super) fn leader(scope: &Scope, is_forwarded: bool) -> Result<Option<Client>, Failure> {
+    let status = scope.node.replica.group.status();
+    let other = status
+        .leader
+        .filter(|id| *id != status.node_id && !is_forwarded);
+    let address = other.and_then(|leader| status.address_of(leader));
+    let left = scope
+        .context
+        .deadline
+        .saturating_duration_since(tokio::time::Instant::now());
+    address
+        .map(|address| client(scope, &address.client, left))
+        .transpose()
+}
+
+async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
+    let client = client(scope, address, STATUS_TIMEOUT)?;
+    let status = client.status_at(&client.endpoint()).await;
+    let status = status.map_err(|error| {
+        let id = scope.node.replica.id();
+        Failure::Refused(format!("node {id} gets no status: {}", error.message()))
+    })?;
+    let relayed = true;
+    Ok((0, StatusResponse { relayed, ..status }))
+}
+
+/// The status of whichever node has the address of a member.
+pub(super) async fn member_status(scope: &Scope, id: u64) -> Reply<StatusResponse> {
+    let status = scope.node.replica.group.status();
+    let unknown = || {
+        Failure::Invalid(format!(
+            "node {id} is no member; hint: see `snakepit cluster status`"
+        ))
+    };
+    status_at(scope, &status.address_of(id).ok_or_else(unknown)?.client).await
+}
+
+pub(super) async fn describe_node(
+    scope: Scope,
+    request: DescribeNodeRequest,
+) -> Reply<StatusResponse> {
+    status_at(&scope, &request.client_address).await
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        let message = error.message().to_owned();
+        match error {
+            ClientError::Invalid(_) => Self::Invalid(message),
+            ClientError::Unavailable(_) => Self::Unavailable(message),
+            _ if error.maybe_done() => Self::Propose(ProposeError::Unknown(message)),
+            _ => Self::Refused(message),
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! What a folder with backups holds: which backup is the latest, which files it needs, and which of them are damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::manifest::{End, Manifest, position_in_name};
+use super::reader::{check_size, hex, open, open_checked};
+use super::{unreadable, unusable};
+use crate::history::History;
+use crate::segment::SegmentFile;
+use crate::stored_event::StoredEvent;
+
+/// Size of the largest file that can be a manifest, in bytes.
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// The files of a folder with backups.
+#[derive(Debug, Default)]
+pub struct Folder {
+    pub(super) dir: PathBuf,
+    /// The manifests, by their ends. Several have the same end if a file was repaired, or if two runs met.
+    pub(super) by_end: BTreeMap<End, Vec<Manifest>>,
+    /// Names of manifests that are incomplete or damaged.
+    pub(super) damaged: Vec<String>,
+    /// Names of all files with events.
+    pub(super) segments: Vec<String>,
+}
+
+/// Events that a backup needs, and that no intact file has.
+#[derive(Debug)]
+pub struct Defect {
+    /// The manifest before them, if only their file is at fault. `None` if they begin the log or `is_gap`.
+    pub before: Option<Manifest>,
+    /// Whether no manifest describes them. Then their first position is unknown.
+    pub is_gap: bool,
+    /// Position of the last of them.
+    pub last: u64,
+    /// Names the file.
+    pub error: io::Error,
+}
+
+/// Selects the old files that a run reads again.
+#[derive(Debug, Default)]
+pub struct Rereading {
+    /// The ends of the files that are still to be read.
+    due: BTreeSet<End>,
+    /// The next run continues after this position.
+    pub next: u64,
+    /// Number of files that were selected.
+    pub files: usize,
+}
+
+impl Folder {
+    /// Read all manifests. A folder that does not exist has none.
+    ///
+    /// # Errors
+    ///
+    /// If the folder or a manifest belongs to another user, or a later release has written a manifest.
+    pub fn read(dir: &Path) -> io::Result<Self> {
+        let mut this = Self {
+            dir: dir.to_owned(),
+            ..Self::default()
+        };
+        let mut manifests = Vec::new();
+        for name in names(dir)? {
+            if is_segment(&name) {
+                this.segments.push(name);
+                continue;
+            }
+            let is_small = || {
+                dir.join(&name)
+                    .metadata()
+                    .is_ok_and(|file| file.len() <= MANIFEST_BYTES_MAX)
+            };
+            if !name.ends_with(".json") || !is_small() {
+                continue;
+            }
+            match Manifest::read(dir, &name) {
+                Ok(Some(manifest)) => manifests.push(manifest),
+                _ if position_in_name(&name).is_none() || name.starts_with('.') => {}
+                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error),
+                _ => this.damaged.push(name),
+            }
+        }
+        // Of a manifest and its copies, the one with the shortest name counts.
+        manifests.sort_by_key(|manifest| manifest.name.len());
+        let ends = manifests
+            .iter()
+            .map(|manifest| (manifest.name.clone(), manifest.end()));
+        let ends: BTreeMap<_, _> = ends.collect();
+        for mut manifest in manifests {
+            if manifest.previous_hash.is_empty() {
+                manifest.previous_hash = previous_hash(dir, &manifest, &ends).unwrap_or_default();
+            }
+            this.add(manifest);
+        }
+        Ok(this)
+    }
+
+    /// Add a manifest that was written to the folder.
+    pub fn add(&mut self, manifest: Manifest) {
+        let same_end = self.by_end.entry(manifest.end()).or_default();
+        let is_copy = |other: &Manifest| {
+            let name = manifest.name.clone();
+            manifest
+                == Manifest {
+                    name,
+                    ..other.clone()
+                }
+        };
+        if !same_end.iter().any(is_copy) {
+            same_end.push(manifest);
+        }
+    }
+
+    /// All manifests, by their positions.
+    pub fn manifests(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
+        self.by_end.values().flatten()
+    }
+
+    /// The histories that the manifests name.
+    pub fn histories(&self) -> impl Iterator<Item = &History> {
+        self.manifests()
+            .filter_map(|manifest| manifest.history.as_ref())
+    }
+
+    /// The number of the next run.
+    pub fn next_sequence(&self) -> u64 {
+        let sequences = self.manifests().map(|manifest| manifest.sequence);
+        sequences.max().unwrap_or(0).saturating_add(1)
+    }
+
+    /// The manifests in the order of their runs, the latest last. One without a number belongs to the run that it
+    /// continues. Times count only among the manifests of earlier releases, which have no numbers.
+    pub fn in_order(&self) -> Vec<&Manifest> {
+        let mut sequences: BTreeMap<End, u64> = BTreeMap::new();
+        let mut ordered = Vec::new();
+        for manifest in self.manifests() {
+            let sequence = match manifest.sequence {
+                0 => sequences.get(&manifest.start()).copied().unwrap_or(0),
+                own => own,
+            };
+            let highest = sequences.entry(manifest.end()).or_default();
+            *highest = sequence.max(*highest);
+            let time = if sequence == 0 { &*manifest.time } else { "" };
+            ordered.push(((sequence, time, manifest.position), manifest));
+        }
+        ordered.sort_by_key(|(order, _)| *order);
+        ordered.into_iter().map(|(_, manifest)| manifest).collect()
+    }
+
+    /// The manifest of the latest backup.
+    pub fn latest(&self) -> Option<&Manifest> {
+        self.in_order().pop()
+    }
+
+    /// The ids of the foundings of all clusters that have written to the folder.
+    pub fn foundings(&self) -> BTreeSet<String> {
+        let named = self
+            .histories()
+            .map(|history| history.founding().to_owned());
+        let firsts = self
+            .segments
+            .iter()
+            .filter(|name| name.starts_with("events-1-"));
+        let read = firsts.filter_map(|name| {
+            let event = SegmentFile::open(&self.dir.join(name))
+                .ok()?
+                .events(1, 1, 0);
+            Some(History::id_of(&event.ok()?.pop()?.hash))
+        });
+        named.chain(read).collect()
+    }
+
+    /// For each end whose events are all in files of the right size: the last of these files.
+    pub(super) fn whole(&self) -> BTreeMap<End, &Manifest> {
+        let mut whole = BTreeMap::new();
+        for manifest in self.manifests() {
+            let follows = manifest.first == 1 || whole.contains_key(&manifest.start());
+            if follows && check_size(&self.dir, manifest).is_ok() {
+                whole.entry(manifest.end()).or_insert(manifest);
+            }
+        }
+        whole
+    }
+
+    /// The manifests whose backups have all their files, with the right sizes.
+    pub fn complete(&self) -> BTreeSet<&str> {
+        let whole = self.whole();
+        let manifests = self
+            .manifests()
+            .filter(|manifest| whole.contains_key(&manifest.end()));
+        manifests.map(|manifest| &*manifest.name).collect()
+    }
+
+    /// The files of a backup, from its first event on. Only their sizes are checked.
+    pub(super) fn chain(&self, last: &Manifest) -> Result<Vec<&Manifest>, Box<Defect>> {
+        let whole = self.whole();
+        let mut chain: Vec<&Manifest> = Vec::new();
+        let mut end = last.end();
+        while end.0 > 0 {
+            let linked = |manifest: &&Manifest| !manifest.previous_hash.is_empty();
+            let any = || self.by_end.get(&end)?.iter().find(linked);
+            let Some(manifest) = whole.get(&end).copied().or_else(any) else {
+                let name = match self.by_end.get(&end).and_then(|unlinked| unlinked.first()) {
+                    Some(unlinked) => Some(&unlinked.file),
+                    None => chain.last().and_then(|next| next.previous.as_ref()),
+                };
+                let reason = format!("no manifest leads to event {}", end.0);
+                return Err(Box::new(Defect {
+                    before: None,
+                    is_gap: true,
+                    last: end.0,
+                    error: unusable(&self.dir.join(name.unwrap_or(&last.name)), reason),
+                }));
+            };
+            chain.push(manifest);
+            end = manifest.start();
+        }
+        chain.reverse();
+        for (index, manifest) in chain.iter().enumerate() {
+            if !whole.contains_key(&manifest.end()) {
+                let size = self.any_copy(manifest, |copy| check_size(&self.dir, copy));
+                size.map_err(|error| defect(&chain, index, error))?;
+            }
+        }
+        Ok(chain)
+    }
+
+    /// Select the files of a backup to read again: the next ones in turn with about `bytes` bytes or `1 / runs` of all
+    /// bytes, whichever is more, and all that were changed after their manifests. No file may be missing.
+    pub fn plan_rereading(&self, last: &Manifest, bytes: u64, runs: u64) -> Rereading {
+        let mut chain = self.chain(last).unwrap_or_default();
+        let total: u64 = chain.iter().map(|manifest| manifest.bytes).sum();
+        let mut left = bytes.max(total.div_ceil(runs));
+        let done = chain.partition_point(|manifest| manifest.position <= last.reread);
+        chain.rotate_left(done);
+        let mut plan = Rereading::default();
+        for manifest in chain {
+            let changed = |name| {
+                fs::metadata(self.dir.join(name))
+                    .and_then(|file| file.modified())
+                    .ok()
+            };
+            if left > 0 {
+                left = left.saturating_sub(manifest.bytes);
+                plan.next = manifest.position;
+            } else if changed(&manifest.file) <= changed(&manifest.name) {
+                continue;
+            }
+            plan.due.insert(manifest.end());
+        }
+        plan.files = plan.due.len();
+        plan
+    }
+
+    /// The next defect of a backup: a missing file, or a damaged one among those that are due.
+    pub fn defect(&self, last: &Manifest, rereading: &mut Rereading) -> Option<Box<Defect>> {
+        let chain = match self.chain(last) {
+            Ok(chain) => chain,
+            Err(defect) => return Some(defect),
+        };
+        let mut files = chain.iter().enumerate();
+        files.find_map(|(index, manifest)| {
+            rereading.due.take(&manifest.end())?;
+            let opened = self.any_copy(manifest, |copy| open_checked(&self.dir, copy));
+            opened.err().map(|error| defect(&chain, index, error))
+        })
+    }
+
+    /// Use the file of a manifest, or another one with the same events.
+    pub(super) fn any_copy<T>(
+        &self,
+        manifest: &Manifest,
+        mut read: impl FnMut(&Manifest) -> io::Result<T>,
+    ) -> io::Result<T> {
+        read(manifest).or_else(|error| {
+            let same_end = self.by_end.get(&manifest.end()).into_iter().flatten();
+            let mut copies =
+                same_end.filter(|copy| copy.first == manifest.first && *copy != manifest);
+            copies.find_map(|copy| read(copy).ok()).ok_or(error)
+        })
+    }
+
+    /// Read one event of a manifest, without reading its whole file.
+    pub(super) fn peek(&self, manifest: &Manifest, position: u64) -> io::Result<StoredEvent> {
+        self.any_copy(manifest, |copy| {
+            let path = self.dir.join(&copy.file);
+            let events = open(&self.dir, copy)?.events(position, 1, 0);
+            let event = events.map_err(unreadable(&path))?.pop();
+            event.ok_or_else(|| unusable(&path, format_args!("it lacks event {position}")))
+        })
+    }
+}
+
+fn defect(chain: &[&Manifest], index: usize, error: io::Error) -> Box<Defect> {
+    Box::new(Defect {
+        before: index.checked_sub(1).map(|before| chain[before].clone()),
+        is_gap: false,
+        last: chain[index].position,
+        error,
+    })
+}
+
+/// The hash before the events of a manifest of an earlier release. `ends` are those of all manifests, by name.
+fn previous_hash(dir: &Path, manifest: &Manifest, ends: &BTreeMap<String, End>) -> Option<String> {
+    if manifest.first == 1 {
+        return Some(hex(&Default::default()));
+    }
+    if let Ok(file) = SegmentFile::open(&dir.join(&manifest.file)) {
+        return Some(hex(&file.hashes().0));
+    }
+    let (position, hash) = ends.get(manifest.previous.as_ref()?)?;
+    (*position == manifest.first - 1).then(|| hash.clone())
+}
+
+/// Whether a path leads to a backup: to a folder with its files, or to a manifest.
+pub fn is_backup(path: &Path) -> bool {
+    let is_ours = |name: &String| is_segment(name) || position_in_name(name).is_some();
+    match path.is_dir() {
+        true => names(path).is_ok_and(|names| names.iter().any(is_ours)),
+        false => path.extension() == Some(OsStr::new("json")),
+    }
+}
+
+/// Whether this is the name of a file with events. Those of an archive end with a longer number.
+fn is_segment(name: &str) -> bool {
+    let middle = name
+        .strip_prefix("events-")
+        .and_then(|rest| rest.strip_suffix(".segment"));
+    let parts = middle.and_then(|middle| middle.split_once('-'));
+    parts.is_some_and(|(_, id)| id.len() == 8)
+}
+
+/// The sorted names of the files in a folder.
+fn names(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            return Err(unreadable(dir)(error));
+        }
+        entries => entries.map_err(crate::error::file_error("list", dir))?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        names.extend(entry?.file_name().into_string().ok());
+    }
+    names.sort();
+    Ok(names)
+}

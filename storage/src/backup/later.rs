@@ -1,0 +1,229 @@
+//! The events of a folder that a backup does not contain: later ones, and those of other histories. They are found also
+//! if manifests or other files are damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use super::manifest::{End, position_in_name};
+use super::reader::{READ_BYTES, READ_EVENTS, hex};
+use super::{Backup, Folder};
+use crate::segment::SegmentFile;
+use crate::stored_event::StoredEvent;
+use crate::tree::Hash;
+
+/// Where an event of a folder belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Branch {
+    /// To the latest backup, or to files that continue it.
+    Latest,
+    /// To a history that was given up.
+    Other,
+}
+
+/// The names of the files by the end and the start of their events.
+type Pieces = BTreeMap<End, BTreeMap<End, BTreeSet<String>>>;
+
+impl Folder {
+    /// All files that a manifest names, or whose own index can be read.
+    fn pieces(&self) -> Pieces {
+        let mut pieces = Pieces::new();
+        let mut add = |start, end, name: &String| {
+            let starts: &mut BTreeMap<_, BTreeSet<_>> = pieces.entry(end).or_default();
+            starts.entry(start).or_default().insert(name.clone());
+        };
+        let mut named = BTreeSet::new();
+        for manifest in self.manifests() {
+            add(manifest.start(), manifest.end(), &manifest.file);
+            named.insert(&manifest.file);
+        }
+        for name in self.segments.iter().filter(|name| !named.contains(name)) {
+            if let Ok(file) = SegmentFile::open(&self.dir.join(name)) {
+                let ((first, last), (previous, hash)) = (file.range(), file.hashes());
+                let start = (first.saturating_sub(1), hex(&previous));
+                add(start, (last, hex(&hash)), name);
+            }
+        }
+        pieces
+    }
+
+    /// Visit the events after a position in the first of these files that can be read.
+    fn visit(
+        &self,
+        names: &BTreeSet<String>,
+        mut after: u64,
+        mut visit: impl FnMut(&StoredEvent) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut read = |name: &String| {
+            let file = SegmentFile::open(&self.dir.join(name))?;
+            while after < file.range().1 {
+                for event in file.events(after + 1, READ_EVENTS, READ_BYTES)? {
+                    visit(&event)?;
+                    after = event.position;
+                }
+            }
+            Ok(())
+        };
+        let mut result = Ok(());
+        for name in names {
+            result = read(name);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+}
+
+/// The starts and ends of the files that lead to an end, and of those that continue it, in the order of their events.
+/// If all files of some events are lost, this goes on with the nearest ones before them.
+fn line_through(pieces: &Pieces, latest: End) -> Vec<(End, End)> {
+    let mut line = Vec::new();
+    let mut end = latest.clone();
+    loop {
+        let nearest = || pieces.range(..(end.0, String::new())).next_back();
+        let Some((found, starts)) = pieces.get_key_value(&end).or_else(nearest) else {
+            break;
+        };
+        let linked = starts
+            .keys()
+            .find(|start| start.0 == 0 || pieces.contains_key(start));
+        let Some(start) = linked.or(starts.keys().next()) else {
+            break;
+        };
+        line.push((start.clone(), found.clone()));
+        end = start.clone();
+    }
+    line.reverse();
+    let mut start = latest;
+    while let Some((end, _)) = pieces
+        .iter()
+        .rfind(|(_, starts)| starts.contains_key(&start))
+    {
+        line.push((std::mem::replace(&mut start, end.clone()), end.clone()));
+    }
+    line
+}
+
+impl Backup {
+    /// Whether this backup has the event with this position and hash, and so all before it.
+    fn contains(&self, end: &End) -> bool {
+        let index = self
+            .manifests
+            .partition_point(|manifest| manifest.position < end.0);
+        match self.manifests.get(index) {
+            None => false,
+            Some(manifest) if manifest.position == end.0 => manifest.chain_hash == end.1,
+            Some(_) => self
+                .peek(end.0)
+                .is_ok_and(|event| hex(&event.hash) == end.1),
+        }
+    }
+
+    /// What the folder holds beyond this backup, as sentences.
+    pub fn left_out(&self) -> Vec<String> {
+        let (folder, pieces) = (&self.folder, self.folder.pieces());
+        let continued: BTreeSet<_> = folder
+            .manifests()
+            .map(|manifest| manifest.start())
+            .collect();
+        let latest = folder.latest().map(|latest| latest.end());
+        let mut notes = Vec::new();
+        for (end, starts) in &pieces {
+            let is_continued = continued.contains(end) && Some(end) != latest.as_ref();
+            if is_continued || self.contains(end) {
+                continue;
+            }
+            let position = end.0;
+            let file = starts
+                .values()
+                .flatten()
+                .next()
+                .cloned()
+                .unwrap_or_default();
+            notes.push(match folder.by_end.get(end).and_then(|manifests| manifests.last()) {
+                Some(last) if Some(end) == latest.as_ref() => {
+                    format!("the latest backup is {}, which ends with event {position}", last.name)
+                }
+                Some(last) => format!(
+                    "{} ends with event {position} of another history, or after a file that is lost",
+                    last.name
+                ),
+                None => format!("{file} ends with event {position}, but has no intact manifest"),
+            });
+        }
+        let is_later = |name: &&String| position_in_name(name) > Some(self.manifest().position);
+        let damaged = folder.damaged.iter().filter(is_later);
+        notes.extend(damaged.map(|name| format!("{name} is incomplete or damaged")));
+        notes
+    }
+
+    /// Visit what the folder knows beyond one event of this backup. If the latest backup lacks this event, all its events
+    /// are visited. Returns why some events could not be read.
+    pub(crate) fn visit_later(
+        &self,
+        position: u64,
+        hash: &Hash,
+        mut visit: impl FnMut(Branch, &StoredEvent) -> io::Result<()>,
+    ) -> Vec<String> {
+        let (folder, pieces) = (&self.folder, self.folder.pieces());
+        let latest = folder.latest().unwrap_or(self.manifest());
+        // A cluster that was founded again with the same id knows nothing about the users and subjects of this one.
+        let founding = |backup: &Self| {
+            backup
+                .history()
+                .ok()
+                .map(|history| history.founding().to_owned())
+        };
+        let other = Self::with(folder.clone(), latest.clone()).ok();
+        let foundings = other.as_ref().and_then(founding).zip(founding(self));
+        let latest = match foundings {
+            Some((other, own)) if other != own => self.manifest(),
+            _ => latest,
+        };
+        let line = line_through(&pieces, latest.end());
+        let has_event = |(start, end): &(End, End)| {
+            let read =
+                |name: &String| SegmentFile::open(&folder.dir.join(name))?.events(position, 1, 0);
+            let mut events = pieces[end][start].iter().flat_map(read).flatten();
+            self.contains(end) || (start.0 < position && events.any(|event| event.hash == *hash))
+        };
+        let is_ancestor = line
+            .iter()
+            .filter(|(_, end)| end.0 >= position)
+            .any(has_event);
+        let mut done = if is_ancestor { position } else { 0 };
+        let mut unread = Vec::new();
+        for (start, end) in &line {
+            if end.0 <= done {
+                continue;
+            }
+            if start.0 > done {
+                unread.push(format!("no file has events {} to {}", done + 1, start.0));
+            }
+            let result = folder.visit(&pieces[end][start], done, |event| {
+                visit(Branch::Latest, event)
+            });
+            unread.extend(result.err().map(|error| error.to_string()));
+            done = end.0;
+        }
+        let beyond = pieces
+            .keys()
+            .filter(|end| end.0 > done && !folder.by_end.contains_key(end));
+        if let Some(end) = beyond.max() {
+            unread.push(format!(
+                "no manifest says where the events up to {} belong",
+                end.0
+            ));
+        }
+        let on_line: BTreeSet<_> = line.iter().map(|(_, end)| end).collect();
+        for (end, starts) in pieces.iter().filter(|(end, _)| !on_line.contains(end)) {
+            if end.0 > position || !self.contains(end) {
+                for names in starts.values() {
+                    let result = folder.visit(names, 0, |event| visit(Branch::Other, event));
+                    unread.extend(result.err().map(|error| error.to_string()));
+                }
+            }
+        }
+        unread
+    }
+}

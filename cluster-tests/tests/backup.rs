@@ -230,6 +230,7 @@ async fn damaged_and_missing_files_are_named_and_repaired() {
         let path = folder.join(name);
         let mut manifest: Json = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         manifest["cluster_id"] = json!("other");
+        manifest.as_object_mut().unwrap().remove("checksum");
         fs::write(&path, manifest.to_string()).unwrap();
     }
     let error = fail(place.backup(), 2);

@@ -1,7 +1,7 @@
 //! Which of two histories has replaced the other.
 //!
-//! A history begins with the founding of a cluster or with a restore. A founding and a copy for tests begin a new *line*.
-//! Any other restore continues the line of its source, with a higher *rank*.
+//! A history begins with the founding of a cluster or with a restore. A founding and a restore that replaces nothing begin a
+//! new *line*. Any other restore continues the line of its source, with a higher *rank*.
 
 use std::fmt;
 use std::str::FromStr;

@@ -25,6 +25,9 @@ pub struct History {
     pub line: String,
     /// See [`HistoryRank`].
     pub rank: u64,
+    /// Whether it was made only for tests.
+    #[serde(default)]
+    pub is_copy: bool,
 }
 
 /// The first event after a founding or a restore.
@@ -75,6 +78,7 @@ impl History {
     fn begin(&mut self, stored: &StoredEvent) -> io::Result<u64> {
         let event = replay::decode(stored)?;
         let id = Self::id_of(&stored.hash);
+        self.is_copy = matches!(&event.payload, Payload::ClusterRestored(body) if body.is_copy);
         (self.line, self.rank) = match event.payload {
             Payload::ClusterRestored(body) if !body.line.is_empty() => (body.line, body.rank),
             _ => (id.clone(), 0),
@@ -101,6 +105,11 @@ impl History {
     /// The id of its first ancestor. Histories with different ones have no event in common.
     pub fn founding(&self) -> &str {
         self.beginnings.first().map_or("", |first| &first.id)
+    }
+
+    /// Whether a line is its own, or that of an ancestor.
+    pub fn descends_from(&self, line: &str) -> bool {
+        line == self.line || self.beginnings.iter().any(|first| first.id == line)
     }
 
     /// Its place in its line.

@@ -268,7 +268,6 @@ mod tests {
             "snakepit cluster up --address 10.0.0.1:7001",
             "snakepit cluster join",
             "snakepit restore --config f",
-            "snakepit restore d",
             "snakepit restore d --config f --workers 2",
             "snakepit cluster up --keys k",
             "snakepit pool set a",

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use snakepit_raft::Successor;
+use snakepit_raft::Dismissal;
 use snakepit_storage::Identity;
-use snakepit_storage::identity::IdentityError;
+use snakepit_storage::identity::{IdentityError, REMOVED};
 
 use crate::config::Settings;
 use crate::run::StopReason;
 use crate::services::Node;
 
-/// Time between two searches for a restored cluster.
-const SUCCESSOR_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two questions whether this node may still take part.
+const INQUIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Retire the data directory, so that no node starts with it again. Another node has proved that it lacks acknowledged
 /// writes.
@@ -28,26 +28,31 @@ fn refusal(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::E
     }
 }
 
-/// A restored cluster that answers at the address of a member, unless an operator has overruled it.
-pub(crate) async fn successor(node: &Node, ignored_rank: u64) -> Option<Successor> {
-    let successor = node.replica.group.replaced_by().await;
-    successor.filter(|successor| successor.rank > ignored_rank)
-}
-
-/// Wait until a restored cluster has replaced that of this node, and retire the data directory.
-pub(crate) async fn until_replaced(
+/// Wait until a restored cluster has replaced that of this node, or the others have removed it in its absence. Then retire
+/// the data directory. An operator has overruled restored clusters up to `ignored_rank`.
+pub(crate) async fn until_dismissed(
     node: &Node,
     ignored_rank: u64,
-    mut found: Option<Successor>,
-) -> anyhow::Error {
+    mut found: Option<Dismissal>,
+) -> anyhow::Result<StopReason> {
+    let settings = &node.replica.settings;
+    let dir = &settings.node.data_dir;
     loop {
-        if let Some(Successor { rank, address }) = found {
-            let settings = &node.replica.settings;
-            let retired = Identity::retire_replaced(&settings.node.data_dir, rank, &address);
-            return refusal(settings, retired);
+        match found {
+            Some(Dismissal::Replaced { rank, address }) => {
+                return Err(refusal(
+                    settings,
+                    Identity::retire_replaced(dir, rank, &address),
+                ));
+            }
+            Some(Dismissal::Removed) => {
+                Identity::retire(dir, REMOVED)?;
+                tracing::warn!(data = %dir.display(), "this node was removed from its cluster in its absence; hint: unless `snakepit cluster status` shows missing keys or segments, delete its data directory, which still has the keys of sealed sessions");
+                return Ok(StopReason::Requested);
+            }
+            None => tokio::time::sleep(INQUIRY_INTERVAL).await,
         }
-        tokio::time::sleep(SUCCESSOR_INTERVAL).await;
-        found = successor(node, ignored_rank).await;
+        found = node.replica.group.dismissal(ignored_rank).await;
     }
 }
 
@@ -60,7 +65,7 @@ pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
     );
     node.replica.group.handed_over().await;
     let dir = &node.replica.settings.node.data_dir;
-    Identity::retire(dir, "the node was removed from its cluster")?;
+    Identity::retire(dir, REMOVED)?;
     tracing::warn!(data = %dir.display(), "this node was removed from its cluster; hint: delete its data directory, which still has the keys of sealed sessions");
     Ok(StopReason::Requested)
 }

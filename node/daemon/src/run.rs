@@ -10,7 +10,8 @@ use anyhow::Context as _;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_pool::Pools;
 use snakepit_raft::{
-    Group, LocalNode, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies, moved_copy,
+    Group, LocalNode, MovedCopy, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies,
+    moved_copy,
 };
 use snakepit_storage::identity::{DataLock, link_archive};
 use snakepit_storage::{Identity, LogStore, StateStore};
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Flags, Settings, environment};
-use crate::departure::{leave, retire, successor, take_id, until_replaced};
+use crate::departure::{leave, retire, take_id, until_dismissed};
 use crate::gate::{PageGate, Users};
 use crate::heal::{self, HealOutcome};
 use crate::keys::KeyStore;
@@ -146,8 +147,14 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         late_stop.clone(),
     );
     servers.spawn(async move { Ok(http.await?) });
-    if let Some(reason) = moved_copy(&local, &stores.log, &stores.state).await? {
-        return Err(retire(&settings, &reason));
+    match moved_copy(&local, &stores.log, &stores.state).await? {
+        None => {}
+        Some(MovedCopy::Old(reason)) => return Err(retire(&settings, &reason)),
+        Some(MovedCopy::Second(address)) => anyhow::bail!(
+            "node {} already runs at {address}, and {} is a copy of its data directory; hint: a new node needs an empty directory",
+            local.id(),
+            settings.node.data_dir.display()
+        ),
     }
     let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop).await?;
     if heal_outcome == HealOutcome::Stopped {
@@ -186,11 +193,11 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         peers_stop,
     ));
     servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()));
-    // No client may get an answer from a cluster that was replaced while this node was down.
-    let replaced = successor(&node, ignored_rank).await;
+    // No client may get an answer from a node that was replaced or removed while it was down.
+    let dismissal = replica.group.dismissal(ignored_rank).await;
     let users = Users::start(replica.clone(), stop.clone());
     page_gate.accept_tokens(users.clone());
-    if let Some(listener) = listeners.web.filter(|_| replaced.is_none()) {
+    if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
         servers.spawn(web::serve(
             node.clone(),
             listeners.client.address()?,
@@ -199,7 +206,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
             stop.clone(),
         ));
     }
-    if replaced.is_none() {
+    if dismissal.is_none() {
         progress.send_replace(Progress::Up(Readiness(node.clone())));
         servers.spawn(serve_clients(
             node.clone(),
@@ -228,7 +235,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         // `stop` also ends a server, so check `stop` first.
         biased;
         () = stop.cancelled() => Ok(StopReason::Requested),
-        error = until_replaced(&node, ignored_rank, replaced) => Err(error),
+        result = until_dismissed(&node, ignored_rank, dismissal) => result,
         id = guard.given_id() => take_id(&node, id, configured_id),
         reason = node.replica.until_disk_is_full() => Err(reason),
         reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),

@@ -36,7 +36,7 @@ pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
 pub use error::{ProposeError, Proposed, ReadError, StartError};
 pub use group::{Group, Stores};
 pub use members::admission::Newcomer;
-pub use members::inquiry::{Successor, moved_copy};
+pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
 pub use members::introduction::{Guard, Introducer, LocalNode};
 pub use members::membership::MembershipError;
 pub use members::transfer::TransferError;

@@ -140,21 +140,37 @@ impl Backup {
                 .next()
                 .cloned()
                 .unwrap_or_default();
-            notes.push(match folder.by_end.get(end).and_then(|manifests| manifests.last()) {
-                Some(last) if Some(end) == latest.as_ref() => {
-                    format!("the latest backup is {}, which ends with event {position}", last.name)
-                }
-                Some(last) => format!(
-                    "{} ends with event {position} of another history, or after a file that is lost",
-                    last.name
-                ),
-                None => format!("{file} ends with event {position}, but has no intact manifest"),
-            });
+            notes.push(
+                match folder
+                    .by_end
+                    .get(end)
+                    .and_then(|manifests| manifests.last())
+                {
+                    Some(last) if Some(end) == latest.as_ref() => {
+                        format!(
+                            "the latest backup is {}, which ends with event {position}",
+                            last.name
+                        )
+                    }
+                    Some(last) => format!(
+                        "{} ends with event {position} of another history",
+                        last.name
+                    ),
+                    None => {
+                        format!("{file} ends with event {position}, but has no intact manifest")
+                    }
+                },
+            );
         }
-        let is_later = |name: &&String| position_in_name(name) > Some(self.manifest().position);
-        let damaged = folder.damaged.iter().filter(is_later);
+        let damaged = self.damaged_later();
         notes.extend(damaged.map(|name| format!("{name} is incomplete or damaged")));
         notes
+    }
+
+    /// The names of damaged manifests that seem to have more events than this backup.
+    pub fn damaged_later(&self) -> impl Iterator<Item = &String> {
+        let is_later = |name: &&String| position_in_name(name) > Some(self.manifest().position);
+        self.folder.damaged.iter().filter(is_later)
     }
 
     /// Visit what the folder knows beyond one event of this backup. If the latest backup lacks this event, all its events
@@ -215,9 +231,16 @@ impl Backup {
                 end.0
             ));
         }
+        let own = self.history().ok();
         let on_line: BTreeSet<_> = line.iter().map(|(_, end)| end).collect();
         for (end, starts) in pieces.iter().filter(|(end, _)| !on_line.contains(end)) {
-            if end.0 > position || !self.contains(end) {
+            // What a copy has erased still exists here.
+            let mut writers = folder.by_end.get(end).into_iter().flatten();
+            let is_foreign = writers.any(|manifest| {
+                let lines = manifest.history.as_ref().zip(own.as_ref());
+                lines.is_some_and(|(other, own)| !own.descends_from(&other.line))
+            });
+            if !is_foreign && (end.0 > position || !self.contains(end)) {
                 for names in starts.values() {
                     let result = folder.visit(names, 0, |event| visit(Branch::Other, event));
                     unread.extend(result.err().map(|error| error.to_string()));

@@ -17,6 +17,9 @@ use crate::tree::{Frontier, Hash};
 /// The manifest format that this build reads and writes.
 pub(super) const FORMAT_VERSION: u32 = 1;
 
+/// Name of the field that protects all others.
+const CHECKSUM: &str = "checksum";
+
 /// The manifest of a backup. Hashes are hexadecimal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -68,9 +71,6 @@ pub struct Manifest {
     /// The next run first rereads the files after this position.
     #[serde(default)]
     pub reread: u64,
-    /// Protects the fields that cannot be compared with the events.
-    #[serde(default)]
-    pub checksum: String,
 }
 
 /// The position and the chain hash of an event. Files that have the same end have the same events.
@@ -95,21 +95,6 @@ impl Manifest {
         (self.first - 1, self.previous_hash.clone())
     }
 
-    pub(super) fn compute_checksum(&self) -> String {
-        let ranked = self.history.as_ref().map(History::ranked);
-        let text = format!(
-            "{} {} {} {} {} {} {}",
-            self.first,
-            self.position,
-            self.previous_hash,
-            self.chain_hash,
-            self.last_event_ms,
-            self.sequence,
-            ranked.unwrap_or_default()
-        );
-        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
-    }
-
     pub(super) fn chain(&self) -> io::Result<ChainMeta> {
         let unusable = |reason: &str| unusable(Path::new(&self.name), reason);
         let hash = |text: &String| match blake3::Hash::from_hex(text) {
@@ -131,10 +116,17 @@ impl Manifest {
     pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Self>> {
         let path = dir.join(name);
         let bytes = fs::read(&path).map_err(unreadable(&path))?;
-        let json: serde_json::Value = match serde_json::from_slice(&bytes) {
+        let mut json: serde_json::Value = match serde_json::from_slice(&bytes) {
             Err(error) if error.is_eof() => return Ok(None),
             json => json.map_err(|error| unusable(&path, error))?,
         };
+        // Manifests of earlier releases have no checksum.
+        let recorded = json
+            .as_object_mut()
+            .and_then(|fields| fields.remove(CHECKSUM));
+        if recorded.is_some_and(|recorded| recorded != checksum(&mut json)) {
+            return Err(unusable(&path, "its content has changed"));
+        }
         let version = json["format_version"].as_u64();
         let version = version.ok_or_else(|| unusable(&path, "it has no format_version"))?;
         if version != u64::from(FORMAT_VERSION) {
@@ -152,9 +144,7 @@ impl Manifest {
         if !are_plain {
             return Err(unusable(&path, "it names a file in another folder"));
         }
-        let is_intact = (1..=manifest.position).contains(&manifest.first)
-            && (manifest.checksum.is_empty() || manifest.checksum == manifest.compute_checksum());
-        if !is_intact {
+        if !(1..=manifest.position).contains(&manifest.first) {
             return Err(unusable(&path, "its content has changed"));
         }
         manifest.chain()?;
@@ -164,7 +154,9 @@ impl Manifest {
     /// Write the manifest. Its name must be new.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let path = dir.join(&self.name);
-        let json = serde_json::to_string_pretty(self)?;
+        let mut json = serde_json::to_value(self)?;
+        json[CHECKSUM] = checksum(&mut json).into();
+        let json = serde_json::to_string_pretty(&json)?;
         let file = File::options()
             .write(true)
             .create_new(true)
@@ -178,6 +170,12 @@ impl Manifest {
             file_error("write", &path)(error)
         })
     }
+}
+
+/// The checksum of all other fields of a manifest, also of those that only later releases know.
+fn checksum(json: &mut serde_json::Value) -> String {
+    json.sort_all_objects();
+    format!("{:08x}", crc32c::crc32c(json.to_string().as_bytes()))
 }
 
 /// The chain after a manifest, or before the first event.

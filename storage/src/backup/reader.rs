@@ -42,6 +42,13 @@ impl Backup {
     ///
     /// `NotFound` if there is none, `InvalidData` if one of its files is missing or damaged.
     pub fn open(path: &Path) -> io::Result<Self> {
+        if !path.exists() {
+            let message = format!(
+                "{} does not exist; hint: check the path, and that its disk or share is mounted",
+                path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::NotFound, message));
+        }
         let (folder, manifest) = match path.is_dir() {
             true => {
                 let folder = Folder::read(path)?;

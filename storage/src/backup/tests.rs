@@ -288,14 +288,14 @@ fn later_events_are_found_behind_lost_files() {
 proptest::proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(48))]
     #[test]
-    fn a_damaged_manifest_never_passes_for_another_backup(place in 0..2_000_usize, bit in 0..8) {
+    fn a_damaged_manifest_never_passes_for_another_backup(place in 0..2_000_usize, bit in 0..8_u8) {
         let dir = tempfile::tempdir().unwrap();
         let first = back_up(dir.path(), None, 2, "2026-12-22T02:00:07.120Z");
         let second = back_up(dir.path(), Some(&first), 3, "2026-12-23T02:00:07.120Z");
         let path = dir.path().join(&second.name);
         let mut bytes = fs::read(&path).unwrap();
         let place = place % bytes.len();
-        bytes[place] ^= 1 << bit;
+        bytes[place] ^= 1_u8 << bit;
         fs::write(path, bytes).unwrap();
         if let Ok(backup) = Backup::open(dir.path()) {
             let is_whole = backup.manifest().end() == second.end();

@@ -139,12 +139,10 @@ impl<'a> BackupWriter<'a> {
             history: origin.history,
             nodes: origin.nodes,
             reread: origin.reread,
-            checksum: String::new(),
         };
         if let Some(last) = check_file(dir, &manifest)? {
             manifest.last_event_ms = event_ms(&last)?;
         }
-        manifest.checksum = manifest.compute_checksum();
         manifest.write(dir)?;
         file.is_complete = true;
         sync_names(dir)?;
@@ -158,7 +156,7 @@ impl<'a> BackupWriter<'a> {
     /// If it cannot be written.
     pub fn repeat(dir: &Path, last: &Manifest, origin: Origin) -> io::Result<Manifest> {
         let time = origin.time.max(last.time.clone());
-        let mut manifest = Manifest {
+        let manifest = Manifest {
             name: manifest_name(&time, last.position, &random_id()),
             time,
             sequence: origin.sequence,
@@ -167,7 +165,6 @@ impl<'a> BackupWriter<'a> {
             reread: origin.reread,
             ..last.clone()
         };
-        manifest.checksum = manifest.compute_checksum();
         manifest.write(dir)?;
         sync_names(dir)?;
         Ok(manifest)

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{CLUSTER_ID_BYTES_MAX, FIRST_FORMAT_VERSION, FORMAT_VERSION};
+use super::{CLUSTER_ID_BYTES_MAX, FIRST_FORMAT_VERSION, FORMAT_VERSION, REMOVED};
 use crate::error::version_hint;
 
 /// Reason why a data directory cannot be used.
@@ -70,6 +70,15 @@ pub enum IdentityError {
         node: u64,
         /// Why it is retired.
         reason: String,
+    },
+    /// Its node was removed.
+    #[error(
+        "{dir} must not be used any more: {REMOVED}; \
+         hint: to use this machine again, start a node with an empty data directory, and run `snakepit cluster add`"
+    )]
+    Removed {
+        /// The directory.
+        dir: String,
     },
     /// A restored cluster has taken the place of its cluster.
     #[error(

@@ -34,6 +34,8 @@ pub const FORMAT_VERSION: u32 = 2;
 /// The first version. Only a restore reads it.
 pub(crate) const FIRST_FORMAT_VERSION: u32 = 1;
 
+/// The reason why the directory of a removed node is retired.
+pub const REMOVED: &str = "the node was removed from its cluster";
 /// How the reason begins if a restored cluster has retired a directory.
 const REPLACED: &str = "a restored cluster has replaced this one";
 
@@ -280,6 +282,9 @@ impl Identity {
         }
         if !self.retired.is_empty() {
             let (node, reason) = (self.node_id, self.retired.clone());
+            if reason == REMOVED {
+                return Err(IdentityError::Removed { dir });
+            }
             if reason.starts_with(REPLACED) {
                 return Err(IdentityError::Replaced { dir, reason });
             }

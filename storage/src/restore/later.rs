@@ -28,6 +28,8 @@ pub(super) struct Later {
     /// Subjects that were erased in other histories, by the ids of their keys. The name may have another key here.
     erased_keys: BTreeMap<String, String>,
     users: BTreeMap<String, UserRow>,
+    /// The users whose last known change is their removal.
+    removed: BTreeSet<String>,
     /// Why something could not be searched.
     pub unread: Vec<String>,
 }
@@ -47,14 +49,21 @@ impl Later {
         let head = state.head();
         match source {
             Source::Backup(backup) => {
+                let (own_users, mut is_other_history) = (this.users.clone(), false);
                 this.unread =
                     backup.visit_later(head.position, &head.chain_head, |branch, event| {
                         // The latest backup has another history, and is read from its beginning.
                         if branch == Branch::Latest && event.position == 1 {
                             this.users.clear();
+                            is_other_history = true;
                         }
                         this.note(branch, event)
                     });
+                // A part of another history may be older than what the restored events know.
+                if is_other_history && !this.unread.is_empty() {
+                    this.users = own_users;
+                    this.users.retain(|name, _| !this.removed.contains(name));
+                }
             }
             Source::Nodes(nodes) => {
                 let result = this.search_events(source, head.position);
@@ -87,13 +96,17 @@ impl Later {
             (Branch::Other, _) => {}
             (_, Payload::SubjectPut(body)) => drop(self.created.insert(body.name, body.key_id)),
             (_, Payload::SubjectErased(body)) => drop(self.erased.insert(body.name, body.key_id)),
-            (_, Payload::UserRemoved(body)) => drop(self.users.remove(&body.name)),
+            (_, Payload::UserRemoved(body)) => {
+                self.users.remove(&body.name);
+                self.removed.insert(body.name);
+            }
             (_, Payload::UserPut(body)) => {
                 let row = UserRow {
                     roles: body.roles,
                     sessions: body.sessions,
                     tokens: body.tokens,
                 };
+                self.removed.remove(&body.name);
                 self.users.insert(body.name, row);
             }
             _ => {}

@@ -48,6 +48,18 @@ pub struct FirstNode {
     pub machine_version: u32,
 }
 
+/// How a restored cluster relates to the old one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// It takes the place of the old one, if it has the same id.
+    #[default]
+    Replace,
+    /// It replaces nothing, but may continue the backups.
+    Beside,
+    /// It is only for tests.
+    Copy,
+}
+
 /// What to restore.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
@@ -55,8 +67,8 @@ pub struct RestoreOptions {
     pub until: Option<Moment>,
     /// Remove the pools of the cluster, so that no worker of it starts here.
     pub without_pools: bool,
-    /// Make a copy for tests, which does not take the place of the old cluster. So does another id of the cluster.
-    pub is_copy: bool,
+    /// What the restored cluster is for.
+    pub purpose: Purpose,
     /// Subjects that are known to be erased, by the ids of their keys.
     pub erased: BTreeMap<String, String>,
 }
@@ -219,9 +231,11 @@ fn first_event(
         incarnation: identity.incarnation.clone(),
         ..Default::default()
     };
-    if !options.is_copy
+    let old = source.history()?;
+    event.is_copy = options.purpose == Purpose::Copy || old.as_ref().is_some_and(|old| old.is_copy);
+    if options.purpose == Purpose::Replace
         && node.cluster_id == source.cluster_id()
-        && let Some(old) = source.history()?
+        && let Some(old) = old
     {
         // The clock only orders restores that know nothing of each other.
         let known = old.rank.max(source.highest_rank());

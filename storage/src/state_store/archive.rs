@@ -87,6 +87,12 @@ impl StateStore {
         })
     }
 
+    /// Whether the file of a segment is here, and its index can be read.
+    pub fn opens(&self, segment: &SegmentRow) -> bool {
+        let file = self.db().segments().open_file(segment.into());
+        file.is_ok_and(|file| file.is_some())
+    }
+
     /// Whether the state still contains events of this range, so that their segment can be written.
     pub fn holds(&self, first: u64, last: u64) -> bool {
         contains_any(&self.db(), first, last).unwrap_or(false)
@@ -111,9 +117,14 @@ impl StateStore {
     ///
     /// If a file cannot be read for another reason than damage.
     pub fn damaged_segments(&self) -> io::Result<Vec<SegmentRow>> {
+        self.damaged_among(self.segments()?)
+    }
+
+    /// Like [`Self::damaged_segments`], for some segments.
+    pub fn damaged_among(&self, segments: Vec<SegmentRow>) -> io::Result<Vec<SegmentRow>> {
         let db = self.db();
         let mut damaged = Vec::new();
-        for segment in self.segments()? {
+        for segment in segments {
             if self.standing(&segment)? != SegmentStanding::Moved {
                 continue;
             }

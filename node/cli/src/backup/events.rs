@@ -53,8 +53,8 @@ impl<'a> Run<'a> {
     /// interrupted run continues there.
     pub async fn copy(mut self, rereads_all: bool) -> Result<Copied> {
         let size = self.source.end.size;
-        self.check_owner()?;
         let common = self.last_common(size).await?;
+        self.check_owner(common.is_some())?;
         let latest = self.folder.latest().map(|latest| &latest.chain_hash);
         let is_latest = latest == common.as_ref().map(|common| &common.chain_hash);
         if let Some(reason) = self.source.unconfirmed.as_ref().filter(|_| !is_latest) {
@@ -90,7 +90,7 @@ impl<'a> Run<'a> {
     }
 
     /// Refuse a folder whose latest backup would become that of the wrong cluster.
-    fn check_owner(&self) -> Result {
+    fn check_owner(&self, has_common_events: bool) -> Result {
         let (dir, cluster_id) = (self.dir.display(), &self.source.status.cluster_id);
         let latest = self.folder.latest();
         if let Some(latest) = latest.filter(|latest| latest.cluster_id != *cluster_id) {
@@ -100,15 +100,27 @@ impl<'a> Run<'a> {
             )));
         }
         let foundings = self.folder.foundings();
-        if (latest.is_some() || !foundings.is_empty()) && !foundings.contains(&self.source.founding)
-        {
+        let is_related = has_common_events || foundings.contains(&self.source.founding);
+        if (latest.is_some() || !foundings.is_empty()) && !is_related {
             return Err(CliError::usage(format!(
                 "{dir} has backups of another cluster with the id {cluster_id}: the two have no event in common; \
                  hint: if this cluster was founded again after a loss, `snakepit restore` brings the old one back; \
                  otherwise use a new folder"
             )));
         }
-        let own = self.source.history().ranked();
+        let own = self.source.history();
+        let line = latest.map(|latest| latest.history.as_ref().map(|history| &history.line));
+        if own.is_copy && line.is_some_and(|line| line != Some(&own.line)) {
+            return Err(CliError::usage(format!(
+                "this cluster is a copy for tests, and {dir} has backups of another one; hint: use a new folder"
+            )));
+        }
+        if line.flatten().is_some_and(|line| *line != own.line) {
+            note!(
+                "warning: the last backup in {dir} is of another history, which this cluster has not replaced; from now on, this one is the latest"
+            );
+        }
+        let own = own.ranked();
         match self
             .folder
             .histories()

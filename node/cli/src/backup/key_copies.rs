@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <key id>.key              the key
-//! <key id>.subject          the name of its subject, and the founding of its cluster
+//! <key id>.subject          the name of its subject, and the history of its cluster
 //! <key id>.<line>.erased    the name of its subject, after a history of this line has erased it
 //! ```
 
@@ -22,6 +22,8 @@ pub(super) struct Owner {
     pub subject: String,
     /// See [`History::founding`].
     pub founding: String,
+    /// See [`History::line`].
+    pub line: String,
 }
 
 /// The files of the folder.
@@ -112,9 +114,7 @@ impl KeyCopies {
 
     /// The file which says that a history or one of its ancestors has erased a key. Copies for tests do not count.
     pub(super) fn erasure(&self, id: &KeyId, history: &History) -> Option<PathBuf> {
-        let is_ours = |line: &str| {
-            line == history.line || history.beginnings.iter().any(|first| first.id == line)
-        };
+        let is_ours = |line: &str| history.descends_from(line);
         let mut suffixes = self.suffixes(id);
         let suffix = suffixes.find(|suffix| suffix.strip_suffix(".erased").is_some_and(is_ours));
         suffix.map(|suffix| self.path(id, suffix))

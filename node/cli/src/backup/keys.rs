@@ -32,8 +32,12 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
         ..Default::default()
     };
     Settings::load(&flags, environment()).map_err(|error| {
-        CliError::usage(error)
-            .hint("name the settings file of a node on this machine with --config")
+        let hint = "name the settings file of a node on this machine with --config; a local cluster has one in each folder node-N";
+        let error = CliError::usage(error);
+        match config {
+            Some(_) => error.hint(hint),
+            None => CliError { hint: Some(hint.into()), ..error },
+        }
     })
 }
 
@@ -54,6 +58,18 @@ pub(super) async fn copy(source: &Source, settings: &Settings, folder: &Path) ->
     loop {
         let subjects = source.client.list_subjects().await?;
         let copies = KeyCopies::create(folder).map_err(CliError::file("open", folder))?;
+        let is_foreign = |id| {
+            copies
+                .owner(id)
+                .is_none_or(|owner| owner.line != history.line)
+        };
+        if history.is_copy && copies.ids().any(is_foreign) {
+            let folder = folder.display();
+            return Err(failed!(
+                "this cluster is a copy for tests, and {folder} has keys of another one"
+            )
+            .hint("use a new folder"));
+        }
         // One subject must not keep the others from being copied or destroyed.
         let (mut missing, mut failure) = (None, None);
         for subject in &subjects {
@@ -78,7 +94,7 @@ pub(super) async fn copy(source: &Source, settings: &Settings, folder: &Path) ->
             }
             (None, Some(name)) if Instant::now() >= deadline => {
                 return Err(failed!("the node has no key of subject {name}").hint(
-                    "start the other nodes; if no node has the key, erase the subject, because its values are lost",
+                    "see `snakepit cluster status`, and restart the node if it has lost the file; if no node has the key, erase the subject, because its values are lost",
                 ));
             }
             (None, Some(_)) => sleep(RETRY_AFTER).await,
@@ -117,6 +133,7 @@ fn update(
     let owner = Owner {
         subject: name.clone(),
         founding: history.founding().to_owned(),
+        line: history.line.clone(),
     };
     copies.set_owner(&id, &owner).map_err(cannot)?;
     if !copies.has(&id).map_err(cannot)? {

@@ -91,6 +91,9 @@ async fn back_up(context: &Context, args: &Args) -> Result {
         .into_iter()
         .chain(&args.keys)
         .for_each(|dir| warn_without_parent(dir));
+    if let Some(keys) = &args.keys {
+        warn_about_keys(keys, &args.dir, is_first);
+    }
     let copied = events::Run::new(&source, &args.dir, folder)
         .copy(args.reread_all)
         .await?;
@@ -145,6 +148,21 @@ async fn back_up(context: &Context, args: &Args) -> Result {
         "logged": logged.is_ok(),
     });
     context.done(&sentence, &json)
+}
+
+fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool) {
+    let absolute = |path| std::path::absolute(path).unwrap_or_default();
+    let shown = keys.display();
+    if absolute(keys).starts_with(absolute(dir)) {
+        note!(
+            "warning: {shown} is a part of the backup, so each copy of the backup can read sealed values, also erased ones"
+        );
+    }
+    if !is_first && !keys.exists() {
+        note!(
+            "warning: {shown} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
+        );
+    }
 }
 
 /// A missing parent is the usual sign of a share that is not mounted.

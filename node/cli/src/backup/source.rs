@@ -96,11 +96,12 @@ impl Source {
                 beginnings: history.ids.iter().map(beginning).collect(),
                 line: history.line.clone(),
                 rank: history.rank,
+                is_copy: history.is_copy,
             },
             None => History {
                 beginnings: vec![beginning(&self.founding)],
                 line: self.founding.clone(),
-                rank: 0,
+                ..History::default()
             },
         }
     }

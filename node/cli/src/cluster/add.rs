@@ -122,6 +122,9 @@ async fn propose(client: &Client, args: &Args, endpoints: &[Endpoint]) -> Result
 async fn finish(context: &Context, client: &Client, args: &Args, ids: &[u64]) -> Result {
     let deadline = Instant::now() + args.wait;
     let members = change::wait(client, ids, &[], deadline).await?;
+    if !args.no_vote {
+        change::check_votes(&members, ids)?;
+    }
     change::warn_if_lost(context, client).await;
     let sentence = format!(
         "{} joined: {}",

@@ -40,13 +40,13 @@ pub(super) async fn new_member(
         }
         sleep(RETRY_AFTER).await;
     };
-    let (id, wrong) = (status.node_id, &status.cluster_id);
+    let wrong = &status.cluster_id;
     let right = &cluster.cluster_id;
     if wrong != right {
-        return Err(
-            failed!("node {id} is configured for cluster {wrong}, not for {right}")
-                .hint("set its node.cluster_id, and start it with an empty data directory"),
-        );
+        return Err(failed!(
+            "the node at {endpoint} is configured for cluster {wrong}, not for {right}"
+        )
+        .hint("set its node.cluster_id, and start it with an empty data directory"));
     }
     let is_known = |members: &[Member]| members.iter().any(|member| is_member(&status, member));
     if !status.members.is_empty()
@@ -59,6 +59,15 @@ pub(super) async fn new_member(
         );
     }
     Ok(status.own.unwrap_or_default())
+}
+
+/// Fail if another command has taken the vote from a new node before it got it.
+pub(super) fn check_votes(members: &[Member], ids: &[u64]) -> Result {
+    match members.iter().find(|member| ids.contains(&member.node_id) && !member.voter) {
+        None => Ok(()),
+        Some(member) => Err(failed!("node {} has joined without a vote, because it did not respond when another node was removed", member.node_id)
+            .hint(format!("run `snakepit cluster add {}`", member.client_address))),
+    }
 }
 
 /// Warn if no responding member has some keys or segments. Returns whether this is so. Then the directories of removed
@@ -151,7 +160,10 @@ fn missing(members: &[Member], joining: &[u64], leaving: &[u64]) -> Option<Strin
     });
     let leaving = leaving.iter().map(|id| match member(id) {
         None => None,
-        Some(member) if member.voter => Some(format!("node {id} still has a vote")),
+        Some(member) if member.voter => Some(match member.change.split_once(": ") {
+            Some((_, reason)) => format!("node {id} still has a vote: {reason}"),
+            None => format!("node {id} still has a vote"),
+        }),
         Some(_) => Some(format!("node {id} has not stopped yet")),
     });
     joining.chain(leaving).flatten().next()

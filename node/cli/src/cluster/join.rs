@@ -72,6 +72,7 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         .await?;
         existing = None;
     }
+    let is_new = existing.is_none();
     let record = match existing {
         Some(record) => record,
         None => {
@@ -95,6 +96,9 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         Ok(members) => members,
         Err(error) => return Err(give_up(context, &layout, &client, error).await),
     };
+    if is_new {
+        change::check_votes(&members, &[node.id])?;
+    }
     change::warn_if_lost(context, &client).await;
     let own = members.iter().find(|member| member.node_id == node.id);
     let (id, address) = (node.id, own.map_or(&node.client, |own| &own.client_address));

@@ -7,7 +7,7 @@ use serde_json::json;
 use snakepit_storage::Identity;
 use snakepit_storage::identity::DataLock;
 
-use crate::{CliError, Context, Result, failed};
+use crate::{CliError, Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -22,6 +22,11 @@ pub(crate) fn run(context: &Context, args: &Args) -> Result {
     };
     let _lock = DataLock::acquire(&args.data_dir).map_err(CliError::failed)?;
     Identity::reinstate(&args.data_dir).map_err(CliError::failed)?;
+    if identity.replaced_by > 0 {
+        note!(
+            "warning: this node knows nothing of what the restored cluster has done\nhint: erase its erased subjects and remove its removed users again"
+        );
+    }
     let id = identity.node_id;
     let sentence = format!("node {id} can start with {dir} again");
     context.done(&sentence, &json!({ "node": id, "was": identity.retired }))

@@ -34,22 +34,26 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     change::find_remaining(&client, status.members, &args.nodes).await;
     let deadline = Instant::now() + args.wait;
     let members = client.leader_status().await?.members;
-    for member in members
+    let mut are_stopped = true;
+    for id in args
+        .nodes
         .iter()
-        .filter(|member| args.nodes.contains(&member.node_id))
+        .filter(|id| removed.iter().all(|node| node.id != **id))
     {
-        let is_here = removed.iter().any(|node| node.id == member.node_id);
-        if !is_here && member.silent_ms.is_some_and(|time_ms| time_ms > SILENCE_MS) {
-            note!(
-                "node {} does not respond; if it still runs, stop it yourself",
-                member.node_id
-            );
+        match members.iter().find(|member| member.node_id == *id) {
+            Some(member) if member.silent_ms.is_none_or(|time_ms| time_ms < SILENCE_MS) => continue,
+            Some(_) => note!("node {id} does not respond; if it returns, it stops by itself"),
+            None => note!("node {id} is no member"),
         }
+        are_stopped = false;
     }
+    let were_members = members
+        .iter()
+        .any(|member| args.nodes.contains(&member.node_id));
     client.change_nodes(Vec::new(), args.nodes.clone()).await?;
     let members = change::wait(&client, &[], &args.nodes, deadline).await?;
     let is_lost = change::warn_if_lost(context, &client).await;
-    if removed.is_empty() && !is_lost {
+    if removed.is_empty() && were_members && !is_lost {
         note!(
             "delete the data directories of removed nodes: they still have the keys of sealed sessions"
         );
@@ -66,7 +70,12 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         }
     }
     let votes = change::votes(&members);
-    let sentence = format!("{} left and stopped: {votes}", change::subject(&args.nodes));
+    let verbs = if are_stopped {
+        "left and stopped"
+    } else {
+        "left"
+    };
+    let sentence = format!("{} {verbs}: {votes}", change::subject(&args.nodes));
     context.done(
         &sentence,
         &json!({ "nodes": args.nodes, "lacks_data": is_lost }),

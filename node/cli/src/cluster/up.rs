@@ -180,7 +180,7 @@ async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
             at: args.at,
             keys: args.keys.clone(),
             without_pools: args.pool.workers == Some(0),
-            is_copy: true,
+            purpose: snakepit_storage::restore::Purpose::Beside,
         };
         old_data.restore(layout, &record, plan).await?;
     }

@@ -4,24 +4,23 @@ mod keys;
 mod old_cluster;
 mod owner;
 mod rehearsal;
+mod signing_key;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use snakepit_client::Moment;
-use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_node::keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
-    self, FirstNode, RestoreOptions, Restored, Source, Step, StoppedNodes,
+    self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
 };
 use snakepit_storage::{Backup, DataDir};
 
 use self::owner::Owner;
 pub(crate) use self::rehearsal::rehearse;
-use crate::backup::keys::SIGNING_KEY;
 use crate::log::MomentArg;
 use crate::log::source::{data_dirs, open_backup};
 use crate::output::{counted, time, without_fraction, without_hint};
@@ -69,7 +68,11 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         at: args.at,
         keys: args.keys,
         without_pools: args.workers.is_some(),
-        is_copy: args.copy,
+        purpose: if args.copy {
+            Purpose::Copy
+        } else {
+            Purpose::Replace
+        },
     };
     let restored = plan.run(source, settings).await?;
     let moment = moment.unwrap_or_else(|| time(restored.time_ms));
@@ -97,6 +100,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         note!(
             "the nodes of the old cluster must never start again: move their data directories away"
         );
+    } else {
+        note!("this is a copy: it does not replace the old cluster, and stops none of its nodes");
     }
     note!(
         "hint: start this node; start the others with empty data directories, and add them with `snakepit cluster add`"
@@ -128,7 +133,7 @@ impl Opened {
         if let Some(path) = paths.iter().find(|path| is_backup(path)) {
             if paths.len() > 1 {
                 return Err(CliError::usage(format!(
-                    "{} is a backup, which has all events; hint: name only this one",
+                    "{} is a backup, which cannot be combined with other sources; hint: name only this one",
                     path.display()
                 )));
             }
@@ -156,7 +161,7 @@ pub(crate) struct Plan {
     pub at: Option<MomentArg>,
     pub keys: Option<PathBuf>,
     pub without_pools: bool,
-    pub is_copy: bool,
+    pub purpose: Purpose,
 }
 
 impl Plan {
@@ -165,10 +170,9 @@ impl Plan {
         let options = RestoreOptions {
             until: self.at.map(|moment| until(moment.0)).transpose()?,
             without_pools: self.without_pools,
-            is_copy: self.is_copy,
+            purpose: old_cluster::check(&source.events, &settings, self.purpose).await?,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
         };
-        old_cluster::check(&source.events, &settings, self.is_copy).await?;
         if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
             && time(time_ms) > *end
         {
@@ -205,8 +209,9 @@ impl Plan {
         let restored = restore::restore(&source.events, &node, options, &mut |step, state| {
             match (step, &self.keys) {
                 // This may fail, so it comes before the long part.
-                (Step::Opened, Some(keys)) => {
-                    copy_signing_key(keys, &settings.audit.signing_key, owner)?
+                (Step::Opened, keys) => {
+                    let target = &settings.audit.signing_key;
+                    signing_key::provide(keys.as_deref(), &source.events, target, owner)?;
                 }
                 (Step::Loaded(position), _) => progress.show(position),
                 // Now it is certain which subjects are erased.
@@ -289,23 +294,6 @@ fn until(moment: Moment) -> Result<restore::Moment> {
         Moment::TimeMs(time_ms) => Ok(restore::Moment::TimeMs(time_ms)),
         Moment::Now => Err(CliError::usage("--at names no past moment")),
     }
-}
-
-/// Copy the key that signs checkpoints, unless the node has one.
-fn copy_signing_key(keys: &Path, target: &Path, owner: Option<Owner>) -> std::io::Result<()> {
-    let copy = keys.join(SIGNING_KEY);
-    if target.as_os_str().is_empty() || target.exists() || !copy.exists() {
-        return Ok(());
-    }
-    let copied = SigningKey::load(&copy).and_then(|key| key.save(target));
-    copied.map_err(|error| {
-        let (copy, target) = (copy.display(), target.display());
-        std::io::Error::other(format!("cannot copy {copy} to {target}: {error}"))
-    })?;
-    if let Some(owner) = owner {
-        owner.give(target);
-    }
-    Ok(())
 }
 
 /// Notes about the progress of a long replay.

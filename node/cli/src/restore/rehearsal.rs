@@ -6,20 +6,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 use snakepit_storage::NodeAddress;
-use snakepit_storage::restore::{self, FirstNode, RestoreOptions, Source, Step};
+use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, Source, Step};
 
-use super::{Progress, keys, warn_left_out};
+use super::{Progress, keys, signing_key, warn_left_out};
+use crate::backup::keys::SIGNING_KEY;
 use crate::log::source::open_backup;
 use crate::output::{counted, interrupted, without_fraction};
 use crate::{CliError, Context, Result, failed, note};
 
+const REPAIR: &str =
+    "check the name of the folder; if the cluster still runs, `snakepit backup --keys` repairs it";
+
 pub(crate) async fn rehearse(context: &Context, path: &Path, keys: Option<&Path>) -> Result {
     let backup = open_backup(path)?;
     warn_left_out(&backup);
+    if let Some(name) = backup.damaged_later().next().filter(|_| path.is_dir()) {
+        return Err(
+            failed!("{name} is damaged, and may be the manifest of the latest backup")
+                .hint("run `snakepit backup`; if it succeeds, you can delete this file"),
+        );
+    }
     let manifest = backup.manifest().clone();
     let source = Source::Backup(backup);
     let options = RestoreOptions {
-        is_copy: true,
+        purpose: Purpose::Copy,
         erased: keys::erased(keys, &source)?,
         ..RestoreOptions::default()
     };
@@ -35,6 +45,8 @@ pub(crate) async fn rehearse(context: &Context, path: &Path, keys: Option<&Path>
         machine_version: *snakepit_machine::VERSIONS.end(),
     };
     let folder = keys.map(Path::to_owned);
+    let has_signed = |keys: &Path| signing_key::has_signed(&keys.join(SIGNING_KEY), &source);
+    let is_unsigned = keys.and_then(has_signed) == Some(false);
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let mut work = tokio::task::spawn_blocking(move || {
@@ -70,13 +82,22 @@ pub(crate) async fn rehearse(context: &Context, path: &Path, keys: Option<&Path>
         );
         match keys {
             Some(keys) => {
-                return Err(failed!(
-                    "{problem}, because {} lacks their keys",
-                    keys.display()
-                ));
+                return Err(
+                    failed!("{problem}, because {} lacks their keys", keys.display()).hint(REPAIR),
+                );
             }
             None => note!("warning: {problem} without keys\nhint: name their folder with --keys"),
         }
+    }
+    if let Some(key) = keys
+        .map(|keys| keys.join(SIGNING_KEY))
+        .filter(|_| is_unsigned)
+    {
+        return Err(failed!(
+            "{} is missing, or has not signed this backup",
+            key.display()
+        )
+        .hint(REPAIR));
     }
     let sentence = format!(
         "the backup of {} can be restored: {}, {}",

@@ -24,6 +24,8 @@ const UNKNOWN_SUFFIX: &str = ".unknown";
 pub struct KeyStore {
     dir: PathBuf,
     files: Mutex<Files>,
+    /// Locked while a file is destroyed or repaired, so that no repair brings an erased key back.
+    destroying: Mutex<()>,
 }
 
 /// What the directory contains.
@@ -51,9 +53,7 @@ impl KeyStore {
     /// The directory of the keys cannot be created or listed.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let dir = folder(data_dir);
-        let mut builder = fs::DirBuilder::new();
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.recursive(true).create(&dir)?;
+        create_folder(&dir)?;
         let mut files = Files::default();
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
@@ -82,6 +82,7 @@ impl KeyStore {
         Ok(Self {
             dir,
             files: Mutex::new(files),
+            destroying: Mutex::default(),
         })
     }
 
@@ -153,6 +154,25 @@ impl KeyStore {
         Ok(())
     }
 
+    /// Write the keys again whose files were lost or damaged while the node ran.
+    pub fn repair(&self) -> io::Result<()> {
+        for id in self.list() {
+            let _turn = self
+                .destroying
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if let Some(key) = self.get(&id)
+                && !Self::read_copy(&self.dir, &id).is_ok_and(|copy| copy.is_some())
+            {
+                tracing::warn!(key = %id, "the file of a key is missing or damaged; it is written again");
+                create_folder(&self.dir)?;
+                self.write(&key)?;
+                File::open(&self.dir)?.sync_all()?;
+            }
+        }
+        Ok(())
+    }
+
     /// Write the file of a key. Its name is not on disk yet.
     fn write(&self, key: &Key) -> io::Result<()> {
         let path = self.path(key.id());
@@ -177,6 +197,10 @@ impl KeyStore {
     /// Destroy a key, in memory and on disk, with all files that have its id in their name. Returns whether this node
     /// had it.
     pub fn destroy(&self, id: &KeyId) -> io::Result<bool> {
+        let _turn = self
+            .destroying
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let is_copy = |name: &String| name.split('.').next() == Some(id.as_str());
         let (was_loaded, mut names) = {
             let mut files = self.lock();
@@ -204,6 +228,12 @@ impl KeyStore {
         }
         Ok(existed)
     }
+}
+
+fn create_folder(dir: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(dir)
 }
 
 /// The folder with the keys in a data directory.

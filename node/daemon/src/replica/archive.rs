@@ -17,7 +17,7 @@ use crate::failure::{Failure, request_id_reused};
 use crate::replica::{Replica, RequestContext};
 
 /// Time after which this node looks again whether its segments are there, and asks for those that no member had.
-const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Result of a repair of archived segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,8 +102,16 @@ impl Replica {
     pub async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
         // The last archived position that was checked, and until when this check is enough.
         let mut settled: Option<(u64, Instant)> = None;
-        let mut freed = None;
+        let (mut freed, mut reread_for) = (None, Vec::new());
         while let Some(index) = self.next_check(&stop).await {
+            let leaving = self.leaving_members();
+            if leaving.iter().any(|id| !reread_for.contains(id)) {
+                if let Err(failure) = self.find_damaged_segments().await {
+                    tracing::error!(?failure, "the archive cannot be read");
+                    continue;
+                }
+                reread_for = leaving;
+            }
             let archived = self.state.head().archived;
             let is_settled =
                 settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
@@ -122,13 +130,34 @@ impl Replica {
         }
     }
 
+    /// Read all segments, and remember those that are damaged.
+    async fn find_damaged_segments(&self) -> Result<Vec<SegmentRow>, Failure> {
+        let damaged = self.read_blocking(|state| state.damaged_segments()).await?;
+        self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
+        Ok(damaged)
+    }
+
     /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
     async fn sync_segments(&self, index: u64, has_moved: &mut bool) -> Result<bool, Failure> {
         let read = self.read_blocking(|state| {
             let rows = state.segments()?.into_iter();
-            rows.map(|row| Ok((state.standing(&row)?, row))).collect()
+            rows.map(|row| match state.standing(&row)? {
+                SegmentStanding::Moved if !state.opens(&row) => Ok((SegmentStanding::Missing, row)),
+                standing => Ok((standing, row)),
+            })
+            .collect()
         });
-        let segments: Vec<_> = read.await?;
+        let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
+        // An operator may have brought an intact file.
+        if !self.completeness().damaged.is_empty() && !self.members_change() {
+            let known = self.completeness().damaged.clone();
+            let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
+            rows.retain(|row| known.contains(&row.first));
+            let damaged = self
+                .read_blocking(|state| state.damaged_among(rows))
+                .await?;
+            self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
+        }
         let damaged = self.completeness().damaged.clone();
         let missing = segments.iter().filter(|(standing, row)| {
             *standing == SegmentStanding::Missing || damaged.contains(&row.first)
@@ -150,15 +179,8 @@ impl Replica {
                 }
             }
         }
-        let mut is_done = lack.missing == lack.lost;
-        self.update_completeness(|completeness| {
-            let index = if is_done {
-                index
-            } else {
-                completeness.segments.index
-            };
-            completeness.segments = Lack { index, ..lack };
-        });
+        let mut is_done =
+            self.update_completeness(|completeness| completeness.segments.settle(lack, index));
         let held = segments
             .into_iter()
             .filter(|(standing, _)| *standing == SegmentStanding::Held);
@@ -180,8 +202,7 @@ impl Replica {
 
     /// Replace damaged segments with copies from other nodes.
     pub(super) async fn repair_archive(&self) -> Result<ArchiveRepair, Failure> {
-        let damaged = self.read_blocking(|state| state.damaged_segments()).await?;
-        self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
+        let damaged = self.find_damaged_segments().await?;
         let mut repair = ArchiveRepair::NotNeeded;
         for row in &damaged {
             if !self.copy_segment(row, &mut BTreeSet::new()).await? {

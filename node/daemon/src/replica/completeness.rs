@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::cluster::Missing;
+use snakepit_storage::StateStorage as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::replica::Replica;
@@ -13,6 +14,8 @@ use crate::replica::Replica;
 /// Time between two checks, and the same while the members change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(200);
+/// Time after which a member that gives no answer counts as one that does not respond.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What this node lacks.
 #[derive(Debug, Default)]
@@ -34,6 +37,25 @@ pub(super) struct Lack {
     pub lost: u64,
     /// The members that did not respond when they were asked for these.
     pub unasked: BTreeSet<u64>,
+    /// Since when some could not be copied.
+    pub since: Option<Instant>,
+}
+
+impl Lack {
+    /// Take the result of an attempt to copy all that was missing at a log index. Returns whether nothing is left to try.
+    pub fn settle(&mut self, mut attempt: Self, index: u64) -> bool {
+        attempt.since = (attempt.lost > 0).then(|| self.since.unwrap_or_else(Instant::now));
+        let is_early = attempt
+            .since
+            .is_some_and(|since| since.elapsed() < RESPONSE_TIME_MAX);
+        if is_early && !attempt.unasked.is_empty() {
+            attempt.lost = 0;
+        }
+        let is_done = attempt.missing == attempt.lost;
+        attempt.index = if is_done { index } else { self.index };
+        *self = attempt;
+        is_done
+    }
 }
 
 pub(super) type SharedCompleteness = Mutex<Completeness>;
@@ -45,9 +67,9 @@ impl Replica {
     }
 
     /// Record the result of a check, for the leader and the metrics.
-    pub(super) fn update_completeness(&self, update: impl FnOnce(&mut Completeness)) {
+    pub(super) fn update_completeness<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
         let mut completeness = self.completeness();
-        update(&mut completeness);
+        let result = update(&mut completeness);
         let Completeness { keys, segments, .. } = &*completeness;
         let with_losses = [keys, segments].into_iter().filter(|lack| lack.lost > 0);
         let unasked = with_losses.flat_map(|lack| &lack.unasked).copied();
@@ -57,6 +79,7 @@ impl Replica {
         metrics::gauge!("snakepit_missing_segments").set(segments.missing as f64);
         metrics::gauge!("snakepit_lost_keys").set(keys.lost as f64);
         metrics::gauge!("snakepit_lost_segments").set(segments.lost as f64);
+        result
     }
 
     /// What this node lacks.
@@ -75,6 +98,19 @@ impl Replica {
     pub(super) fn members_change(&self) -> bool {
         let members = self.group.status().members;
         members.iter().any(|member| !member.change.is_empty())
+    }
+
+    /// The other members that the cluster has removed. Before they stop, this node reads all its keys and segments again,
+    /// because they may have the only intact copies.
+    pub(super) fn leaving_members(&self) -> Vec<u64> {
+        let mut members = self.other_members();
+        let nodes = self.state.nodes();
+        members.retain(|id| {
+            nodes
+                .as_ref()
+                .is_some_and(|row| row.removed.contains_key(id))
+        });
+        members
     }
 
     /// Wait until the next check. Returns the log index that it covers, or `None` at `stop`.

@@ -27,7 +27,21 @@ impl Replica {
     pub async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
         // The position of the last change of a subject that was checked, and until when this check is enough.
         let mut settled: Option<(u64, Instant)> = None;
+        // The leaving members for which the files were read, and when.
+        let mut reread = (Vec::new(), Instant::now());
         while let Some(index) = self.next_check(&stop).await {
+            let leaving = self.leaving_members();
+            if leaving.iter().any(|id| !reread.0.contains(id))
+                || reread.1.elapsed() > FULL_CHECK_INTERVAL
+            {
+                let keys = self.keys.clone();
+                let repaired = tokio::task::spawn_blocking(move || keys.repair()).await;
+                if let Err(error) = repaired.map_err(io::Error::other).flatten() {
+                    tracing::error!(%error, "the files of the keys cannot be repaired");
+                    continue;
+                }
+                reread = (leaving, Instant::now());
+            }
             let position = self.state.head().subjects_position;
             let is_settled =
                 settled.is_some_and(|(at, until)| at == position && Instant::now() < until);
@@ -44,10 +58,11 @@ impl Replica {
                     } else {
                         LOST_INTERVAL
                     };
-                    settled = Some((position, Instant::now() + time));
-                    self.update_completeness(|completeness| {
-                        completeness.keys = Lack { index, ..lack }
-                    });
+                    if self
+                        .update_completeness(|completeness| completeness.keys.settle(lack, index))
+                    {
+                        settled = Some((position, Instant::now() + time));
+                    }
                 }
                 Err(failure) => tracing::error!(?failure, "the keys of subjects cannot be checked"),
             }

@@ -69,6 +69,7 @@ pub(crate) async fn status(scope: Scope, request: StatusRequest) -> Reply<Status
             .collect(),
         line: history.line,
         rank: history.rank,
+        is_copy: history.is_copy,
     });
     let backup = node.replica.last_backup().await;
     let (status, head) = (node.replica.group.status(), node.replica.state.head());

@@ -44,8 +44,10 @@ async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
     let client = client(scope, address, STATUS_TIMEOUT)?;
     let status = client.status_at(&client.endpoint()).await;
     let status = status.map_err(|error| {
-        let id = scope.node.replica.id();
-        Failure::Refused(format!("node {id} gets no status: {}", error.message()))
+        Failure::Refused(format!(
+            "the cluster gets no answer from {address}: {}",
+            error.message()
+        ))
     })?;
     let relayed = true;
     Ok((0, StatusResponse { relayed, ..status }))

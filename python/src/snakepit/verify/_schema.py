@@ -240,6 +240,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         4: ("line", "string"),
         5: ("rank", "uint64"),
         6: ("incarnation", "string"),
+        7: ("is_copy", "bool"),
     },
     "BackupMade": {1: ("position", "uint64")},
     "WorkersControlled": {1: ("action", "string"), 2: ("workers", "repeated string")},

@@ -61,7 +61,7 @@ impl Group {
             ));
         }
         if put.is_empty() {
-            self.pass_over_failed_joins(&goal, &mut change).await;
+            self.pass_over_failed_joins(&goal, &mut change).await?;
         }
         for node in put.iter().filter(|node| node.takes_any_id) {
             for (id, old) in &goal {
@@ -107,10 +107,19 @@ impl Group {
             }
             result => result?,
         }
+        let wants_vote = voters(&self.goal()).contains(&id);
         drop(turn);
         loop {
             let configs = self.current_members()?.members.configs;
-            let wants_vote = voters(&self.goal()).contains(&id);
+            if self
+                .goal()
+                .get(&id)
+                .is_none_or(|node| node.voter != wants_vote)
+            {
+                return Err(refused(format!(
+                    "another command has changed node {id} before it could replace node {lost}, which leaves anyway; hint: see `snakepit cluster status`"
+                )));
+            }
             if let [voters] = &configs[..]
                 && voters.contains(&id) == wants_vote
                 && !voters.contains(&lost)
@@ -174,14 +183,21 @@ impl Group {
         &self,
         goal: &BTreeMap<u64, NodeRow>,
         change: &mut ChangeNodes,
-    ) {
+    ) -> Result<(), MembershipError> {
         let present = self.inner.leadership.voters();
         if !change.remove.iter().any(|id| present.contains(id)) {
-            return;
+            return Ok(());
         }
+        let waits = |id: &&u64| !goal.contains_key(id) && !change.remove.contains(id);
+        let waiting = present.iter().find(waits).copied();
         for (id, node) in goal {
             let joins = node.voter && !present.contains(id) && !change.remove.contains(id);
             if joins && !self.responds_soon(*id).await {
+                if let Some(old) = waiting {
+                    return Err(refused(format!(
+                        "node {id} shall replace node {old}, and does not respond; hint: start or replace node {id} first"
+                    )));
+                }
                 let voter = false;
                 change.put.insert(
                     *id,
@@ -192,6 +208,7 @@ impl Group {
                 );
             }
         }
+        Ok(())
     }
 
     async fn check_reachable(

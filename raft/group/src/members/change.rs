@@ -145,11 +145,19 @@ impl Group {
         let present = status.members.iter().filter(|member| member.voter);
         let counted =
             &voters(&row.nodes) & &(&present.map(|member| member.id).collect() | &responds);
+        let has_vote = |id: &u64| status.voter_sets.iter().any(|set| set.contains(id));
+        let has_joiners = !voters(&row.nodes).iter().all(has_vote);
         for member in &mut status.members {
             let has_log = member
                 .matched
                 .is_some_and(|index| index + LAG_MAX >= last_log);
             member.change = match row.nodes.get(&member.id) {
+                None if is_leader && member.voter && has_joiners => {
+                    "leaves: it waits for a new node"
+                }
+                None if is_leader && member.voter && status.voter_sets.len() == 1 => {
+                    "leaves: it waits until most other voters respond, and have all keys and archived events"
+                }
                 None => "leaves",
                 Some(node) if node.voter == member.voter => "",
                 Some(node) if !node.voter => "loses its vote",

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use snakepit_proto::history::HistoryRank;
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::{headers, peer};
@@ -12,7 +12,7 @@ use snakepit_storage::{LogStorage as _, NodeAddress, StateStorage as _};
 use tonic::Status;
 
 use crate::group::Group;
-use crate::members::introduction::{LocalNode, old_copy};
+use crate::members::introduction::{LocalNode, REMOVED, old_copy};
 use crate::members::next_step::{is_majority, voters};
 use crate::members::reports::is_complete;
 use crate::network::{PeerChannel, new_channel};
@@ -44,7 +44,16 @@ pub(super) async fn ask_anew(
     ask(local, new_channel(local, node, address, Arc::default())).await
 }
 
-/// Why this data directory is an old copy, if it is at another address than the cluster knows. This must be asked before
+/// A data directory that has not moved, but was copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MovedCopy {
+    /// It lacks acknowledged entries. This is the reason.
+    Old(String),
+    /// The original still runs at this address.
+    Second(String),
+}
+
+/// Whether this data directory is a copy, if it is at another address than the cluster knows. This must be asked before
 /// the first other call, which would take the address from the original.
 ///
 /// # Errors
@@ -54,12 +63,12 @@ pub async fn moved_copy(
     local: &LocalNode,
     log: &LogBackend,
     state: &StateBackend,
-) -> std::io::Result<Option<String>> {
+) -> std::io::Result<Option<MovedCopy>> {
     let mut members = state.member_addresses()?;
     let known = members.remove(&local.id());
-    if known.is_none_or(|known| known.peer == local.address().peer) {
+    let Some(known) = known.filter(|known| known.peer != local.address().peer) else {
         return Ok(None);
-    }
+    };
     let last = log.bounds()?.1.max(state.applied()?.last);
     let last = last.map_or(0, |id| id.index);
     let visitor = &local.as_visitor();
@@ -67,16 +76,24 @@ pub async fn moved_copy(
         let acknowledged = ask_anew(visitor, *id, address).await.ok()?.index;
         (acknowledged > last).then(|| old_copy(last, acknowledged, *id))
     });
-    Ok(join_all(answers).await.into_iter().flatten().next())
+    let (reasons, original) = join(join_all(answers), ask_anew(visitor, local.id(), &known)).await;
+    let old = reasons.into_iter().flatten().next().map(MovedCopy::Old);
+    // Only a leader knows what others have acknowledged, so nobody can tell this about its own copy.
+    Ok(old.or(original.ok().map(|_| MovedCopy::Second(known.peer))))
 }
 
-/// A restored cluster that has replaced this one.
+/// Why a node must not take part any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Successor {
-    /// The rank of its history.
-    pub rank: u64,
-    /// The address of a member of this cluster, at which one of its nodes answers.
-    pub address: String,
+pub enum Dismissal {
+    /// A restored cluster has replaced that of the node.
+    Replaced {
+        /// The rank of its history.
+        rank: u64,
+        /// The address of a member, at which one of its nodes answers.
+        address: String,
+    },
+    /// The node was removed while it did not respond.
+    Removed,
 }
 
 impl Group {
@@ -95,18 +112,22 @@ impl Group {
         join_all(answers).await
     }
 
-    /// The latest restored cluster that has replaced this one, and answers at the address of a member.
-    pub async fn replaced_by(&self) -> Option<Successor> {
-        let own = self.inner.store.history_rank()?;
-        let answers = self.ask_members().await.into_iter();
-        let successors = answers.filter_map(|(_, address, response)| {
+    /// Ask at the addresses of all members whether this node may still take part. Restored clusters up to a rank do not
+    /// count.
+    pub async fn dismissal(&self, ignored_rank: u64) -> Option<Dismissal> {
+        let own = self.inner.store.history_rank();
+        let mut answers = self.ask_members().await.into_iter();
+        answers.find_map(|(_, address, response)| {
             let refusal = response.err()?;
-            let other = refusal.metadata().get(headers::HISTORY)?.to_str().ok()?;
-            let other: HistoryRank = other.parse().ok()?;
+            let header = |name| refusal.metadata().get(name)?.to_str().ok();
+            if header(headers::ERROR_KIND) == Some(REMOVED) {
+                return Some(Dismissal::Removed);
+            }
+            let other: HistoryRank = header(headers::HISTORY)?.parse().ok()?;
             let rank = other.rank;
-            other.replaces(&own).then_some(Successor { rank, address })
-        });
-        successors.max_by_key(|successor| successor.rank)
+            let is_replaced = other.replaces(own.as_ref()?) && rank > ignored_rank;
+            is_replaced.then_some(Dismissal::Replaced { rank, address })
+        })
     }
 
     /// Wait until a majority of the remaining voters has all keys and segments that this node could give them.

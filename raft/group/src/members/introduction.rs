@@ -20,6 +20,8 @@ use crate::members::addresses::Addresses;
 use crate::network::new_channel;
 use crate::runtime::{self, Instant, LogBackend, StateBackend, lock, planted};
 
+/// The kind of the error for a sender that the cluster has removed.
+pub(super) const REMOVED: &str = "removed";
 /// Maximum time for a node to confirm a claim, and time until it is asked again.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const CONFIRM_RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -258,6 +260,16 @@ impl Interceptor for Guard {
         if self.shared.takes_id(&introduction) {
             return Err(Status::unavailable("the node restarts with its new id"));
         }
+        if self.shared.has_removed(&introduction) {
+            let reason = format!(
+                "node {} is no longer a member; hint: stop it",
+                introduction.from
+            );
+            self.shared.refusals.log(introduction.from, &reason);
+            let mut status = Status::failed_precondition(reason);
+            headers::insert_text(status.metadata_mut(), headers::ERROR_KIND, REMOVED);
+            return Err(status);
+        }
         match self.shared.check(&introduction) {
             Ok(()) => {
                 let address = NodeAddress {
@@ -298,6 +310,18 @@ impl Shared {
         check_sender(introduction, &applied)?;
         self.check_run(introduction)?;
         self.check_log(introduction, &applied)
+    }
+
+    /// Whether the cluster has removed the sender. It has not learned this if it was down at the time.
+    fn has_removed(&self, introduction: &peer::Introduction) -> bool {
+        let nodes = self.state.nodes();
+        let removed = nodes
+            .as_ref()
+            .and_then(|row| row.removed.get(&introduction.from));
+        let has_left =
+            |state: AppliedState| !state.membership.nodes.contains_key(&introduction.from);
+        removed.is_some_and(|node| node.incarnation == introduction.from_incarnation)
+            && self.state.applied().is_ok_and(has_left)
     }
 
     /// Whether this node takes another id. It can, as long as it has neither voted nor stored anything under its own.
@@ -346,16 +370,18 @@ impl Shared {
                 introduction.from, identity.cluster_id, introduction.to
             ));
         }
-        if introduction.to != id {
+        // An empty node has no id that others should know it by.
+        let to = introduction.to;
+        if to != id && applied.last.is_some() {
             return Err(format!(
                 "node {id} answers at the address of node {}; hint: correct the addresses of the nodes",
                 introduction.to
             ));
         }
-        if introduction.to_incarnation != identity.incarnation {
+        if to != id || introduction.to_incarnation != identity.incarnation {
             return Err(format!(
-                "the data directory of node {id} is not the one that the cluster knows, so the node has no vote; \
-                 hint: start it with its original directory; if that is lost, run `snakepit cluster replace {id}`"
+                "the data directory of node {to} is not the one that the cluster knows, so the node has no vote; \
+                 hint: start it with its original directory; if that is lost, run `snakepit cluster replace {to}`"
             ));
         }
         Ok(())

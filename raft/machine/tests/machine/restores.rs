@@ -28,6 +28,7 @@ fn a_restored_cluster_forgets_its_nodes() {
     let restored = Payload::ClusterRestored(stored::ClusterRestored {
         line: String::new(),
         rank: 0,
+        is_copy: false,
         incarnation: String::new(),
         source: "c-1".into(),
         position: last,

@@ -32,6 +32,7 @@ mod integrity;
 mod interface;
 mod joins;
 mod journal;
+mod life;
 mod login;
 mod lost_updates;
 mod members;

@@ -1,0 +1,104 @@
+//! Clients that write all the time, with the token of a user. They share one connection pool for the whole life.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rand::seq::IndexedRandom as _;
+use serde_json::json;
+use snakepit_client::{Client, ClientError, ClientOptions, Commit, ConnectionString, ListChange};
+use snakepit_cluster_tests::within;
+use tokio::task::JoinSet;
+
+use super::PATIENCE;
+use super::machines::Machines;
+use super::model::Shared;
+
+const WRITERS: usize = 2;
+/// Pause between two writes. Many lives can then share a processor.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The next item of any list.
+static NEXT_ITEM: AtomicU64 = AtomicU64::new(1);
+
+#[derive(Default)]
+pub struct Clients {
+    client: Option<Client>,
+    writers: JoinSet<()>,
+    acknowledged: Arc<AtomicU64>,
+}
+
+impl Clients {
+    /// The client knows all machines, so it also meets empty nodes, copies and old nodes.
+    pub fn new(machines: &Machines, connection_string: &str) -> Self {
+        let string = ConnectionString::load(connection_string).unwrap();
+        let options = ClientOptions {
+            access: string.access().unwrap(),
+            attempt_timeout: Duration::from_secs(2),
+            ..ClientOptions::default()
+        };
+        Self {
+            client: Some(machines.cluster.client_from(1, options)),
+            ..Self::default()
+        }
+    }
+
+    pub fn client(&self) -> Client {
+        self.client.clone().expect("the life has begun")
+    }
+
+    pub fn start(&mut self, model: &Shared) {
+        for _ in 0..WRITERS {
+            let (client, model) = (self.client(), model.clone());
+            let acknowledged = self.acknowledged.clone();
+            self.writers.spawn(async move {
+                loop {
+                    let sessions = model.lock().usable_sessions();
+                    let session = match rand::random() {
+                        true => "plain",
+                        false => sessions.choose(&mut rand::rng()).unwrap(),
+                    };
+                    if append(&client, session, &model).await.is_ok() {
+                        acknowledged.fetch_add(1, Ordering::Relaxed);
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+            });
+        }
+    }
+
+    pub async fn stop(&mut self) {
+        self.writers.shutdown().await;
+    }
+
+    /// Wait until another write is acknowledged.
+    pub async fn progress(&self) {
+        let count = || self.acknowledged.load(Ordering::Relaxed);
+        let before = count();
+        within(PATIENCE, "the clients can write", || async {
+            (count() > before).then_some(()).ok_or("no write succeeds")
+        })
+        .await;
+    }
+}
+
+/// A transaction that appends a new item to the list `items`, and keeps its length in `count`.
+pub async fn append(client: &Client, session: &str, model: &Shared) -> Result<(), ClientError> {
+    let variables = client.get_variables(session, &["count"]).await?.value;
+    let commit = match variables.get("count") {
+        None => Commit::default().set_new("count", &json!(1)),
+        Some(count) => Commit::default()
+            .if_unchanged(count)?
+            .set("count", &json!(count.value.as_u64().unwrap() + 1)),
+    };
+    let item = NEXT_ITEM.fetch_add(1, Ordering::Relaxed);
+    let change = ListChange {
+        items: vec![json!(item)],
+        ..ListChange::default()
+    };
+    let commit = commit.change_list("items", change);
+    model.items(session, |items| items.sent.insert(item));
+    client.commit(session, commit).await?;
+    model.items(session, |items| items.acknowledged.insert(item));
+    Ok(())
+}

@@ -2,8 +2,8 @@
 //! members and restores, and while machines fail. After each step, what has reported success must be true, and what has
 //! failed must have changed nothing.
 //!
-//! `SNAKEPIT_ROUNDS` is the number of steps. A life ends at its first violation. To find later ones, leave out steps:
-//! `SNAKEPIT_WITHOUT=add_with_token,lose_disk`.
+//! `SNAKEPIT_ROUNDS` is the number of steps. A life ends at its first violation. To find others, choose among the
+//! steps in `steps/mod.rs`: `SNAKEPIT_STEPS=erase,back_up` takes only these, and `SNAKEPIT_STEPS=-erase,-back_up` all others.
 
 mod checks;
 mod clients;
@@ -137,8 +137,7 @@ impl Life {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_success_is_false_in_the_life_of_a_cluster() {
     let seed = seed::choose();
-    let left_out = std::env::var("SNAKEPIT_WITHOUT").unwrap_or_default();
-    let steps = Step::without(&left_out);
+    let steps = Step::select(&std::env::var("SNAKEPIT_STEPS").unwrap_or_default());
     let began = Instant::now();
     let mut life = Life::begin(seed).await;
     for number in 1..=seed::rounds(STEPS) as u64 {

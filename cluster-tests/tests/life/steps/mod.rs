@@ -24,8 +24,8 @@ const SUBJECTS_MAX: usize = 12;
 
 macro_rules! steps {
     ($life:ident; $($name:ident: $weight:literal if $is_possible:expr => $action:expr,)*) => {
-        #[derive(Clone, Copy, Debug)]
-        #[expect(non_camel_case_types, reason = "these are the names in SNAKEPIT_WITHOUT")]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[expect(non_camel_case_types, reason = "these are the names in SNAKEPIT_STEPS")]
         pub enum Step {
             $($name,)*
         }
@@ -92,14 +92,18 @@ steps! {
 }
 
 impl Step {
-    /// All steps except those with these names, which are separated by commas.
-    pub fn without(names: &str) -> Vec<Self> {
-        let mut steps = Self::ALL.to_vec();
-        for name in names.split_terminator(',') {
-            let index = steps.iter().position(|step| format!("{step:?}") == name);
-            steps.remove(index.unwrap_or_else(|| panic!("{name} is none of {steps:?}")));
-        }
-        steps
+    /// The steps in a list such as `erase,back_up`, or all others for one such as `-erase,-back_up`.
+    pub fn select(list: &str) -> Vec<Self> {
+        let find = |name: &str| {
+            let mut all = Self::ALL.iter().copied();
+            let step = all.find(|step| format!("{step:?}") == name.trim_start_matches('-'));
+            step.unwrap_or_else(|| panic!("{name} is none of {:?}", Self::ALL))
+        };
+        let named = Vec::from_iter(list.split_terminator(',').map(find));
+        let leaves_out = list.is_empty() || list.starts_with('-');
+        let all = Self::ALL.iter().copied();
+        all.filter(|step| named.contains(step) != leaves_out)
+            .collect()
     }
 }
 

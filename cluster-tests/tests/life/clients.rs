@@ -16,7 +16,7 @@ use super::model::Shared;
 
 const WRITERS: usize = 2;
 /// Pause between two writes. Many lives can then share a processor.
-const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(300);
 
 /// The next item of any list.
 static NEXT_ITEM: AtomicU64 = AtomicU64::new(1);

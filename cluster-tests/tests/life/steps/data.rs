@@ -14,7 +14,7 @@ use crate::life::{Life, PATIENCE};
 /// Number of events in a segment. Segments of different histories then begin and end at the same positions.
 const SEGMENT_EVENTS: u64 = 50;
 /// Maximum number of segments that one step makes.
-const SEGMENTS_MAX: usize = 4;
+const SEGMENTS_MAX: u64 = 4;
 
 impl Life {
     /// Create a session with one item. A plain one has no subject.
@@ -130,36 +130,37 @@ impl Life {
         let client = self.machines.client(machine);
         let (_, segments) = client.segments().await.unwrap();
         let archived = segments.last().map_or(0, |segment| segment.last);
-        let ends = (1..).map(|count| archived + count * SEGMENT_EVENTS);
-        for last in ends.take_while(|last| *last <= position).take(SEGMENTS_MAX) {
-            let query = EventQuery {
-                from: last - SEGMENT_EVENTS + 1,
-                to: last,
-                ..EventQuery::default()
-            };
-            let before = audit::events(client, query.clone()).await;
-            self.operate(&["log", "archive", "--through", &last.to_string()])
-                .succeed();
-            within(
-                PATIENCE,
-                "the archived events move to their file",
-                || async {
-                    let (_, mut segments) = client.segments().await.unwrap();
-                    let newest = segments
-                        .pop()
-                        .map(|segment| (segment.last, segment.standing));
-                    (newest == Some((last, "moved".into())))
-                        .then_some(())
-                        .ok_or(newest)
-                },
-            )
-            .await;
-            let after = audit::events(client, query).await;
-            assert!(
-                before == after,
-                "archiving has replaced the events up to {last} with others"
-            );
+        let count = SEGMENTS_MAX.min(position.saturating_sub(archived) / SEGMENT_EVENTS);
+        if count == 0 {
+            return;
         }
+        let last = archived + count * SEGMENT_EVENTS;
+        let query = EventQuery {
+            from: archived + 1,
+            to: last,
+            ..EventQuery::default()
+        };
+        let before = audit::events(client, query.clone()).await;
+        for number in 1..=count {
+            let through = (archived + number * SEGMENT_EVENTS).to_string();
+            self.operate(&["log", "archive", "--through", &through])
+                .succeed();
+        }
+        within(PATIENCE, "archived events move to files", || async {
+            let (_, mut segments) = client.segments().await.unwrap();
+            let newest = segments
+                .pop()
+                .map(|segment| (segment.last, segment.standing));
+            (newest == Some((last, "moved".into())))
+                .then_some(())
+                .ok_or(newest)
+        })
+        .await;
+        let after = audit::events(client, query).await;
+        assert!(
+            before == after,
+            "archiving has replaced events up to {last} with others"
+        );
     }
 
     /// The thorough check of all members.

@@ -5,13 +5,12 @@ use std::path::Path;
 
 use snakepit_client::NewSession;
 use snakepit_cluster_tests::users::with_token;
-use snakepit_cluster_tests::within;
 use snakepit_proto::bridge::PingRequest;
 use tonic::Code;
 
 use super::machines::{Machine, Machines};
 use super::model::{Key, Model, Record, Shared, sealed};
-use super::{Life, PATIENCE};
+use super::{Life, wait_until};
 
 /// Number of tokens that are tried, the newest ones.
 const TOKENS: usize = 10;
@@ -155,7 +154,7 @@ impl Check<'_> {
                 true => format!("{}: a valid token of {name} works", self.what),
                 false => format!("{}: an ended token of {name} is refused", self.what),
             };
-            within(PATIENCE, &condition, || async {
+            wait_until(&condition, || async {
                 let ping = with_token(PingRequest::default(), token.unwrap());
                 match node
                     .clone()
@@ -214,7 +213,7 @@ impl Life {
         }
         let machine = self.healthy()[0];
         let condition = format!("the members are {expected:?}");
-        within(PATIENCE, &condition, || async {
+        wait_until(&condition, || async {
             let members = self.machines.status(machine).await.members.into_iter();
             let found = members.map(|member| (member.node_id, member.client_address, member.voter));
             let found = BTreeSet::from_iter(found);
@@ -251,7 +250,7 @@ impl Life {
     pub async fn complete_moment_of(&self, machine: Machine) -> Model {
         let moment = self.moment_of(machine).await;
         let condition = "a member copies all keys and segments";
-        within(PATIENCE, condition, || self.is_complete(machine, &moment)).await;
+        wait_until(condition, || self.is_complete(machine, &moment)).await;
         moment
     }
 }

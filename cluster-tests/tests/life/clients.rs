@@ -1,4 +1,4 @@
-//! Clients that write all the time, with the token of a user. They share one connection pool for the whole life.
+//! Clients that write all the time, with the token of a user. They share one client for the whole life.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +8,7 @@ use rand::seq::IndexedRandom as _;
 use serde_json::json;
 use snakepit_client::{Client, ClientError, ClientOptions, Commit, ConnectionString, ListChange};
 use snakepit_cluster_tests::within;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::PATIENCE;
@@ -15,8 +16,8 @@ use super::machines::Machines;
 use super::model::Shared;
 
 const WRITERS: usize = 2;
-/// Pause between two writes. Many lives can then share a processor.
-const PAUSE: Duration = Duration::from_millis(300);
+/// Pause between two writes, unless a step waits for one. Many lives can then share a processor.
+const PAUSE: Duration = Duration::from_millis(800);
 
 /// The next item of any list.
 static NEXT_ITEM: AtomicU64 = AtomicU64::new(1);
@@ -26,6 +27,8 @@ pub struct Clients {
     client: Option<Client>,
     writers: JoinSet<()>,
     acknowledged: Arc<AtomicU64>,
+    /// Ends the pause of the writers.
+    hurry: Arc<Notify>,
 }
 
 impl Clients {
@@ -50,7 +53,7 @@ impl Clients {
     pub fn start(&mut self, model: &Shared) {
         for _ in 0..WRITERS {
             let (client, model) = (self.client(), model.clone());
-            let acknowledged = self.acknowledged.clone();
+            let (acknowledged, hurry) = (self.acknowledged.clone(), self.hurry.clone());
             self.writers.spawn(async move {
                 loop {
                     let sessions = model.lock().usable_sessions();
@@ -61,7 +64,7 @@ impl Clients {
                     if append(&client, session, &model).await.is_ok() {
                         acknowledged.fetch_add(1, Ordering::Relaxed);
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    let _ = tokio::time::timeout(PAUSE, hurry.notified()).await;
                 }
             });
         }
@@ -75,6 +78,7 @@ impl Clients {
     pub async fn progress(&self) {
         let count = || self.acknowledged.load(Ordering::Relaxed);
         let before = count();
+        self.hurry.notify_waiters();
         within(PATIENCE, "the clients can write", || async {
             (count() > before).then_some(()).ok_or("no write succeeds")
         })

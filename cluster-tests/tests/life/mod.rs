@@ -12,6 +12,7 @@ mod model;
 mod steps;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use snakepit_cluster_tests::settings::quoted;
-use snakepit_cluster_tests::{Spec, seed};
+use snakepit_cluster_tests::{Spec, seed, within};
 use tempfile::TempDir;
 
 use self::clients::Clients;
@@ -31,6 +32,20 @@ use self::steps::{OldNodes, Step, Trouble};
 const STEPS: usize = 50;
 /// Time limit for everything that must succeed. Only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(90);
+/// Additional pause before a request is repeated. It saves processor time.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Repeat a check until it succeeds.
+async fn wait_until<E: Debug>(condition: &str, check: impl AsyncFn() -> Result<(), E>) {
+    within(PATIENCE, condition, || async {
+        let result = check().await;
+        if result.is_err() {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        result
+    })
+    .await;
+}
 
 struct Life {
     random: StdRng,

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use snakepit_client::{EventQuery, NewSession};
-use snakepit_cluster_tests::{audit, within};
+use snakepit_cluster_tests::audit;
 
 use crate::life::checks::has_key;
 use crate::life::clients::append;
 use crate::life::model::{Key, Subject, User, sealed};
-use crate::life::{Life, PATIENCE};
+use crate::life::{Life, wait_until};
 
 /// Number of events in a segment. Segments of different histories then begin and end at the same positions.
 const SEGMENT_EVENTS: u64 = 50;
@@ -68,7 +68,7 @@ impl Life {
         };
         for machine in self.healthy() {
             let keys = self.machines.data(machine).join("keys");
-            within(PATIENCE, "the erased key is destroyed", || async {
+            wait_until("the erased key is destroyed", || async {
                 (!has_key(&keys, &key_id)).then_some(()).ok_or(machine)
             })
             .await;
@@ -146,7 +146,7 @@ impl Life {
             self.operate(&["log", "archive", "--through", &through])
                 .succeed();
         }
-        within(PATIENCE, "archived events move to files", || async {
+        wait_until("archived events move to files", || async {
             let (_, mut segments) = client.segments().await.unwrap();
             let newest = segments
                 .pop()

@@ -9,7 +9,7 @@ use crate::life::Life;
 use crate::life::machines::{self, Machine, Outcome, Running, patience};
 
 /// Duration of a sync on a slow disk. A new node then has the log long before the keys and segments.
-const SLOW_SYNC_MS: u64 = 30;
+const SLOW_SYNC_MS: u64 = 20;
 
 /// How nodes are added.
 #[derive(Clone, Copy, PartialEq, Eq)]

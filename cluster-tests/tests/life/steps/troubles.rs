@@ -2,11 +2,9 @@
 
 use std::process::Command;
 
-use snakepit_cluster_tests::within;
-
 use crate::life::machines::Machine;
 use crate::life::model::Model;
-use crate::life::{Life, PATIENCE};
+use crate::life::{Life, wait_until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -39,7 +37,7 @@ impl Life {
     /// Otherwise, the next step could reach the log of a leader that is cut off.
     async fn await_healthy_leader(&self) {
         for machine in self.healthy() {
-            within(PATIENCE, "the majority elects a leader", || async {
+            wait_until("the majority elects a leader", || async {
                 let leader = self.machines.status(machine).await.leader_id;
                 let is_healthy = self
                     .healthy()

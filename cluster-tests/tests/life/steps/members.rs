@@ -74,9 +74,19 @@ impl Life {
     async fn changed(&mut self, joined: &[Machine], ids: &[Json], left: &[Machine]) {
         self.members.retain(|machine, _| !left.contains(machine));
         let model = self.model.copy();
+        // Members that have just come back may still copy, if they are a minority.
+        let mut may_lack = match left {
+            [] => self.members.len(),
+            _ => (joined.len() + self.members.len() - 1) / 2,
+        };
         for machine in joined.iter().chain(self.members.keys()) {
             if let Err(lack) = self.is_complete(*machine, &model).await {
-                panic!("the change of members has reported success, but {lack}");
+                let is_allowed = may_lack > 0 && !joined.contains(machine);
+                assert!(
+                    is_allowed,
+                    "the change of members has reported success, but {lack}"
+                );
+                may_lack -= 1;
             }
         }
         for machine in left {

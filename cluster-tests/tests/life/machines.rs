@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, StatusResponse};
@@ -121,8 +121,8 @@ impl Machines {
         self.status(machine).await.position
     }
 
-    /// Start the command for the nodes on these machines. Without a connection string, it uses the node key.
-    pub fn spawn(&self, machines: &[Machine], words: &[&str], string: Option<&str>) -> Running {
+    /// Run the command for the nodes on these machines. Without a connection string, it uses the node key.
+    pub fn run_as(&self, machines: &[Machine], words: &[&str], string: Option<&str>) -> Outcome {
         let mut command = Command::new(programs::snakepit());
         // It must not find a login or a local cluster of the person who runs the test.
         let home = &self.cluster.node_ref(1).dir;
@@ -142,26 +142,11 @@ impl Machines {
         if !machines.is_empty() {
             command.args(["--endpoints", &endpoints]);
         }
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let line = words.join(" ");
         println!("    snakepit {line}");
-        Running(line, command.spawn().unwrap())
-    }
-
-    /// Run the command with the node key.
-    pub fn run(&self, machines: &[Machine], words: &[&str]) -> Outcome {
-        self.spawn(machines, words, None).wait()
-    }
-}
-
-/// A command line and its process.
-pub struct Running(String, Child);
-
-impl Running {
-    pub fn wait(self) -> Outcome {
-        let output = self.1.wait_with_output().unwrap();
+        let output = command.output().unwrap();
         let outcome = Outcome {
-            line: self.0,
+            line,
             code: output.status.code().expect("the command ends by itself"),
             json: serde_json::from_slice(&output.stdout).unwrap_or_default(),
             notes: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -170,6 +155,11 @@ impl Running {
             println!("    exit code {}: {}", outcome.code, outcome.notes.trim());
         }
         outcome
+    }
+
+    /// Run the command with the node key.
+    pub fn run(&self, machines: &[Machine], words: &[&str]) -> Outcome {
+        self.run_as(machines, words, None)
     }
 }
 

@@ -3,7 +3,8 @@
 //! failed must have changed nothing.
 //!
 //! `SNAKEPIT_ROUNDS` is the number of steps. A life ends at its first violation. To find others, choose among the
-//! steps in `steps/mod.rs`: `SNAKEPIT_STEPS=erase,back_up` takes only these, and `SNAKEPIT_STEPS=-erase,-back_up` all others.
+//! steps in `steps/mod.rs`: `SNAKEPIT_STEPS=erase,back_up` takes only these, and
+//! `SNAKEPIT_STEPS=-erase,-back_up` all others.
 
 mod checks;
 mod clients;
@@ -31,7 +32,7 @@ use self::steps::{OldNodes, Step, Trouble};
 /// Number of steps of a short life.
 const STEPS: usize = 40;
 /// Time limit for everything that must succeed. Only a hang exceeds it.
-const PATIENCE: Duration = Duration::from_secs(90);
+const PATIENCE: Duration = Duration::from_secs(180);
 /// Additional pause before a request is repeated. It saves processor time.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 

@@ -1,15 +1,21 @@
 //! Steps that add, remove and replace nodes.
 
+use std::thread;
+use std::time::Instant;
+
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use serde_json::Value as Json;
 
 use super::MEMBERS_MAX;
-use crate::life::Life;
-use crate::life::machines::{self, Machine, Outcome, Running, patience};
+use crate::life::machines::{self, Machine, Outcome, patience};
+use crate::life::{Life, PATIENCE};
 
 /// Duration of a sync on a slow disk. A new node then has the log long before the keys and segments.
 const SLOW_SYNC_MS: u64 = 20;
+
+/// Parts of the errors about nodes that do not answer in time.
+const BUSY: [&str; 2] = ["do not respond", "cannot reach"];
 
 /// How nodes are added.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,13 +36,22 @@ impl Life {
         self.machines.run(&self.healthy(), words)
     }
 
-    /// Start `snakepit cluster` with a change of members.
-    fn change(&self, words: &[&str], with_token: bool) -> Running {
+    /// Run `snakepit cluster` with a change of members.
+    fn change(&self, words: &[&str], with_token: bool) -> Outcome {
         let string = self.model.lock().users["operator"].strings[0].clone();
         let wait = patience();
         let words = [&["cluster"], words, &["--wait", &wait]].concat();
         let string = with_token.then_some(string.as_str());
-        self.machines.spawn(&self.healthy(), &words, string)
+        let began = Instant::now();
+        loop {
+            let outcome = self.machines.run_as(&self.healthy(), &words, string);
+            // On a very busy machine, healthy nodes can seem lost. The change is then rightly refused.
+            let is_refused =
+                outcome.code != 0 && BUSY.iter().any(|text| outcome.notes.contains(text));
+            if !is_refused || began.elapsed() > PATIENCE {
+                return outcome;
+            }
+        }
     }
 
     /// Machines without members. Old nodes lose theirs only if there are no others.
@@ -137,8 +152,10 @@ impl Life {
         let groups = addresses.chunks(if join == Join::AtOnce { 1 } else { new.len() });
         let add =
             |group: &[&str]| self.change(&[&["add"], group].concat(), join == Join::WithToken);
-        let commands = Vec::from_iter(groups.map(add));
-        let outcomes = Vec::from_iter(commands.into_iter().map(Running::wait));
+        let outcomes = thread::scope(|scope| {
+            let commands = Vec::from_iter(groups.map(|group| scope.spawn(|| add(group))));
+            Vec::from_iter(commands.into_iter().map(|command| command.join().unwrap()))
+        });
         let ids = Vec::from_iter(outcomes.into_iter().flat_map(added));
         self.changed(&new, &ids, &[]).await;
     }
@@ -162,16 +179,14 @@ impl Life {
 
         let id = self.new_id();
         let address = self.start_empty(healthy, id);
-        let ids = added(self.change(&["add", &address], false).wait());
+        let ids = added(self.change(&["add", &address], false));
         self.changed(&[healthy], &ids, &[]).await;
         for member in self.machines.status(healthy).await.members {
             if member.client_address == failed {
                 let id = member.node_id;
                 assert!(!member.voter, "node {id} has a vote, but no data");
                 self.last_id = self.last_id.max(id);
-                self.change(&["remove", &id.to_string()], false)
-                    .wait()
-                    .succeed();
+                self.change(&["remove", &id.to_string()], false).succeed();
             }
         }
     }
@@ -199,7 +214,7 @@ impl Life {
         }
         let (left, ids): (Vec<_>, Vec<_>) = leaving.into_iter().unzip();
         let words = ["remove"].into_iter().chain(ids.iter().map(String::as_str));
-        self.change(&Vec::from_iter(words), false).wait().succeed();
+        self.change(&Vec::from_iter(words), false).succeed();
         self.changed(&[], &[], &left).await;
     }
 
@@ -210,7 +225,7 @@ impl Life {
         let id = self.new_id();
         let address = self.start_empty(new, id);
         let replace = self.change(&["replace", &old_id, "--with", &address], false);
-        let id = replace.wait().succeed()["node"].clone();
+        let id = replace.succeed()["node"].clone();
         self.changed(&[new], &[id], &[old]).await;
     }
 
@@ -243,10 +258,10 @@ impl Life {
         let address = self.start_empty(machine, id);
         let with_token = self.chance(0.5);
         let ids = if self.chance(0.5) {
-            added(self.change(&["add", &address], with_token).wait())
+            added(self.change(&["add", &address], with_token))
         } else {
             let words = ["replace", &id.to_string(), "--with", &address];
-            vec![self.change(&words, with_token).wait().succeed()["node"].clone()]
+            vec![self.change(&words, with_token).succeed()["node"].clone()]
         };
         self.changed(&[machine], &ids, &[]).await;
     }

@@ -1,8 +1,8 @@
-"""Measure what operating a cluster costs: changes of its members, a new node with much data, and backups.
+"""Measure what operating a cluster costs: changes of its members, a new node with much data, backups and restores.
 
-usage: .venv/bin/python scripts/operations.py BINARY
+usage: .venv/bin/python scripts/operations.py BINARY [OTHER]
 
-All nodes run on this machine.
+All nodes run on this machine. OTHER is another binary that restores the same backup, in turn.
 """
 
 from __future__ import annotations
@@ -120,6 +120,25 @@ def back_up(binary: str) -> None:
         sys.stdout.write(f"writes of 64 clients, {side:12} {median(values):6.0f}/s\n")
 
 
+def restore(binaries: list[str]) -> None:
+    """Print the time in which each binary restores the same backup."""
+    seconds: dict[str, list[float]] = {binary: [] for binary in binaries}
+    with TemporaryDirectory() as folder:
+        backup = f"{folder}/backup"
+        with LocalCluster(1, binary=binaries[0]) as cluster:
+            for _ in range(ROUNDS):
+                run(binaries[0], cluster, "bench", "--op", "set", "--clients", "64", "--duration", "4s")
+                events = json.loads(run(binaries[0], cluster, "backup", backup))["last"]
+        for number, binary in enumerate(binaries * (ROUNDS + 1)):
+            settings = Path(folder, "node.toml")
+            settings.write_text(f'[node]\nid = 1\ncluster_id = "c"\ndata_dir = "{folder}/{number}"\n')
+            began = time.perf_counter()
+            subprocess.run([binary, "restore", backup, "--config", settings], check=True, capture_output=True)
+            seconds[binary].append(time.perf_counter() - began)
+    for binary, values in seconds.items():
+        sys.stdout.write(f"{binary} restores {events} events in {median(values):.2f} s\n")
+
+
 def run(binary: str, cluster: LocalCluster, *words: str) -> bytes:
     """Run a command on the cluster, and return its output."""
     command = [binary, *words, "-o", "json", "--endpoints", ",".join(cluster.endpoints)]
@@ -128,11 +147,12 @@ def run(binary: str, cluster: LocalCluster, *words: str) -> bytes:
 
 def main() -> None:
     """Run all measurements."""
-    if len(sys.argv) != 2:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     change_members(sys.argv[1])
     add_node_with_data(sys.argv[1])
     back_up(sys.argv[1])
+    restore(sys.argv[1:])
 
 
 if __name__ == "__main__":

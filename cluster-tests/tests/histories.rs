@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use futures_util::StreamExt as _;
-use serde_json::json;
-use snakepit_client::WatchQuery;
+use serde_json::{Value as Json, json};
+use snakepit_client::{PutUserRequest, WatchQuery};
 use snakepit_cluster_tests::{Cluster, Spec, skip};
 
 use crate::joins::{run, succeed, text};
@@ -155,7 +155,10 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
         ],
     );
     assert!(warnings.contains("before the time of --at"), "{warnings}");
-    assert!(warnings.contains("still runs at"), "{warnings}");
+    assert!(
+        warnings.contains("so the restored one does not replace it"),
+        "{warnings}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,4 +182,70 @@ async fn root_restores_for_the_user_of_the_service() {
             "{name}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_for_tests_writes_to_no_folder_of_its_source() {
+    let cluster = with_variable(1).await;
+    succeed(
+        &cluster,
+        &["session", "create", "sealed:a", "--subject", "ada"],
+    );
+    let dir = &cluster.node_ref(1).dir;
+    let (folder, keys, other) = (dir.join("backup"), dir.join("keys"), dir.join("other"));
+    let back_up = |cluster: &Cluster, folder| {
+        let settings = cluster.node_ref(1).settings();
+        run(
+            cluster,
+            &[
+                "backup",
+                text(folder),
+                "--keys",
+                text(&keys),
+                "--config",
+                text(&settings),
+            ],
+        )
+    };
+    assert!(back_up(&cluster, &folder).0.status.success());
+    let mut copy = Cluster::prepare(Spec::nodes(1));
+    restore(&mut copy, &[text(&folder), "--keys", text(&keys), "--copy"]).await;
+    succeed(&copy, &["subject", "erase", "ada"]);
+    for folder in [&folder, &other] {
+        let (output, error) = back_up(&copy, folder);
+        assert!(
+            !output.status.success() && error.contains("a copy for tests"),
+            "{error}"
+        );
+    }
+    succeed(
+        &cluster,
+        &["backup", text(&folder), "--rehearse", "--keys", text(&keys)],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_later_history_brings_back_no_removed_user() {
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    let folder = cluster.node_ref(1).dir.join("backup");
+    let back_up = |cluster: &Cluster| {
+        let (made, _) = succeed(cluster, &["backup", text(&folder)]);
+        made["manifest"].as_str().unwrap().to_owned()
+    };
+    let gone = PutUserRequest {
+        name: "gone".into(),
+        roles: vec!["admin".into()],
+        token_hash: vec![1; 32].into(),
+        ..PutUserRequest::default()
+    };
+    cluster.client().put_user(gone).await.unwrap();
+    let with_user = back_up(&cluster);
+    succeed(&cluster, &["user", "rm", "gone"]);
+    let without_user = back_up(&cluster);
+    restore(&mut cluster, &[&with_user]).await;
+    assert_eq!(cluster.client().list_users().await.unwrap().users, []);
+    let latest: Json = serde_json::from_slice(&fs::read(back_up(&cluster)).unwrap()).unwrap();
+    fs::write(folder.join(latest["file"].as_str().unwrap()), "").unwrap();
+    restore(&mut cluster, &[&without_user]).await;
+    assert_eq!(cluster.client().list_users().await.unwrap().users, []);
 }

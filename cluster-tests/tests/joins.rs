@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::{Value as Json, json};
-use snakepit_client::NewSession;
+use snakepit_client::{Member, NewSession};
 use snakepit_cluster_tests::ports::{own_address, own_range};
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually, programs};
@@ -120,6 +120,8 @@ async fn a_node_that_the_leader_cannot_reach_is_not_ready_and_replaces_nobody() 
     let hide = |cluster: &mut Cluster, id| {
         let node = cluster.node(id);
         let settings = fs::read_to_string(node.settings()).unwrap();
+        let elsewhere = format!("{}:{}", own_address(), own_range());
+        let settings = settings.replace(&node.addresses.peer, &elsewhere);
         node.write_settings(&format!(
             "{settings}[advertise]\npeer = {}\n",
             quoted(&closed)
@@ -207,4 +209,69 @@ async fn keys_that_no_member_has_are_shown_and_block_nothing() {
         (missing.keys == 0).then_some(()).ok_or(missing)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_keys_and_segments_are_replaced_before_the_other_copy_leaves() {
+    let mut cluster = Cluster::start(Spec::nodes(2)).await;
+    succeed(
+        &cluster,
+        &["session", "create", "sealed:a", "--subject", "ada"],
+    );
+    succeed(&cluster, &["var", "set", "x", "1", "-s", "sealed:a"]);
+    succeed(&cluster, &["log", "archive", "--through", "3"]);
+    let segment = eventually("the events are only in the file", || async {
+        let (_, segments) = cluster.client_of(2).segments().await.unwrap();
+        let moved = segments
+            .into_iter()
+            .find(|segment| segment.standing == "moved");
+        moved.map(|segment| segment.file).ok_or(())
+    })
+    .await;
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[30] ^= 0xff;
+    fs::write(&segment, bytes).unwrap();
+    fs::remove_dir_all(cluster.node_ref(2).data().join("keys")).unwrap();
+    assert_eq!(
+        succeed(&cluster, &["cluster", "remove", "1"]).0["lacks_data"],
+        json!(false)
+    );
+    cluster.node(1).join();
+    cluster.kill(&[2]);
+    cluster.restart(&[2]).await;
+    succeed(&cluster, &["log", "verify"]);
+    succeed(&cluster, &["var", "get", "x", "-s", "sealed:a"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_removed_in_its_absence_stops_when_it_returns() {
+    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    cluster.kill(&[3]);
+    succeed(&cluster, &["cluster", "remove", "3"]);
+    cluster.node(3).start();
+    assert!(cluster.node(3).join().success());
+    let (_, error) = cluster.node_ref(3).run_until_exit();
+    assert!(error.contains("was removed from its cluster"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_removal_takes_the_vote_of_a_node_that_shall_replace_another_one() {
+    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let new = cluster.add();
+    cluster.node(new).start();
+    let own = cluster.status(new).await.own.unwrap();
+    cluster.kill(&[new]);
+    let replacement = vec![Member { voter: true, ..own }];
+    cluster
+        .client()
+        .change_nodes(replacement, vec![3])
+        .await
+        .unwrap();
+    let (output, error) = run(&cluster, &["cluster", "remove", "2"]);
+    assert!(
+        !output.status.success() && error.contains("node 4 shall replace node 3"),
+        "{error}"
+    );
+    cluster.node(new).start();
+    wait_for_voters(&cluster, &[1, 2, 4]).await;
 }

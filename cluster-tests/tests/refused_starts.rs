@@ -51,7 +51,11 @@ async fn invalid_settings_are_refused() {
     check("5000", "\"many\"", &wrong_kind);
     check("5000", "5", &["raft.snapshot_entries: 5 ", "use 100 to"]);
     check("\"tested\"", "\"\"", &["node.cluster_id", "1 to 128 bytes"]);
-    check("id = 1\n", "id = 0\n", &["node.id: 0 ", "use 1 to"]);
+    check(
+        "id = 1\n",
+        "id = 1\njoin = \"a\"\n",
+        &["node.join is \"a\""],
+    );
     check(
         "[raft]",
         "[[pool]]\nname = \"p\"\n[raft]",

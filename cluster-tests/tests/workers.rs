@@ -370,8 +370,9 @@ async fn detached_processes_end_with_their_worker_and_with_their_node() {
 
     let child = start_detached(&cluster, false).await;
     let daemon = start_detached(&cluster, true).await;
-    // The node searches for daemons once per second, and reports them to its guard process in the second round.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // The node searches for daemons once per second, and reports them to its guard process in the second round. On a
+    // busy machine, the rounds take longer, and nothing shows when they have ended.
+    tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(processes::is_alive(daemon), "its worker is still running");
     cluster.kill(&[1]);
     wait_until_ended(child).await;

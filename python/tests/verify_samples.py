@@ -440,6 +440,16 @@ KINDS = [
         {"session_id": "", "revision": 0},
     ),
     Sample(
+        "ClusterRestored",
+        {
+            "cluster_restored": pb.ClusterRestored(
+                source="c", line="ab", rank=2, incarnation="c", is_copy=True
+            )
+        },
+        '{"source":"c","position":0,"left_out":0,"line":"ab","rank":2,"incarnation":"c","is_copy":true}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample(
         "WorkersControlled",
         {"workers_controlled": pb.WorkersControlled(action="drain", workers=["w-1", "w-2"])},
         '{"action":"drain","workers":["w-1","w-2"]}',

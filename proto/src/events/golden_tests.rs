@@ -157,6 +157,10 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 #[test]
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
+        // It was recorded before it got more fields. `ClusterRestored-ranked` has them.
+        if name == "ClusterRestored" {
+            continue;
+        }
         let shape = &shapes()[".snakepit.events.v1.Event"];
         let bytes = encode(event.clone());
         let mut missing = find_missing_fields(shape, "", &bytes);

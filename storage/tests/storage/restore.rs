@@ -10,7 +10,7 @@ use snakepit_machine::{
 use snakepit_storage::codec::keys::RowColumn;
 use snakepit_storage::identity::IdentityError;
 use snakepit_storage::restore::{
-    FirstNode, Moment, RestoreOptions, Restored, Source, StoppedNodes, restore,
+    FirstNode, Moment, RestoreOptions, Restored, Source, StoppedNodes, restore, restores_before,
 };
 use snakepit_storage::state_store::RowBytes;
 use snakepit_storage::{
@@ -111,7 +111,8 @@ fn a_restored_node_has_all_writes_of_killed_nodes() {
             applied.membership.nodes[&7].incarnation,
             identity.incarnation
         );
-        assert_eq!(applied.last, Some(id(1, 1_000_000_000_001)));
+        let last = applied.last.unwrap();
+        assert_eq!((last.term, restores_before(last.index)), (1, 1));
         let log = LogStore::open(dir.path()).unwrap();
         assert_eq!(log.bounds().unwrap(), (applied.last, applied.last));
         let vote = VoteRecord {

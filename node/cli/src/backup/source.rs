@@ -1,12 +1,13 @@
 //! Selects the node from which a backup reads, and the last event that it must copy.
 
-use std::iter;
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use snakepit_client::{
-    Client, ClientError, Consistency, GetCheckpointResponse, SessionQuery, StatusResponse,
+    Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse, SessionQuery,
+    StatusResponse, is_member,
 };
 use snakepit_storage::History;
 use snakepit_storage::history::Beginning;
@@ -34,9 +35,7 @@ pub(super) struct Source {
 
 impl Source {
     pub async fn open(client: Client) -> Result<Self> {
-        let client = away_from_leader(client).await?;
-        // If old nodes and a restored cluster both run, the client learns here which of them to use.
-        statuses(&client).await;
+        let (client, first) = away_from_leader(client).await?;
         let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
         let confirming = client.clone().with_consistency(Consistency::Linearizable);
         let read = confirming
@@ -54,6 +53,15 @@ impl Source {
             None => Consistency::Linearizable,
         });
         let status = status_after(&client, index).await?;
+        if status
+            .history
+            .as_ref()
+            .zip(first.history.as_ref())
+            .is_some_and(|(own, named)| own != named)
+        {
+            let problem = "nodes of two histories answer, so nothing was copied";
+            return Err(failed!("{problem}").hint("see `snakepit cluster status`"));
+        }
         if status.position == 0 {
             return Err(match unconfirmed {
                 Some(reason) => CliError::unavailable(reason),
@@ -123,43 +131,48 @@ async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
     }
 }
 
-async fn statuses(client: &Client) -> Vec<Option<StatusResponse>> {
+/// The nodes that answer at these addresses. A connection string without a key allows only its own ones.
+async fn statuses(client: &Client, endpoints: Vec<Endpoint>) -> Vec<(Endpoint, StatusResponse)> {
     let client = client
         .clone()
         .with_timeout(STATUS_TIMEOUT.min(client.options().timeout));
-    let endpoints = client.endpoints();
-    let statuses = join_all(endpoints.iter().map(|endpoint| client.status_at(endpoint))).await;
-    statuses.into_iter().map(Result::ok).collect()
+    let answers = endpoints.into_iter().map(async |endpoint| {
+        let status = client.status_at(&endpoint).await.ok()?;
+        Some((endpoint, status))
+    });
+    join_all(answers).await.into_iter().flatten().collect()
 }
 
-/// Prefer a node that has all archived events and does not lead, because the leader has the most work.
-async fn away_from_leader(client: Client) -> Result<Client> {
-    let members = client.status().await?.members;
-    // A connection string without a key allows only its own addresses.
-    for member in &members {
-        let _ = member
-            .client_address
-            .parse()
-            .and_then(|endpoint| client.at(&endpoint));
-    }
-    let nodes = statuses(&client).await.into_iter().zip(client.endpoints());
-    let nodes = nodes.filter_map(|(status, endpoint)| Some((status?, endpoint)));
-    let best = nodes.max_by_key(|(status, _)| {
-        let rank = status.history.as_ref().map_or(0, |history| history.rank);
+/// Prefer a member that has all archived events and does not lead, because the leader has the most work. Also returns the
+/// status of the node that has named the members.
+async fn away_from_leader(client: Client) -> Result<(Client, StatusResponse)> {
+    // If old nodes and a restored cluster both run, the client learns here which of them to use.
+    statuses(&client, client.endpoints()).await;
+    let first = client.status().await?;
+    let members = &first.members;
+    let addresses = members
+        .iter()
+        .filter_map(|member| member.client_address.parse().ok());
+    let mut nodes = statuses(&client, addresses.collect()).await;
+    // A node of another history may have the address of a member.
+    nodes.retain(|(_, status)| members.iter().any(|member| is_member(status, member)));
+    nodes.sort_by_key(|(_, status)| {
         let is_whole = status.missing.is_none_or(|missing| missing.segments == 0);
-        (
-            rank,
+        Reverse((
             status.leader_id != 0,
             is_whole,
             status.role == "follower",
             status.applied_index,
-        )
+        ))
     });
-    match best {
-        Some((_, endpoint)) => {
-            let endpoints = iter::once(endpoint).chain(client.endpoints());
-            Client::new(endpoints, client.options().clone()).map_err(CliError::from)
-        }
-        None => Ok(client),
+    if nodes.is_empty() {
+        return Ok((client, first));
     }
+    // If members answer, the other addresses of the client add nothing, and may belong to old nodes.
+    let endpoints = nodes.into_iter().map(|(endpoint, _)| endpoint);
+    let options = ClientOptions {
+        finds_nodes: false,
+        ..client.options().clone()
+    };
+    Ok((Client::new(endpoints, options)?, first))
 }

@@ -28,15 +28,11 @@ fn messages(change: impl FnOnce(&mut Settings)) -> Vec<String> {
 fn defaults_lack_only_an_identity() {
     assert_eq!(problems(|_| {}), Vec::<String>::new());
     let problems = Settings::default().validate();
-    assert_eq!(problems.len(), 3);
+    assert_eq!(problems.len(), 2);
     assert!(
-        problems[0].starts_with("node.id: 0 is out of range; use 1 to "),
-        "{problems:?}"
+        problems[0].starts_with("node.cluster_id is \"\", it must be 1 to 128 bytes long; hint: ")
     );
-    assert!(
-        problems[1].starts_with("node.cluster_id is \"\", it must be 1 to 128 bytes long; hint: ")
-    );
-    assert!(problems[2].starts_with("node.data_dir is \"\", it must be a directory; hint: "));
+    assert!(problems[1].starts_with("node.data_dir is \"\", it must be a directory; hint: "));
 }
 
 #[test]

@@ -9,6 +9,10 @@ use snakepit_proto::{events, values};
 
 use crate::format::hex;
 
+/// Events that have got more fields since their first release, and the number of the first such field. These fields appear
+/// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
+const ADDED_FIELDS: [(&str, u32); 1] = [("ClusterRestored", 4)];
+
 /// Serializes a change as the field `change`.
 pub(crate) struct Change<'a>(pub &'a Payload);
 
@@ -31,7 +35,14 @@ impl Serialize for Change<'_> {
         else {
             return Err(S::Error::custom("the payload is not in the schema"));
         };
-        Message { shape, bytes }.serialize(serializer)
+        let added = ADDED_FIELDS.iter().find(|(name, _)| *name == self.0.name());
+        let first_added = added.map_or(u32::MAX, |(_, number)| *number);
+        Message {
+            shape,
+            bytes,
+            first_added,
+        }
+        .serialize(serializer)
     }
 }
 
@@ -39,6 +50,8 @@ impl Serialize for Change<'_> {
 struct Message<'a> {
     shape: &'static Shape,
     bytes: &'a [u8],
+    /// See [`ADDED_FIELDS`].
+    first_added: u32,
 }
 
 impl Serialize for Message<'_> {
@@ -51,7 +64,10 @@ impl Serialize for Message<'_> {
                 continue;
             }
             let contents = contents.iter().filter(|(found, _)| found == number);
-            let contents = contents.map(|(_, content)| content).collect();
+            let contents: Vec<_> = contents.map(|(_, content)| content).collect();
+            if contents.is_empty() && *number >= self.first_added {
+                continue;
+            }
             let name = field.name.strip_suffix("_json").unwrap_or(&field.name);
             object.serialize_entry(name, &FieldJson { field, contents })?;
         }
@@ -151,7 +167,12 @@ impl Serialize for Item<'_> {
                 }
             }
             (_, Content::Bytes(bytes)) => match shapes().get(&field.message) {
-                Some(shape) => Message { shape, bytes }.serialize(serializer),
+                Some(shape) => Message {
+                    shape,
+                    bytes,
+                    first_added: u32::MAX,
+                }
+                .serialize(serializer),
                 None => Err(S::Error::custom("the message is not in the schema")),
             },
             (_, Content::Fixed) => Err(S::Error::custom("the schema has no such numbers")),

@@ -207,6 +207,16 @@ pub(super) fn log() -> Vec<(String, Event)> {
         workers: vec!["w-1".into(), "w-2".into()],
     });
     log.add("", "", controlled, Some(Answer::Done { existed: true }));
+    let restored = Payload::ClusterRestored(stored::ClusterRestored {
+        source: "c-1".into(),
+        position: 7,
+        left_out: 300,
+        line: "0a1b".into(),
+        rank: 1_700_000_000_000,
+        incarnation: "2c3d".into(),
+        is_copy: true,
+    });
+    log.add("", "ranked", restored, None);
     log.events
 }
 

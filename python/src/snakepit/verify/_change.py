@@ -200,6 +200,18 @@ _EVENTS: Final = {field: (name, _table(name)) for field, name in NAMES.items()}
 _CAUSES: Final = (("request", "request_id"), ("call", "call_id"), ("tool", "tool"), ("worker", "worker"))
 
 
+# Fields that events have got since their first release. They appear only if they differ from their defaults.
+_ADDED: Final = {"ClusterRestored": ("line", "rank", "incarnation", "is_copy")}
+
+
+def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:
+    change = _render(table, payload)
+    for field in _ADDED.get(name, ()):
+        if not payload[field]:
+            del change[field]
+    return change
+
+
 def readable(event: Fields) -> dict[str, object]:
     """All readable fields of an event, except its bytes and its hash."""
     if event["payload"] is None:
@@ -219,7 +231,7 @@ def readable(event: Fields) -> dict[str, object]:
         "session": event["session_id"],
         "revision": number(event["revision"]),
         "event": name,
-        "change": _render(table, payload),
+        "change": _change(name, table, payload),
         "principal": event["principal"],
         "cause": causes,
         "raft_index": number(event["raft_index"]),

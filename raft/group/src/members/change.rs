@@ -188,7 +188,10 @@ impl Group {
             return Err(Rejection::invalid(reason).into());
         }
         let goal = self.preview(&change)?;
-        self.check_majority(&voters(&goal)).await?;
+        // A repeated request must not be refused after its first attempt was accepted.
+        if goal != self.goal() {
+            self.check_majority(&voters(&goal)).await?;
+        }
         let command = Command {
             origin,
             body: Body::ChangeNodes(change),

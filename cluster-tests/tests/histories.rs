@@ -238,7 +238,7 @@ async fn a_damaged_later_history_brings_back_no_removed_user() {
         token_hash: vec![1; 32].into(),
         ..PutUserRequest::default()
     };
-    cluster.client().put_user(gone).await.unwrap();
+    cluster.client().put_user(gone.clone()).await.unwrap();
     let with_user = back_up(&cluster);
     succeed(&cluster, &["user", "rm", "gone"]);
     let without_user = back_up(&cluster);
@@ -248,4 +248,12 @@ async fn a_damaged_later_history_brings_back_no_removed_user() {
     fs::write(folder.join(latest["file"].as_str().unwrap()), "").unwrap();
     restore(&mut cluster, &[&without_user]).await;
     assert_eq!(cluster.client().list_users().await.unwrap().users, []);
+
+    // Now the damaged history is an earlier one, and takes no user from the latest.
+    let given_up = back_up(&cluster);
+    restore(&mut cluster, &[&without_user]).await;
+    cluster.client().put_user(gone).await.unwrap();
+    back_up(&cluster);
+    restore(&mut cluster, &[&given_up]).await;
+    assert_eq!(cluster.client().list_users().await.unwrap().users.len(), 1);
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use super::manifest::{End, position_in_name};
+use super::manifest::{End, Manifest, position_in_name};
 use super::reader::{READ_BYTES, READ_EVENTS, hex};
 use super::{Backup, Folder};
 use crate::segment::SegmentFile;
@@ -76,7 +76,7 @@ impl Folder {
 
 /// The starts and ends of the files that lead to an end, and of those that continue it, in the order of their events.
 /// If all files of some events are lost, this goes on with the nearest ones before them.
-fn line_through(pieces: &Pieces, latest: End) -> Vec<(End, End)> {
+fn line_through(pieces: &Pieces, whole: &BTreeMap<End, &Manifest>, latest: End) -> Vec<(End, End)> {
     let mut line = Vec::new();
     let mut end = latest.clone();
     loop {
@@ -87,11 +87,16 @@ fn line_through(pieces: &Pieces, latest: End) -> Vec<(End, End)> {
         let linked = starts
             .keys()
             .find(|start| start.0 == 0 || pieces.contains_key(start));
-        let Some(start) = linked.or(starts.keys().next()) else {
+        let any = || linked.or(starts.keys().next()).cloned();
+        let Some(start) = whole
+            .get(found)
+            .map(|manifest| manifest.start())
+            .or_else(any)
+        else {
             break;
         };
         line.push((start.clone(), found.clone()));
-        end = start.clone();
+        end = start;
     }
     line.reverse();
     let mut start = latest;
@@ -180,7 +185,7 @@ impl Backup {
         position: u64,
         hash: &Hash,
         mut visit: impl FnMut(Branch, &StoredEvent) -> io::Result<()>,
-    ) -> Vec<String> {
+    ) -> Vec<(Branch, String)> {
         let (folder, pieces) = (&self.folder, self.folder.pieces());
         let latest = folder.latest().unwrap_or(self.manifest());
         // A cluster that was founded again with the same id knows nothing about the users and subjects of this one.
@@ -196,7 +201,7 @@ impl Backup {
             Some((other, own)) if other != own => self.manifest(),
             _ => latest,
         };
-        let line = line_through(&pieces, latest.end());
+        let line = line_through(&pieces, &folder.whole(), latest.end());
         let has_event = |(start, end): &(End, End)| {
             let read =
                 |name: &String| SegmentFile::open(&folder.dir.join(name))?.events(position, 1, 0);
@@ -231,6 +236,10 @@ impl Backup {
                 end.0
             ));
         }
+        let mut unread: Vec<_> = unread
+            .into_iter()
+            .map(|reason| (Branch::Latest, reason))
+            .collect();
         let own = self.history().ok();
         let on_line: BTreeSet<_> = line.iter().map(|(_, end)| end).collect();
         for (end, starts) in pieces.iter().filter(|(end, _)| !on_line.contains(end)) {
@@ -240,10 +249,14 @@ impl Backup {
                 let lines = manifest.history.as_ref().zip(own.as_ref());
                 lines.is_some_and(|(other, own)| !own.descends_from(&other.line))
             });
-            if !is_foreign && (end.0 > position || !self.contains(end)) {
+            let is_read = (end.0 <= position && self.contains(end))
+                || other
+                    .as_ref()
+                    .is_some_and(|other| other.manifest() == latest && other.contains(end));
+            if !is_foreign && !is_read {
                 for names in starts.values() {
                     let result = folder.visit(names, 0, |event| visit(Branch::Other, event));
-                    unread.extend(result.err().map(|error| error.to_string()));
+                    unread.extend(result.err().map(|error| (Branch::Other, error.to_string())));
                 }
             }
         }

@@ -274,10 +274,13 @@ fn later_events_are_found_behind_lost_files() {
             count += usize::from(branch == Branch::Latest);
             Ok(())
         });
-        (count, unread)
+        (
+            count,
+            Vec::from_iter(unread.into_iter().map(|(_, reason)| reason)),
+        )
     };
     fs::remove_file(dir.path().join(&second.name)).unwrap();
-    assert_eq!(later(), (4_991, vec![]));
+    assert_eq!(later(), (4_991, Vec::<String>::new()));
     fs::remove_file(dir.path().join(&second.file)).unwrap();
     assert_eq!(later(), (1, vec!["no file has events 11 to 5000".into()]));
     // Only a file without a manifest has the last event now.
@@ -302,4 +305,13 @@ proptest::proptest! {
             proptest::prop_assert!(is_whole || !backup.left_out().is_empty());
         }
     }
+}
+
+#[test]
+fn recorded_manifests_keep_their_checksums() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let manifest = Manifest::read(&golden, "backup_manifest_numbered.json");
+    let manifest = manifest.unwrap().unwrap();
+    assert_eq!((manifest.sequence, manifest.position), (35, 813));
+    assert_eq!(manifest.history.unwrap().rank, 1_798_293_934_826);
 }

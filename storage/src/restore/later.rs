@@ -50,7 +50,7 @@ impl Later {
         match source {
             Source::Backup(backup) => {
                 let (own_users, mut is_other_history) = (this.users.clone(), false);
-                this.unread =
+                let unread =
                     backup.visit_later(head.position, &head.chain_head, |branch, event| {
                         // The latest backup has another history, and is read from its beginning.
                         if branch == Branch::Latest && event.position == 1 {
@@ -60,10 +60,12 @@ impl Later {
                         this.note(branch, event)
                     });
                 // A part of another history may be older than what the restored events know.
-                if is_other_history && !this.unread.is_empty() {
+                if is_other_history && unread.iter().any(|(branch, _)| *branch == Branch::Latest) {
                     this.users = own_users;
                     this.users.retain(|name, _| !this.removed.contains(name));
                 }
+                this.unread
+                    .extend(unread.into_iter().map(|(_, reason)| reason));
             }
             Source::Nodes(nodes) => {
                 let result = this.search_events(source, head.position);

@@ -1,4 +1,4 @@
-"""Measure what operating a cluster costs: changes of its members, a new node with much data, backups and restores.
+"""Measure what operating a cluster costs: changes of members, a new node with data, backups and restores.
 
 usage: .venv/bin/python scripts/operations.py BINARY [OTHER]
 

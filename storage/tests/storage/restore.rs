@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::suite::{apply, command, create, history, id, members, put_pool, wait};
+use crate::suite::{apply, command, create, history, members, put_pool, wait};
 use snakepit_machine::{
     Body, EraseSubject, Payload, PutSubject, PutUser, RemoveUser, RowsExt as _, VERSIONS,
 };

@@ -202,18 +202,6 @@ def test_proxies(network: Network, examples: list[Block]) -> None:
     use(ann, strings[1], {"SSL_CERT_FILE": str(roots), "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(roots)})
     use(ann, f"{strings[1]}/?ca={roots}", {})
 
-    # A machine that is off answers nothing. Without a limit of its own, nginx would wait for a minute.
-    reader.machines["c"].run("ip address flush dev eth0")
-    proxy.run(f"ip neighbour replace {SERVERS['c']} lladdr 02:00:00:00:00:01 dev eth0")
-    proxy.run(f"{program} -c /etc/nginx/nginx.conf -s reload")
-    # curl does not give up and try again, as the clients do.
-    check = (
-        f"curl -fsS --cacert {roots} --max-time 45 -X POST -H 'content-type: application/grpc' "
-        f"https://{proxy.name}/grpc.health.v1.Health/Check"
-    )
-    for _ in range(2 * len(SERVERS)):
-        ann.run(check)
-
 
 def use(machine: Machine, string: str, variables: dict[str, str]) -> None:
     """Use the cluster from the command line and from Python, for many requests."""

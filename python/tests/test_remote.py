@@ -202,6 +202,25 @@ def test_proxies(network: Network, examples: list[Block]) -> None:
     use(ann, strings[1], {"SSL_CERT_FILE": str(roots), "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(roots)})
     use(ann, f"{strings[1]}/?ca={roots}", {})
 
+    # A machine that is off answers nothing. Without a limit of its own, nginx would wait for a minute.
+    reader.machines["c"].run("ip address flush dev eth0")
+    # This proxy has no connections to the nodes yet.
+    fresh = network.add("fresh", "192.168.7.4", "10.0.0.7")
+    fresh.run(f"ip neighbour replace {SERVERS['c']} lladdr 02:00:00:00:00:01 dev eth0")
+    shutil.copytree(folder, fresh.folder / "etc/nginx", dirs_exist_ok=True)
+    fresh.run(f'{program} -c /etc/nginx/nginx.conf > "$MACHINE/log" 2>&1')
+    # curl does not give up and try again, as the clients do. Five zero bytes are an empty message.
+    check = (
+        f"curl -fsS --cacert {roots} --connect-to ::{fresh.address}: --max-time 45 --http1.1 -o /dev/null "
+        "-H 'content-type: application/grpc' --data-binary @- "
+        f"https://{proxy.name}/grpc.health.v1.Health/Check"
+    )
+    for _ in range(2 * len(SERVERS)):
+        ann.run(check, "\0" * 5)
+    assert re.search(f"timed out.*while connecting.*{SERVERS['c']}", fresh.log())
+    # The first proxy has kept connections to that machine. The clients notice their silence.
+    use(ann, f"{strings[1]}/?ca={roots}", {})
+
 
 def use(machine: Machine, string: str, variables: dict[str, str]) -> None:
     """Use the cluster from the command line and from Python, for many requests."""

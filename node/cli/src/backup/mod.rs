@@ -35,7 +35,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
     list: bool,
     /// Only check that the latest backup can be restored, in a temporary directory. With --keys, all keys must be there
-    #[arg(long, conflicts_with = "reread_all")]
+    #[arg(long, conflicts_with_all = ["config", "reread_all"])]
     rehearse: bool,
 }
 

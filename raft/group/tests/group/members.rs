@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use prost::Message as _;
-use snakepit_machine::{ChangeNodes, Origin};
+use snakepit_machine::{Body, ChangeNodes, Command, Origin};
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::{headers, peer};
 use snakepit_raft::{Group, GroupStatus, MembershipError, Newcomer, Role};
@@ -152,13 +152,24 @@ async fn invalid_changes_are_refused() {
     };
     tokio::time::sleep(cluster.leader_timeout()).await;
     let group = cluster.group(leader);
-    let result = group.change_nodes(Origin::default(), removal, deadline());
+    let result = group.change_nodes(Origin::default(), removal.clone(), deadline());
     assert_eq!(
         result.await,
         Err(MembershipError::NoMajority(vec![follower]))
     );
     assert_eq!(voters(&group.status()), IDS);
     assert_eq!(cluster.store(leader).nodes(), None);
+
+    // If the removal was accepted before the node failed, its repetition is not refused.
+    let accepted = Command {
+        origin: Origin::default(),
+        body: Body::ChangeNodes(removal.clone()),
+    };
+    let proposed = group.propose(accepted, deadline()).await.unwrap();
+    proposed.outcome.unwrap();
+    let result = group.change_nodes(Origin::default(), removal, deadline());
+    assert_eq!(result.await, Ok(()));
+    assert_eq!(voters(&group.status()), IDS);
 }
 
 /// Add nodes to one node, remove the first ones, and check that the group can always write.

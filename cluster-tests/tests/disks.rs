@@ -9,9 +9,13 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use rand::RngExt as _;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, Consistency, EventQuery, Moment, Registration};
+use snakepit_client::{
+    Client, ClientError, Consistency, EventQuery, Moment, PutUserRequest, Registration,
+};
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed, within};
+
+use crate::joins::succeed;
 
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
@@ -105,6 +109,18 @@ async fn with_little_free_space_only_deletions_are_accepted() {
     assert!(refused.contains("nearly full"), "{refused}");
     client.get_session("old").await.unwrap();
     client.delete_session("old").await.unwrap();
+    let (nodes, warnings) = succeed(&cluster, &["cluster", "status"]);
+    assert!(warnings.contains("refuses writes"), "{warnings}");
+    let mut rows = nodes.as_array().unwrap().iter();
+    assert!(rows.any(|row| row["refuses_writes"] == true), "{nodes}");
+    // An invitation adds a user. Without it, no machine with a larger disk could join.
+    let user = PutUserRequest {
+        name: "invited".into(),
+        roles: vec!["admin".into()],
+        token_hash: vec![1; 32].into(),
+        ..PutUserRequest::default()
+    };
+    client.put_user(user).await.unwrap();
     // A session that is used does not expire meanwhile.
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!uses.is_finished(), "{:?}", uses.await);

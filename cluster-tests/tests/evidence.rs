@@ -59,7 +59,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// A cluster with a signing key. Also returns the folder of the key, and the public key.
-async fn signing_cluster() -> (Cluster, tempfile::TempDir, String) {
+pub(crate) async fn signing_cluster() -> (Cluster, tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     let output = Command::new(programs::snakepit())

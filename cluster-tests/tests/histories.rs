@@ -9,6 +9,7 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{PutUserRequest, WatchQuery};
 use snakepit_cluster_tests::{Cluster, Spec, skip};
 
+use crate::evidence::signing_cluster;
 use crate::joins::{run, succeed, text};
 
 /// A cluster with `x` in the session `s`.
@@ -158,6 +159,52 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
     assert!(
         warnings.contains("so the restored one does not replace it"),
         "{warnings}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_without_a_trace_fails_the_rehearsal_until_all_files_are_reread() {
+    let cluster = with_variable(1).await;
+    let folder = cluster.node_ref(1).dir.join("backup");
+    let back_up = |flags: &[&str]| run(&cluster, &[&["backup", text(&folder)], flags].concat());
+    let (made, _) = succeed(&cluster, &["backup", text(&folder)]);
+    let manifest = fs::read(made["manifest"].as_str().unwrap()).unwrap();
+    let manifest: Json = serde_json::from_slice(&manifest).unwrap();
+    let path = folder.join(manifest["file"].as_str().unwrap());
+    let modified = path.metadata().unwrap().modified().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    let file = fs::File::open(&path).unwrap();
+    file.set_modified(modified).unwrap();
+
+    assert!(!back_up(&["--rehearse"]).0.status.success());
+    let (made, _) = succeed(&cluster, &["backup", text(&folder), "--reread-all"]);
+    assert_eq!(made["repaired"], 1, "{made}");
+    succeed(&cluster, &["backup", text(&folder), "--rehearse"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_in_the_backup_get_a_warning_and_a_rehearsal_needs_the_signing_key() {
+    let (cluster, _folder_of_key, _) = signing_cluster().await;
+    succeed(&cluster, &["session", "create", "s"]);
+    let node = cluster.node_ref(1);
+    let (folder, settings) = (node.dir.join("backup"), node.settings());
+    let keys = folder.join("keys");
+    let with_keys = |flags: &[&str]| {
+        let words = ["backup", text(&folder), "--keys", text(&keys)];
+        run(&cluster, &[&words, flags].concat())
+    };
+    let (output, warnings) = with_keys(&["--config", text(&settings)]);
+    assert!(output.status.success(), "{warnings}");
+    assert!(warnings.contains("is a part of the backup"), "{warnings}");
+    assert!(with_keys(&["--rehearse"]).0.status.success());
+    fs::remove_file(keys.join("signing.key")).unwrap();
+    let (output, error) = with_keys(&["--rehearse"]);
+    assert!(
+        !output.status.success() && error.contains("has not signed this backup"),
+        "{error}"
     );
 }
 

@@ -45,6 +45,7 @@ async fn read(
         session_id: "s".into(),
         variable_identifier: "x".into(),
         bypass_cache: false,
+        ..Default::default()
     };
     let request = raw::with_metadata(get, &[(headers::CONSISTENCY, consistency)]);
     within_deadline(cluster.bridge(id).await.get_variable(request)).await

@@ -158,6 +158,7 @@ async fn empty_and_too_long_names_are_refused() {
             session_id: id.clone(),
             variable_identifier: "x".into(),
             bypass_cache: false,
+            ..Default::default()
         };
         assert_refused(
             node.get_variable(get).await,
@@ -168,6 +169,7 @@ async fn empty_and_too_long_names_are_refused() {
             session_id: "s".into(),
             variable_identifier: id.clone(),
             bypass_cache: false,
+            ..Default::default()
         };
         assert_refused(
             node.get_variable(get).await,

@@ -40,6 +40,13 @@ pub fn never_begun(status: &Status) -> bool {
     })
 }
 
+/// Whether the other side has refused the stream of a request. A node does so only before the request begins. But proxies
+/// also do it if their connection to a node breaks later, so clients cannot rely on [`never_begun`] in this case.
+pub fn is_refused_stream(status: &Status) -> bool {
+    let mut causes = causes(status).filter_map(|cause| cause.downcast_ref::<h2::Error>());
+    causes.any(|error| error.is_reset() && was_refused(error))
+}
+
 /// Whether a request failed because the client does not trust the node: it has another key or certificate than the client
 /// expects. Another attempt at the same node would fail too.
 pub fn is_untrusted(status: &Status) -> bool {

@@ -214,6 +214,7 @@ impl Client {
             from,
             limit,
             newest_first,
+            ..Default::default()
         };
         let answer = self.read(request, rpc!(Sessions::read_list)).await?;
         answer.try_map(|answer| {

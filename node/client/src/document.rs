@@ -179,6 +179,7 @@ impl Variable {
             dependents: self.dependents,
             free_type: self.free_type,
             unsent_items: 0,
+            ..Default::default()
         })
     }
 }

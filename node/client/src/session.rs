@@ -128,6 +128,7 @@ impl Client {
             subject: session.subject,
             metadata: session.metadata,
             config: Some(config),
+            ..Default::default()
         };
         let answer = self
             .write(request, rpc!(Bridge::initialize_session))

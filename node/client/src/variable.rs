@@ -232,6 +232,7 @@ impl Client {
             session_id: session.to_owned(),
             variable_identifier: identifier.to_owned(),
             bypass_cache: false,
+            ..Default::default()
         };
         let answer = self.read(request, rpc!(Bridge::get_variable)).await?;
         answer.try_map(|answer| {
@@ -252,6 +253,7 @@ impl Client {
             variable_identifiers: identifiers.iter().map(ToString::to_string).collect(),
             include_metadata: true,
             bypass_cache: false,
+            ..Default::default()
         };
         let answer = self.read(request, rpc!(Bridge::get_variables)).await?;
         answer.try_map(|answer| {
@@ -276,6 +278,7 @@ impl Client {
             pattern: pattern.to_owned(),
             page_size: i32::try_from(page_size).unwrap_or(i32::MAX),
             page_token: page_token.to_owned(),
+            ..Default::default()
         };
         let answer = self.read(request, rpc!(Bridge::list_variables)).await?;
         answer.try_map(|answer| Page::new(answer.variables, answer.next_page_token))

@@ -147,6 +147,7 @@ pub(crate) fn variable(
         name: row.name,
         constraints_json: row.constraints_json,
         metadata: row.metadata,
+        ..Default::default()
     })
 }
 
@@ -211,6 +212,7 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
         Payload::ListChanged(body) => Some(bridge::ListStep {
             removed: body.removed,
             length: body.length,
+            ..Default::default()
         }),
         _ => None,
     }

@@ -49,6 +49,7 @@ impl BenchClient {
                     session_id,
                     variable_identifier,
                     bypass_cache: false,
+                    ..Default::default()
                 };
                 let mut caller = Caller::new(channel, GET, &message);
                 let level = Consistency::from(args.consistency).name();

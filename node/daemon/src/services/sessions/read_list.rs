@@ -75,6 +75,7 @@ fn read_list(
         items: items.into_iter().map(values::from_item_text).collect(),
         length,
         version: convert::version(row.version),
+        ..Default::default()
     })
 }
 

@@ -192,6 +192,7 @@ async fn an_import_is_complete_or_has_no_effect() {
             session_id: copy.into(),
             export: Some(original.clone()),
             subject: String::new(),
+            ..Default::default()
         };
         let response = to
             .sessions
@@ -251,6 +252,7 @@ async fn an_import_is_complete_or_has_no_effect() {
             session_id: "broken".into(),
             export: Some(export),
             subject: String::new(),
+            ..Default::default()
         }
     };
     let on = |variable: &str, kind: &str| Dependency {
@@ -270,6 +272,7 @@ async fn an_import_is_complete_or_has_no_effect() {
                 session_id: "s".into(),
                 export: Some(original.clone()),
                 subject: String::new(),
+                ..Default::default()
             },
             Code::AlreadyExists,
             "session s exists",
@@ -279,6 +282,7 @@ async fn an_import_is_complete_or_has_no_effect() {
                 session_id: String::new(),
                 export: Some(original.clone()),
                 subject: String::new(),
+                ..Default::default()
             },
             Code::AlreadyExists,
             "session s exists",
@@ -288,6 +292,7 @@ async fn an_import_is_complete_or_has_no_effect() {
                 session_id: "broken".into(),
                 export: None,
                 subject: String::new(),
+                ..Default::default()
             },
             Code::InvalidArgument,
             "the export is missing",
@@ -497,6 +502,7 @@ async fn a_session_may_be_larger_than_one_message() {
                 session_id: "copy".into(),
                 export: Some(export),
                 subject: String::new(),
+                ..Default::default()
             }
         });
     let parts: Vec<_> = parts.collect();

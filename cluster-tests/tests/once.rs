@@ -93,6 +93,7 @@ async fn each_change_can_be_repeated_after_a_crash_and_a_restart() {
             session_id: "copy".into(),
             export: Some(export),
             subject: String::new(),
+            ..Default::default()
         }
         .into(),
     ]);

@@ -215,6 +215,7 @@ async fn empty_and_too_long_names_are_refused() {
         let heartbeat = HeartbeatRequest {
             session_id: id,
             client_time: None,
+            ..Default::default()
         };
         assert!(
             !node

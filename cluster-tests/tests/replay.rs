@@ -107,6 +107,7 @@ async fn random_change(random: &mut StdRng, nodes: &[Calls]) -> Change {
                 session_id: pick(random, &COPIES).into(),
                 export,
                 subject: String::new(),
+                ..Default::default()
             }
             .into()
         }

@@ -25,6 +25,8 @@ pub const REQUEST_ID: &str = "x-snakepit-request-id";
 pub const REPEAT: &str = "x-snakepit-repeat";
 /// `linearizable` (the default), `lease` or `stale`.
 pub const CONSISTENCY: &str = "x-snakepit-consistency";
+/// `no` on reads that shall not extend the life of their session, such as a search over many sessions.
+pub const USE: &str = "x-snakepit-use";
 /// On responses: the log index of the state that they are based on.
 pub const INDEX: &str = "x-snakepit-index";
 /// On responses of a restored cluster: its [`HistoryRank`](crate::history::HistoryRank). On requests: those that the

@@ -364,7 +364,7 @@ impl Client {
 
     /// List the tools of all nodes that the current node can reach.
     pub async fn list_tools(&self) -> Result<Indexed<Vec<Tool>>> {
-        let request = ListToolsRequest {};
+        let request = ListToolsRequest::default();
         let answer = self.read(request, rpc!(Cluster::list_tools)).await?;
         Ok(answer.map(|answer| {
             let tools = answer.tools.into_iter();

@@ -94,6 +94,7 @@ impl Client {
             export: Some(export),
             // An export of an encrypted session contains the subject.
             subject: String::new(),
+            ..Default::default()
         };
         self.long_write(request, rpc!(Sessions::import_session))
             .await

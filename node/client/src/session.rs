@@ -175,6 +175,7 @@ impl Client {
         let request = bridge::HeartbeatRequest {
             session_id: id.to_owned(),
             client_time: None,
+            ..Default::default()
         };
         let answer = self.write(request, rpc!(Bridge::heartbeat)).await?;
         Ok(answer.map(|answer| answer.session_valid))

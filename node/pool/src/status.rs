@@ -205,6 +205,7 @@ impl Pools {
                 circuits_open: state.open_circuits(now).cloned().collect(),
                 offer: pool.offer,
                 journal: state.settings.journal.name().to_owned(),
+                ..Default::default()
             }
         };
         self.all().iter().map(capacity).collect()

@@ -34,7 +34,7 @@ pub(super) async fn list(
     is_modern: bool,
 ) -> Result<String, Status> {
     let user = caller.admit(LIST_TOOLS).await?.user;
-    let request = ListToolsRequest {};
+    let request = ListToolsRequest::default();
     let listed = caller.request(
         user.as_ref(),
         (LIST_TOOLS, true),

@@ -221,7 +221,13 @@ pub(crate) async fn list_tools(scope: Scope, _: ListToolsRequest) -> Reply<ListT
         spec.input_schema_json = spec.input_schema().0.into_owned();
         spec.set_session(spec.session_use());
     }
-    Ok((0, ListToolsResponse { tools }))
+    Ok((
+        0,
+        ListToolsResponse {
+            tools,
+            ..Default::default()
+        },
+    ))
 }
 
 pub(crate) async fn list_workers(
@@ -229,7 +235,13 @@ pub(crate) async fn list_workers(
     _: ListWorkersRequest,
 ) -> Reply<ListWorkersResponse> {
     let workers = scope.node.router.pools.workers();
-    Ok((0, ListWorkersResponse { workers }))
+    Ok((
+        0,
+        ListWorkersResponse {
+            workers,
+            ..Default::default()
+        },
+    ))
 }
 
 async fn list_samples(scope: Scope, _: ListSamplesRequest) -> Reply<ListSamplesResponse> {
@@ -269,7 +281,13 @@ pub(crate) async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListP
             pool.definition_json = without_env(&pool.definition_json);
         }
     }
-    Ok((0, ListPoolsResponse { pools }))
+    Ok((
+        0,
+        ListPoolsResponse {
+            pools,
+            ..Default::default()
+        },
+    ))
 }
 
 /// The settings of a pool without its environment variables, which may be secret.

@@ -14,5 +14,11 @@ pub(crate) async fn handle(
             .await?;
     }
     let tools = scope.node.cluster_tools();
-    Ok((0, GetExposedElixirToolsResponse { tools }))
+    Ok((
+        0,
+        GetExposedElixirToolsResponse {
+            tools,
+            ..Default::default()
+        },
+    ))
 }

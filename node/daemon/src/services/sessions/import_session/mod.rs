@@ -88,6 +88,7 @@ pub(crate) async fn handle(
         session_id,
         variables: convert::version(variables),
         programs: convert::version(programs),
+        ..Default::default()
     };
     Ok((index, response))
 }

@@ -268,10 +268,12 @@ async fn check_list(client: &Client, session: &str) {
     let item = json!("x".repeat(900));
     change(append(vec![item.clone()])).await.unwrap();
     change(append(vec![item.clone()])).await.unwrap();
-    let error = client.get_variable(session, "chat").await.unwrap_err();
-    assert!(error.to_string().contains("ReadList"), "{error}");
+    // It is too large for one value now.
+    let whole = json!([{"n": 0}, 1, item, item]);
+    let chat = client.get_variable(session, "chat").await.unwrap();
+    assert_eq!(chat.value.value, whole);
     let listed = client.list_variables(session, "", 0, "").await.unwrap();
-    assert_eq!(listed.items[0].value, Json::Null, "it is too large");
+    assert_eq!(listed.items[0].value, whole);
     let part = client
         .read_list(session, "chat", 1, 2, false)
         .await

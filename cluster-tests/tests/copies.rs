@@ -507,11 +507,18 @@ async fn a_session_may_be_larger_than_one_message() {
         });
     let parts: Vec<_> = parts.collect();
     let mut node = cluster.calls(2).sessions;
-    for (part, ttl_s) in parts.iter().zip([600, 600, 600, 600, 777]) {
+    for part in &parts[..4] {
         node.import_session(part.clone()).await.unwrap();
         // If no other part came, the session would end soon.
-        assert_eq!(client.get_session("copy").await.unwrap().ttl_s, ttl_s);
+        let query = snakepit_client::SessionQuery {
+            pattern: "copy".into(),
+            ..Default::default()
+        };
+        let listed = client.find_sessions(&query, 0, "").await.unwrap();
+        assert!((600..=660).contains(&listed.items[0].ttl_s));
     }
+    node.import_session(parts[4].clone()).await.unwrap();
+    assert_eq!(client.get_session("copy").await.unwrap().ttl_s, 777);
     let imported = client.export_session("copy").await.unwrap().value;
     assert_eq!(without_identity(imported), without_identity(original.value));
 

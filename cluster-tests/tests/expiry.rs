@@ -265,3 +265,59 @@ async fn an_outage_of_all_nodes_ends_no_session() {
     assert!(count("OutageEnded") >= 1);
     assert_eq!(count("SessionExpired") + count("ProgramExpired"), 0);
 }
+
+#[tokio::test]
+async fn a_time_to_live_can_be_a_minimum_and_can_change() {
+    use snakepit_cluster_tests::calls::{create, get};
+    use snakepit_cluster_tests::raw::with_metadata;
+    use snakepit_proto::bridge::{HeartbeatRequest, InitializeSessionRequest, SessionConfig};
+
+    let cluster = Cluster::start(Spec::nodes(1).set("session.default_ttl_s", 1_000)).await;
+    let (client, mut bridge) = (cluster.client(), cluster.calls(1).bridge);
+    for (session, ttl_seconds, ttl_is_minimum, expected) in [
+        ("a", 900, true, 1_000),
+        ("b", 1_100, true, 1_100),
+        ("c", 900, false, 900),
+    ] {
+        let config = Some(SessionConfig {
+            ttl_seconds,
+            ..Default::default()
+        });
+        let request = InitializeSessionRequest {
+            config,
+            ttl_is_minimum,
+            ..create(session)
+        };
+        bridge.initialize_session(request).await.unwrap();
+        assert_eq!(client.get_session(session).await.unwrap().ttl_s, expected);
+    }
+    let heartbeat = HeartbeatRequest {
+        session_id: "a".into(),
+        ttl_seconds: 2,
+        ..Default::default()
+    };
+    assert!(
+        bridge
+            .heartbeat(heartbeat)
+            .await
+            .unwrap()
+            .into_inner()
+            .session_valid
+    );
+    snakepit_cluster_tests::eventually("it ends although it is read", || {
+        let mut bridge = bridge.clone();
+        async move {
+            let no_use = [(snakepit_proto::headers::USE, "no")];
+            let session = snakepit_proto::bridge::GetSessionRequest {
+                session_id: "a".into(),
+            };
+            match bridge.get_session(with_metadata(session, &no_use)).await {
+                Ok(_) => Err("it lives"),
+                Err(_) => Ok(()),
+            }
+        }
+    })
+    .await;
+    let ended = bridge.get_variable(get("a", "x")).await.unwrap_err();
+    assert!(ended.message().contains("Session not found"), "{ended:?}");
+}

@@ -164,10 +164,11 @@ impl Effects {
         for command in &proposal.commands {
             let result = snakepit_machine::step(overlay, point, proposal.stamp(), command)
                 .map_err(rows_error)?;
-            for event in result.events {
+            let (events, outcome) = result.into_parts(proposal.version);
+            for event in events {
                 self.add_event(event)?;
             }
-            outcomes.push(result.outcome);
+            outcomes.push(outcome);
         }
         Ok(outcomes)
     }

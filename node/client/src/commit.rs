@@ -48,6 +48,8 @@ pub struct ListChange {
     pub items: Vec<Json>,
     /// Refuse the commit if the list has a different length.
     pub expected_length: Option<u64>,
+    /// Finally drop the oldest items, so that at most this many stay.
+    pub keep_last: Option<u64>,
 }
 
 /// A part of a list.
@@ -103,7 +105,7 @@ impl Commit {
     /// Change the end of a list.
     #[must_use]
     pub fn change_list(mut self, name: &str, list: ListChange) -> Self {
-        let items = list.items.iter();
+        let (items, keep_last) = (list.items.iter(), list.keep_last);
         let items = items.map(|item| from_item_text(item.to_string()));
         let list = session::ListChange {
             remove_last: list.remove_last,
@@ -111,7 +113,14 @@ impl Commit {
             expected_length: list.expected_length,
             return_removed: list.remove_last > 0,
         };
-        self.changes.push(change(name, Action::List(list)));
+        let action = match keep_last {
+            None => Action::List(list),
+            Some(keep_last) => Action::TrimmedList(session::TrimmedListChange {
+                list: Some(list),
+                keep_last,
+            }),
+        };
+        self.changes.push(change(name, action));
         self
     }
 

@@ -70,7 +70,7 @@ impl Client {
     }
 
     /// Create a session from an export. If `id` is empty, the session gets the id in the export. On failure, nothing is
-    /// created. Others can see a session of several MiB before it is complete.
+    /// created. A session of several MiB refuses other requests until it is complete.
     ///
     /// # Errors
     ///
@@ -88,13 +88,14 @@ impl Client {
         &self,
         id: &str,
         export: SessionExport,
+        import_id: u64,
     ) -> Result<Indexed<ImportSessionResponse>> {
         let request = session::ImportSessionRequest {
             session_id: id.to_owned(),
             export: Some(export),
             // An export of an encrypted session contains the subject.
             subject: String::new(),
-            ..Default::default()
+            import_id,
         };
         self.long_write(request, rpc!(Sessions::import_session))
             .await

@@ -29,6 +29,7 @@ mod histories;
 mod history;
 mod indexed;
 mod json;
+mod lists;
 mod optimization;
 mod options;
 mod program;

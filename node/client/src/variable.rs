@@ -232,13 +232,14 @@ impl Client {
             session_id: session.to_owned(),
             variable_identifier: identifier.to_owned(),
             bypass_cache: false,
-            ..Default::default()
+            allow_unsent: true,
         };
-        let answer = self.read(request, rpc!(Bridge::get_variable)).await?;
-        answer.try_map(|answer| {
-            let missing = || ClientError::NotFound(format!("variable not found: {identifier}"));
-            answer.variable.ok_or_else(missing)?.try_into()
-        })
+        let Indexed { value, index } = self.read(request, rpc!(Bridge::get_variable)).await?;
+        let missing = || ClientError::NotFound(format!("variable not found: {identifier}"));
+        let value = self
+            .whole_variable(session, value.variable.ok_or_else(missing)?)
+            .await?;
+        Ok(Indexed { value, index })
     }
 
     /// Get several variables at the same log index. The keys are the requested ids and names. Variables that do not
@@ -253,15 +254,22 @@ impl Client {
             variable_identifiers: identifiers.iter().map(ToString::to_string).collect(),
             include_metadata: true,
             bypass_cache: false,
-            ..Default::default()
+            allow_unsent: true,
         };
-        let answer = self.read(request, rpc!(Bridge::get_variables)).await?;
-        answer.try_map(|answer| {
-            let variables = answer.variables.into_iter();
-            variables
-                .map(|(name, variable)| Ok((name, variable.try_into()?)))
-                .collect()
-        })
+        let Indexed {
+            value: answer,
+            index,
+        } = self.read(request, rpc!(Bridge::get_variables)).await?;
+        if !answer.unsent_variables.is_empty() {
+            return Err(ClientError::Exhausted(
+                "the values exceed message_bytes_max together; hint: request less at once".into(),
+            ));
+        }
+        let mut value = BTreeMap::new();
+        for (identifier, variable) in answer.variables {
+            value.insert(identifier, self.whole_variable(session, variable).await?);
+        }
+        Ok(Indexed { value, index })
     }
 
     /// List one page of the variables of a session, sorted by name. `pattern` is a glob pattern for the name; empty for
@@ -280,8 +288,19 @@ impl Client {
             page_token: page_token.to_owned(),
             ..Default::default()
         };
-        let answer = self.read(request, rpc!(Bridge::list_variables)).await?;
-        answer.try_map(|answer| Page::new(answer.variables, answer.next_page_token))
+        let Indexed {
+            value: answer,
+            index,
+        } = self.read(request, rpc!(Bridge::list_variables)).await?;
+        let mut items = Vec::new();
+        for variable in answer.variables {
+            items.push(self.whole_variable(session, variable).await?);
+        }
+        let value = Page {
+            items,
+            next: answer.next_page_token,
+        };
+        Ok(Indexed { value, index })
     }
 
     /// Delete a variable, given by id or name.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use futures_util::TryStreamExt as _;
 use snakepit_proto::bridge::{
     VariableUpdate, WatchVariablesRequest, bridge_service_client::BridgeServiceClient as Bridge,
 };
@@ -74,19 +75,39 @@ impl Client {
     /// rules do not allow it. `Conflict` if the caller is too slow for the updates: start a new watch after the last
     /// position. `Refused` if the cluster was restored to an earlier moment: read the variables again.
     pub fn watch_variables(&self, query: WatchQuery) -> UpdateStream {
+        let (client, session) = (self.clone(), query.session.clone());
         let watch = Watch {
             query,
             start_index: None,
             known_index: 0,
             returned: HashSet::new(),
         };
-        stream_of(self, watch)
+        Box::pin(stream_of(self, watch).and_then(move |update| {
+            let (client, session) = (client.clone(), session.clone());
+            async move { client.update(&session, update).await }
+        }))
+    }
+
+    async fn update(&self, session: &str, update: VariableUpdate) -> Result<Update> {
+        let variable = self.whole_variable(session, update.variable.unwrap_or_default());
+        Ok(Update {
+            variable: Variable {
+                id: update.variable_id,
+                ..variable.await?
+            },
+            kind: update.update_type,
+            metadata: update.update_metadata,
+            time_ms: times::millis(update.timestamp),
+            position: update.position,
+            raft_index: update.raft_index,
+            cause: update.cause.unwrap_or_default(),
+        })
     }
 }
 
 impl Source for Watch {
     type Message = VariableUpdate;
-    type Item = Update;
+    type Item = VariableUpdate;
 
     async fn open(&mut self, client: &Client) -> Result<Streaming<VariableUpdate>> {
         let query = &self.query;
@@ -111,30 +132,19 @@ impl Source for Watch {
         Ok(opened.value)
     }
 
-    fn receive(&mut self, update: VariableUpdate) -> Result<Option<Update>> {
+    fn receive(&mut self, update: VariableUpdate) -> Result<Option<VariableUpdate>> {
         self.query.after_position = update.position.max(self.query.after_position);
         self.known_index = update.raft_index.max(self.known_index);
-        let variable = update.variable.unwrap_or_default();
-        let version = (update.variable_id.clone(), variable.version);
+        let version = update
+            .variable
+            .as_ref()
+            .map_or(0, |variable| variable.version);
+        let version = (update.variable_id.clone(), version);
         let is_new = update.update_type != INITIAL || self.returned.insert(version);
         if update.update_type != INITIAL || update.position > 0 {
             self.returned = HashSet::new();
         }
-        if !is_new {
-            return Ok(None);
-        }
-        Ok(Some(Update {
-            variable: Variable {
-                id: update.variable_id,
-                ..variable.try_into()?
-            },
-            kind: update.update_type,
-            metadata: update.update_metadata,
-            time_ms: times::millis(update.timestamp),
-            position: update.position,
-            raft_index: update.raft_index,
-            cause: update.cause.unwrap_or_default(),
-        }))
+        Ok(is_new.then_some(update))
     }
 
     fn is_finite(&self) -> bool {

@@ -1,174 +1,92 @@
 //! Converts rows to the protobuf messages that clients receive.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::Stream;
-use prost_types::Any;
-use snakepit_machine::access::{self, Action, Actor};
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Lifetime as _, Lock, Origin, Payload, ProgramRow, Rejection, Rows, RowsError, RowsExt as _,
-    SessionRow, SessionState, Value, VariableRow,
+    Lifetime as _, Lock, Payload, ProgramRow, Rejection, Rows, RowsError, RowsExt as _, SessionRow,
+    SessionState, Value, VariableRow,
 };
-use snakepit_proto::values::Arrays;
-use snakepit_proto::{bridge, session, times, values};
+use snakepit_proto::{bridge, session, times};
 use tonic::Status;
 
 use crate::failure::Failure;
-use crate::keys::{Decryptor, program_aad, variable_aad};
-use crate::shown::ShownVariables;
+pub(crate) use crate::readable::ViewContext;
+use crate::readable::{Readable, Shown};
 
 /// The messages of a streaming response.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// How rows are shown, and to whom.
-#[derive(Clone, Debug)]
-pub(crate) struct ViewContext {
-    /// The time for checks of locks and sessions, milliseconds since 1970.
-    pub now_ms: u64,
-    /// The format of embeddings and tensors.
-    pub arrays: Arrays,
-    /// Who reads the rows, and through which tool call.
-    pub origin: Arc<Origin>,
-    /// Decrypts sealed values.
-    pub decryptor: Decryptor,
-    /// Maximum size of a list that is sent as one value, in bytes.
-    pub value_bytes_max: u64,
-    /// Remembers the variables that are shown, if a tool gets them.
-    pub shown: Option<ShownVariables>,
-}
-
-impl ViewContext {
-    /// Check whether the access rules of a variable allow an action.
-    pub fn check(&self, action: Action, row: &VariableRow) -> Result<(), Rejection> {
-        access::check(&row.access_json, &row.name, action, actor(&self.origin))
-    }
-
-    /// The response shows this version of a variable. The journal of a tool call lists it.
-    pub fn note_shown(&self, session_id: &str, name: &str, version: u64) {
-        if let Some(shown) = &self.shown {
-            shown.note(session_id, name, version);
-        }
-    }
-
-    /// Read a variable by its id or name. Fails if it does not exist, or if its access rules do not allow the action.
-    pub fn variable(
-        &self,
-        rows: &(impl Rows + ?Sized),
-        session_id: &str,
-        identifier: &str,
-        action: Action,
-    ) -> Result<Arc<VariableRow>, Failure> {
-        let row = rows.variable(session_id, identifier)?;
-        let row = row.ok_or_else(|| Rejection::no_variable(identifier))?;
-        self.check(action, &row)?;
-        Ok(row)
-    }
-}
-
-/// The sender of a request, for checks of access rules.
-pub(crate) fn actor(origin: &Origin) -> Actor<'_> {
-    Actor {
-        principal: &origin.principal.name,
-        tool: &origin.tool,
-    }
-}
-
-/// A value as clients receive it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Shown {
-    /// The value.
-    pub any: Any,
-    /// Its binary payload, or empty.
-    pub payload: Vec<u8>,
-    /// The type of its variable. Earlier clients do not know the type `any`, so they get the type of the value instead.
-    pub type_name: String,
-}
-
-/// The value of a session's variable. If a response contains it, also call [`ViewContext::note_shown`], as the functions
-/// for whole variables and versions do.
-pub(crate) fn value(
-    session_id: &str,
-    name: &str,
-    value: &Value,
-    type_name: &str,
-    view: &ViewContext,
-) -> Result<Shown, Failure> {
-    let value = match value {
-        Value::Sealed(_) => view
-            .decryptor
-            .open(&variable_aad(session_id, name), value)?,
-        plain => Cow::Borrowed(plain),
-    };
-    let type_name = match type_name {
-        ANY => value.type_name(),
-        fixed => fixed,
-    };
-    let (any, payload) = values::encode(&value, type_name, view.arrays);
-    Ok(Shown {
-        any,
-        payload,
-        type_name: type_name.to_owned(),
-    })
-}
-
-/// A session's variable.
+/// A session's variable with this value. If it is a list whose items have rows, the items are left out.
 pub(crate) fn variable(
-    session_id: &str,
-    row: VariableRow,
-    view: &ViewContext,
+    readable: Readable<'_>,
+    row: &VariableRow,
+    value: &Value,
 ) -> Result<bridge::Variable, Failure> {
-    view.note_shown(session_id, &row.name, row.version);
-    let optimization_status = row.lock_at(view.now_ms).map(optimization_status);
-    let shown = value(session_id, &row.name, &row.value, &row.type_name, view)?;
-    let unsent_items = match &row.value {
-        Value::Items(end) => end.length,
-        _ => 0,
-    };
-    Ok(bridge::Variable {
-        value: (unsent_items == 0).then_some(shown.any),
-        unsent_items,
-        binary_value: shown.payload.into(),
-        r#type: shown.type_name,
-        free_type: row.type_name == ANY,
+    readable.note_shown(row.version);
+    let mut variable = without_value(row, readable.view().now_ms);
+    match value.list_span() {
+        Some(span) => put_unsent(&mut variable, span.length(), row.position()),
+        None => put_value(&mut variable, readable.value(value, &row.type_name)?),
+    }
+    Ok(variable)
+}
+
+/// A variable without its value. If it accepts all types, its type is empty.
+pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable {
+    let free_type = row.type_name == ANY;
+    bridge::Variable {
+        r#type: match free_type {
+            true => String::new(),
+            false => row.type_name.clone(),
+        },
+        free_type,
         source: source(&row.metadata, row.by_tool).into(),
         last_updated_at: Some(times::timestamp(row.updated_ms)),
         version: version(row.version),
         created_at: Some(times::timestamp(row.created_ms)),
-        optimization_status,
-        dependencies: dependencies(row.depends_on),
-        dependents: dependencies(row.dependents),
-        access_control_json: row.access_json,
-        id: row.id,
-        name: row.name,
-        constraints_json: row.constraints_json,
-        metadata: row.metadata,
+        optimization_status: row.lock_at(now_ms).map(optimization_status),
+        dependencies: dependencies(&row.depends_on),
+        dependents: dependencies(&row.dependents),
+        access_control_json: row.access_json.clone(),
+        id: row.id.clone(),
+        name: row.name.clone(),
+        constraints_json: row.constraints_json.clone(),
+        metadata: row.metadata.clone(),
         ..Default::default()
-    })
+    }
 }
 
-/// A variable for requests without `include_metadata`.
-pub(crate) fn bare_variable(
-    session_id: &str,
-    row: VariableRow,
-    view: &ViewContext,
-) -> Result<bridge::Variable, Failure> {
-    view.note_shown(session_id, &row.name, row.version);
-    let shown = value(session_id, &row.name, &row.value, &row.type_name, view)?;
-    Ok(bridge::Variable {
-        value: Some(shown.any),
-        binary_value: shown.payload.into(),
-        r#type: shown.type_name,
-        free_type: row.type_name == ANY,
-        version: version(row.version),
-        id: row.id,
-        name: row.name,
+/// Give a variable its value.
+pub(crate) fn put_value(variable: &mut bridge::Variable, shown: Shown) {
+    variable.value = Some(shown.any);
+    variable.binary_value = shown.payload.into();
+    variable.r#type = shown.type_name;
+}
+
+/// Say that a variable is a list with so many items, which `ReadList` has at this position.
+pub(crate) fn put_unsent(variable: &mut bridge::Variable, length: u64, position: u64) {
+    (variable.unsent_items, variable.unsent_position) = (length, position);
+    "list".clone_into(&mut variable.r#type);
+}
+
+/// What requests without `include_metadata` get of a variable.
+pub(crate) fn bare(variable: bridge::Variable) -> bridge::Variable {
+    bridge::Variable {
+        id: variable.id,
+        name: variable.name,
+        r#type: variable.r#type,
+        free_type: variable.free_type,
+        version: variable.version,
+        value: variable.value,
+        binary_value: variable.binary_value,
+        unsent_items: variable.unsent_items,
+        unsent_position: variable.unsent_position,
         ..bridge::Variable::default()
-    })
+    }
 }
 
 /// The source of a value as clients expect it: from the metadata if it names one, otherwise `Python` if a tool set the
@@ -199,9 +117,9 @@ fn optimization_status(lock: &Lock) -> bridge::OptimizationStatus {
 }
 
 /// Dependencies, from a map of variables to the kinds of their dependencies.
-pub(crate) fn dependencies(kinds: BTreeMap<String, String>) -> Vec<bridge::Dependency> {
+fn dependencies(kinds: &BTreeMap<String, String>) -> Vec<bridge::Dependency> {
+    let kinds = kinds.clone().into_iter();
     kinds
-        .into_iter()
         .map(|(variable, kind)| bridge::Dependency { variable, kind })
         .collect()
 }
@@ -212,7 +130,7 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
         Payload::ListChanged(body) => Some(bridge::ListStep {
             removed: body.removed,
             length: body.length,
-            ..Default::default()
+            dropped: body.dropped,
         }),
         _ => None,
     }
@@ -280,9 +198,7 @@ pub(crate) fn program(
     outage_end_ms: u64,
     view: &ViewContext,
 ) -> Result<session::Program, Failure> {
-    let aad = program_aad(session_id, &row.id);
-    let value = view.decryptor.open(&aad, &row.value)?;
-    let (value, binary_value) = values::encode(&value, value.type_name(), view.arrays);
+    let (value, binary_value) = view.program(session_id, &row.id, &row.value)?;
     Ok(session::Program {
         expires_at: (row.ttl_ms > 0).then(|| times::timestamp(row.deadline_ms(outage_end_ms))),
         value: Some(value),

@@ -18,6 +18,7 @@ mod lists;
 mod mcp;
 mod open_files;
 pub mod peers;
+mod readable;
 pub mod replica;
 mod requests;
 pub mod router;

@@ -1,49 +1,40 @@
 //! Reads lists whose items have rows of their own, and encrypts and decrypts single items.
 
-use snakepit_machine::{ListItems, ListKey, Rejection, Rows, Sealed, Value, VariableRow};
+use snakepit_machine::{ListItems, ListKey, Rejection, Rows, Sealed, VariableRow};
+use snakepit_proto::bridge;
 
-use crate::convert::ViewContext;
+use crate::convert;
 use crate::failure::{Failure, invalid_data};
 use crate::keys::{Decryptor, Key, item_aad};
+use crate::readable::Readable;
 
-/// Replace the items of a variable by a list that contains them, as clients receive it. Other values stay as they are.
-///
-/// # Errors
-///
-/// `Rejected` if the list is larger than a value may be.
-pub(crate) fn load(
+/// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
+pub(crate) fn variable(
+    readable: Readable<'_>,
     rows: &(impl Rows + ?Sized),
-    session_id: &str,
-    row: &mut VariableRow,
-    view: &ViewContext,
-) -> Result<(), Failure> {
-    let Value::Items(end) = row.value else {
-        return Ok(());
-    };
-    if end.bytes > view.value_bytes_max {
-        return Err(Rejection::exhausted(format!(
-            "list {} has {} items with {} bytes, the limit value_bytes_max is {}; hint: read it in parts with ReadList",
-            row.name, end.length, end.bytes, view.value_bytes_max
-        ))
-        .into());
+    row: &VariableRow,
+    bytes_max: u64,
+) -> Result<bridge::Variable, Failure> {
+    let bytes_max = bytes_max.min(readable.view().value_bytes_max);
+    let span = row.value.list_span();
+    if let Some(span) = span.filter(|span| !span.is_larger_than(bytes_max)) {
+        let key = ListKey {
+            session_id: readable.session_id(),
+            name: &row.name,
+        };
+        let items = key.items(rows, span, 0, u64::MAX, bytes_max.saturating_add(1))?;
+        if items.bytes() <= bytes_max {
+            return convert::variable(readable, row, &readable.list(items)?);
+        }
     }
-    let name = &row.name;
-    let items = ListKey { session_id, name }.items(rows, end, 0, end.length, u64::MAX)?;
-    row.value = Value::List(join(&open(&view.decryptor, session_id, name, items)?));
-    Ok(())
+    convert::variable(readable, row, &row.value)
 }
 
-/// Like [`load`], for responses with many variables. A list that is too large stays as it is, and is sent without a value.
-pub(crate) fn load_if_small(
-    rows: &(impl Rows + ?Sized),
-    session_id: &str,
-    row: &mut VariableRow,
-    view: &ViewContext,
-) -> Result<(), Failure> {
-    match load(rows, session_id, row, view) {
-        Err(Failure::Rejected(_)) => Ok(()),
-        result => result,
-    }
+/// The refusal to treat a long list as one value.
+pub(crate) fn too_long(name: &str, length: u64, value_bytes_max: u64) -> Failure {
+    Failure::Rejected(Rejection::exhausted(format!(
+        "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: read it in parts with ReadList"
+    )))
 }
 
 /// The JSON text of a list with these items.

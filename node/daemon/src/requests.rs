@@ -11,6 +11,9 @@ use snakepit_proto::values;
 
 use crate::failure::Failure;
 
+/// Maximum length of the line of a program that errors name, in bytes. Longer ones keep their end, which has the number.
+const WRITTEN_AT_BYTES_MAX: usize = 512;
+
 /// Decode a value from a request.
 pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
     let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
@@ -55,11 +58,18 @@ fn seen(seen: Seen) -> Result<SeenVariable, Failure> {
 }
 
 fn change(change: Change) -> Result<VariableChange, Rejection> {
-    let (name, line) = (change.name, change.written_at);
+    let (name, mut line) = (change.name, change.written_at);
+    line.drain(..line.ceil_char_boundary(line.len().saturating_sub(WRITTEN_AT_BYTES_MAX)));
+    line.shrink_to_fit();
     let action = match change.change {
         Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set),
         Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add),
-        Some(Requested::List(list)) => change_list(&list),
+        Some(Requested::List(list)) => change_list(&list).map(ChangeAction::List),
+        Some(Requested::TrimmedList(trimmed)) => {
+            let keep_last = trimmed.keep_last;
+            let list = change_list(&trimmed.list.unwrap_or_default());
+            list.map(|list| ChangeAction::TrimmedList { list, keep_last })
+        }
         Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
         _ => Err(Rejection::invalid(format!(
             "the change of variable {name} is missing; hint: set it, add to it, or delete it"
@@ -93,12 +103,12 @@ fn add(amount: Value) -> Result<ChangeAction, Rejection> {
     }
 }
 
-fn change_list(change: &session::ListChange) -> Result<ChangeAction, Rejection> {
+fn change_list(change: &session::ListChange) -> Result<ListChange, Rejection> {
     let items = change.items.iter().map(|any| {
         let value = decode_value(Some(any), &[])?;
         values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))
     });
-    Ok(ChangeAction::List(ListChange {
+    Ok(ListChange {
         remove_last: change.remove_last,
         items: Ok(ListItems {
             json: items.collect::<Result<_, Rejection>>()?,
@@ -107,5 +117,5 @@ fn change_list(change: &session::ListChange) -> Result<ChangeAction, Rejection> 
         expected_length: change.expected_length,
         return_removed: change.return_removed,
         opened: None,
-    }))
+    })
 }

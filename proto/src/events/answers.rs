@@ -11,6 +11,7 @@ use crate::stored::{self, answer};
 
 pub(super) fn to_stored(answer: Answer) -> stored::Answer {
     let kind = match answer {
+        Answer::Repeated(answer) => return to_stored(*answer),
         Answer::SessionCreated { created } => {
             answer::Kind::SessionCreated(stored::SessionCreatedAnswer { created })
         }

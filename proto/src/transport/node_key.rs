@@ -140,7 +140,8 @@ fn read(path: &Path) -> io::Result<String> {
         io::Error::new(error.kind(), message)
     })?;
     warn_if_exposed(path);
-    Ok(text)
+    // Editors on Windows begin files with a byte order mark.
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Kubernetes mounts secrets in this way, so it is no error.

@@ -9,7 +9,7 @@ use prost_types::Any;
 use serde_json::{Value as Json, json};
 use snakepit_machine::json;
 
-use super::{BadValue, TYPE_URL_PREFIX, decode, to_json_text};
+use super::{BadValue, TYPE_URL_PREFIX, decode_exported, to_json_text};
 
 /// In JSON, bytes are an object with this key and a base64 text.
 const BYTES_KEY: &str = "__snakepit_bytes__";
@@ -80,7 +80,7 @@ pub fn any_to_json(any: Option<&Any>, payload: &[u8]) -> Result<Json, BadValue> 
             return Ok(json);
         }
     }
-    let value = decode(any, payload)?;
+    let value = decode_exported(any, payload)?;
     json::read(&to_json_text(&value)).map_err(|error| BadValue(error.to_string()))
 }
 

@@ -7,11 +7,20 @@ use serde_json::Value as Json;
 use snakepit_machine::{Array, NUMBER_DIGITS_MAX, Value, json};
 
 use super::text::{check_json, is_json};
-use super::{BadValue, TYPE_URL_PREFIX, arrays};
+use super::{BadValue, DEPTH_MAX, TYPE_URL_PREFIX, arrays};
 
 /// Read a value and its binary payload, which is empty if there is none. The type in the `type_url` decides how the
 /// JSON is interpreted. The type of a variable converts the value later.
 pub fn decode(any: &Any, payload: &[u8]) -> Result<Value, BadValue> {
+    decode_within(any, payload, DEPTH_MAX)
+}
+
+/// Like [`decode`], for a value that a node has sent. A list has one more level than the items that were added to it.
+pub fn decode_exported(any: &Any, payload: &[u8]) -> Result<Value, BadValue> {
+    decode_within(any, payload, DEPTH_MAX + 1)
+}
+
+fn decode_within(any: &Any, payload: &[u8], list_depth_max: usize) -> Result<Value, BadValue> {
     let name = type_name(&any.type_url)?;
     if name == "bytes" {
         let bytes = if payload.is_empty() {
@@ -32,7 +41,7 @@ pub fn decode(any: &Any, payload: &[u8]) -> Result<Value, BadValue> {
             "the value of type {name} is not UTF-8; hint: send JSON text"
         ))
     })?;
-    from_text(name, text.trim())
+    from_text(name, text.trim(), list_depth_max)
 }
 
 /// The last part of a `type_url`, after the last slash and the last dot.
@@ -46,10 +55,10 @@ fn type_name(url: &str) -> Result<&str, BadValue> {
     Ok(path.rsplit('.').next().unwrap_or(path))
 }
 
-fn from_text(name: &str, text: &str) -> Result<Value, BadValue> {
+fn from_text(name: &str, text: &str, list_depth_max: usize) -> Result<Value, BadValue> {
     match text.bytes().next() {
         Some(b'{') => {
-            let text = check_json(name, text)?;
+            let text = check_json(name, text, DEPTH_MAX)?;
             if name == "tensor" {
                 let document = parse(name, &text)?;
                 let fields = document.as_object().cloned().unwrap_or_default();
@@ -58,7 +67,7 @@ fn from_text(name: &str, text: &str) -> Result<Value, BadValue> {
             Ok(Value::Map(text.into_owned()))
         }
         Some(b'[') => {
-            let text = check_json(name, text)?;
+            let text = check_json(name, text, list_depth_max)?;
             if name == "embedding" {
                 let document = parse(name, &text)?;
                 let items = document.as_array().map(Vec::as_slice).unwrap_or_default();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 
-use super::{BadValue, DEPTH_MAX};
+use super::BadValue;
 
 /// Whether bytes are JSON.
 pub(super) fn is_json(bytes: &[u8]) -> bool {
@@ -13,11 +13,15 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
 
 /// Check a map or list and return text that any JSON parser reads. The unquoted NaN and infinities of Python's `json`
 /// are replaced as described in `docs/values.md`.
-pub(super) fn check_json<'a>(name: &str, text: &'a str) -> Result<Cow<'a, str>, BadValue> {
+pub(super) fn check_json<'a>(
+    name: &str,
+    text: &'a str,
+    depth_max: usize,
+) -> Result<Cow<'a, str>, BadValue> {
     let depth = depth(text);
-    if depth > DEPTH_MAX {
+    if depth > depth_max {
         return Err(BadValue(format!(
-            "the value of type {name} is nested {depth} levels deep, the limit is {DEPTH_MAX}; hint: flatten it"
+            "the value of type {name} is nested {depth} levels deep, the limit is {depth_max}; hint: flatten it"
         )));
     }
     let first = match serde_json::from_str::<IgnoredAny>(text) {

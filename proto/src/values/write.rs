@@ -70,6 +70,7 @@ pub fn to_json_text(value: &Value) -> String {
         Value::Array(array) => tensor(array),
         // The items have rows of their own.
         Value::Items(end) => format!("\"a list with {} items\"", end.length),
+        Value::TrimmedItems(span) => format!("\"a list with {} items\"", span.length()),
         Value::Sealed(sealed) => format!(
             "{{\"__snakepit_sealed__\":\"{}\",\"key_id\":\"{}\"}}",
             BASE64.encode(&sealed.data),

@@ -11,6 +11,8 @@ pub struct Proposed {
     pub index: u64,
     /// Outcome from the state machine.
     pub outcome: Outcome,
+    /// Whether the outcome is known to be the stored answer to an earlier request with the same id.
+    pub is_stored: bool,
 }
 
 /// Why a command has no outcome.

@@ -375,7 +375,16 @@ impl Group {
                 Some(Err(refused)) if refused.message == NO_SPACE => {
                     Err(ProposeError::Exhausted(refused.message))
                 }
-                Some(outcome) => Ok(Proposed { index, outcome }),
+                Some(Ok(snakepit_machine::Answer::Repeated(answer))) => Ok(Proposed {
+                    index,
+                    outcome: Ok(*answer),
+                    is_stored: true,
+                }),
+                Some(outcome) => Ok(Proposed {
+                    index,
+                    outcome,
+                    is_stored: false,
+                }),
                 None => unknown("the entry has no outcome"),
             },
             Ok(Ok(Err(error))) => Err(error),

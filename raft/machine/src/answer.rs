@@ -142,6 +142,8 @@ pub enum Answer {
         /// When the newest token of the user ends, milliseconds since 1970; 0: never.
         expires_ms: u64,
     },
+    /// Between nodes: the stored answer to an earlier request with the same id. It is never stored like this.
+    Repeated(Box<Answer>),
 }
 
 /// A version of a variable.

@@ -26,9 +26,20 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
+/// The same pattern without repeated stars. Matching it takes a time that depends only on the length of the name.
+pub fn shortened(pattern: &str) -> String {
+    let mut short = String::new();
+    for letter in pattern.chars() {
+        if letter != '*' || !short.ends_with('*') {
+            short.push(letter);
+        }
+    }
+    short
+}
+
 #[cfg(test)]
 mod tests {
-    use super::matches;
+    use super::{matches, shortened};
 
     #[test]
     fn globs_match_whole_names() {
@@ -63,6 +74,7 @@ mod tests {
         fn globs_follow_their_definition(pattern in "[aé*?]{0,6}", name in "[aé*]{0,6}") {
             let chars = |text: &str| text.chars().collect::<Vec<_>>();
             assert_eq!(matches(&pattern, &name), matches_slowly(&chars(&pattern), &chars(&name)));
+            assert_eq!(matches(&pattern, &name), matches(&shortened(&pattern), &name));
         }
     }
 }

@@ -11,6 +11,7 @@ pub mod commands;
 mod event;
 pub mod evolve;
 pub mod glob;
+pub mod incomplete;
 pub mod json;
 mod lifetime;
 mod limits;
@@ -47,7 +48,7 @@ pub use limits::{
     RECORDED_READS_MAX, REJECTION_BYTES_MAX, SEALED_EXTRA_BYTES, SEALED_PREFIX, SEEN_MAX,
     USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, WORKER_ID_BYTES_MAX,
 };
-pub use list::{ChunkRow, ListEnd, ListItems, ListKey};
+pub use list::{ChunkRow, ListEnd, ListItems, ListKey, ListSpan, ListStart};
 pub use memory::MemoryRows;
 pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Origin, Proposal};
@@ -59,4 +60,4 @@ pub use row::{
 pub use rows::{Rows, RowsError, RowsExt, RowsMut};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{Sealed, Value};
-pub use version::{COMMITS_SINCE, Stamp, VERSIONS};
+pub use version::{COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

@@ -1,15 +1,20 @@
 //! Lists whose items have rows of their own, so that a change of the end writes only a little.
 //!
 //! The items are in chunks. The key of a chunk has the index of its first item, and each chunk names the one before it.
-//! So a list can be read from both ends, and its end can be changed without reading the rest.
+//! So a list can be read from both ends, and both can be changed without reading the rest. Dropping the oldest items does
+//! not renumber the others.
 
 use serde::{Deserialize, Serialize};
 
 use crate::rows::wrong_type;
-use crate::{Row, RowKey, RowPrefix, Rows, RowsError, RowsMut, Sealed};
+use crate::{Row, RowKey, RowPrefix, Rows, RowsError, RowsMut, Sealed, Value};
 
 /// Size of the items in one chunk, in bytes. A larger item has a chunk of its own.
 const CHUNK_BYTES: u64 = 16 << 10;
+/// Maximum number and size of the dropped chunks that are read. Others are deleted without a look at them. These numbers
+/// decide the bytes of rows, so they never change.
+const DROP_CHUNKS_MAX: usize = 64;
+pub(crate) const DROP_BYTES_MAX: u64 = 1 << 20;
 
 /// Items of a list. In a sealed session, all are encrypted. Otherwise, none is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,12 +83,58 @@ impl ListItems {
 /// What the row of a variable has instead of the items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEnd {
-    /// Number of items.
+    /// Number of items, including dropped ones.
     pub length: u64,
-    /// Size of the items, see [`ListItems::bytes`].
+    /// Size of the items, see [`ListItems::bytes`]. It can be too high if items were dropped.
     pub bytes: u64,
     /// Index of the first item in the last chunk.
     pub last_chunk: u64,
+}
+
+/// Where a list begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListStart {
+    /// Index of its first item: the number of dropped ones.
+    pub item: u64,
+    /// Index of the first item in its first chunk, which can be a dropped one.
+    pub chunk: u64,
+}
+
+/// Both ends of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSpan {
+    /// Its start.
+    pub start: ListStart,
+    /// Its end.
+    pub end: ListEnd,
+}
+
+impl ListSpan {
+    /// Number of items.
+    pub fn length(&self) -> u64 {
+        self.end.length.saturating_sub(self.start.item)
+    }
+
+    /// Whether the items certainly have more than this many bytes.
+    pub fn is_larger_than(&self, bytes: u64) -> bool {
+        self.start.item == 0 && self.end.bytes > bytes
+    }
+}
+
+impl From<ListEnd> for ListSpan {
+    fn from(end: ListEnd) -> Self {
+        let start = ListStart::default();
+        Self { start, end }
+    }
+}
+
+impl From<ListSpan> for Value {
+    fn from(span: ListSpan) -> Self {
+        match span.start.item {
+            0 => Self::Items(span.end),
+            _ => Self::TrimmedItems(span),
+        }
+    }
 }
 
 /// Consecutive items of a list.
@@ -119,33 +170,34 @@ impl ListKey<'_> {
         match rows.get(&key)? {
             Some(Row::Chunk(chunk)) if !chunk.items.is_empty() => Ok(chunk),
             Some(_) => Err(wrong_type(&key)),
-            None => Err(RowsError {
-                key: format!("{key:?}"),
-                reason: "the list lacks this chunk".into(),
-            }),
+            None => Err(missing(&key)),
         }
     }
 
-    /// Read items in their order: from index `from` on, at most `limit`, and no more after `bytes_max` bytes.
+    /// Read items in their order, without the first `skip` ones: at most `limit`, and no more after `bytes_max` bytes.
     pub fn items<R: Rows + ?Sized>(
         &self,
         rows: &R,
-        end: ListEnd,
-        from: u64,
+        span: impl Into<ListSpan>,
+        skip: u64,
         limit: u64,
         bytes_max: u64,
     ) -> Result<ListItems, RowsError> {
-        let until = end.length.min(from.saturating_add(limit));
-        let mut items = ListItems::default();
+        let span = span.into();
+        let from = span.start.item.saturating_add(skip);
+        let until = span.end.length.min(from.saturating_add(limit));
+        let (mut items, mut bytes) = (ListItems::default(), 0);
         if from >= until {
             return Ok(items);
         }
-        let mut first = self.find(rows, end, from)?;
-        while first < until && items.bytes() < bytes_max {
+        let mut first = self.find(rows, span, from)?;
+        while first < until && bytes < bytes_max {
             let mut chunk = self.read(rows, first)?.items;
             let next = first + chunk.len() as u64;
             let _ = chunk.split_off(index(until - first));
-            items.extend(chunk.split_off(index(from.saturating_sub(first))));
+            let chunk = chunk.split_off(index(from.saturating_sub(first)));
+            bytes += chunk.bytes();
+            items.extend(chunk);
             first = next;
         }
         Ok(items)
@@ -155,18 +207,19 @@ impl ListKey<'_> {
     pub fn last_items<R: Rows + ?Sized>(
         &self,
         rows: &R,
-        end: ListEnd,
+        span: impl Into<ListSpan>,
         skip: u64,
         limit: u64,
         bytes_max: u64,
     ) -> Result<ListItems, RowsError> {
-        let until = end.length.saturating_sub(skip);
-        let from = until.saturating_sub(limit);
-        let mut items = ListItems::default();
+        let span = span.into();
+        let until = span.end.length.saturating_sub(skip);
+        let from = until.saturating_sub(limit).max(span.start.item);
+        let (mut items, mut bytes) = (ListItems::default(), 0);
         if from >= until {
             return Ok(items);
         }
-        let mut first = self.find(rows, end, until - 1)?;
+        let mut first = self.find(rows, span, until - 1)?;
         loop {
             let ChunkRow {
                 previous,
@@ -175,34 +228,74 @@ impl ListKey<'_> {
             let _ = chunk.split_off(index(until.saturating_sub(first)));
             let mut chunk = chunk.split_off(index(from.saturating_sub(first)));
             chunk.reverse();
+            bytes += chunk.bytes();
             items.extend(chunk);
-            if first <= from || items.bytes() >= bytes_max {
+            if first <= from || bytes >= bytes_max {
                 return Ok(items);
             }
             first = previous;
         }
     }
 
-    /// The index of the first item in the chunk with this item. Searches from the nearer end.
-    fn find<R: Rows + ?Sized>(&self, rows: &R, end: ListEnd, item: u64) -> Result<u64, RowsError> {
-        if item >= end.last_chunk {
-            return Ok(end.last_chunk);
+    /// The index of the first item in the chunk with this item. Chunks have a limited size, so trying the indexes before
+    /// the item takes the same time in lists of any length.
+    fn find<R: Rows + ?Sized>(
+        &self,
+        rows: &R,
+        span: ListSpan,
+        item: u64,
+    ) -> Result<u64, RowsError> {
+        if item >= span.end.last_chunk {
+            return Ok(span.end.last_chunk);
         }
-        if item > end.length / 2 {
-            let mut first = end.last_chunk;
-            while first > item {
-                first = self.read(rows, first)?.previous;
-            }
-            return Ok(first);
+        if item == span.start.item {
+            return Ok(span.start.chunk);
         }
-        let mut first = 0;
-        loop {
-            let next = first + self.read(rows, first)?.items.len() as u64;
-            if next > item {
+        for first in (item.saturating_sub(CHUNK_BYTES)..=item).rev() {
+            if rows.get(&self.chunk(first))?.is_some() {
                 return Ok(first);
             }
-            first = next;
         }
+        Err(missing(&self.chunk(item)))
+    }
+
+    /// Remove the first items.
+    pub(crate) fn drop_first<R: RowsMut>(
+        &self,
+        rows: &mut R,
+        span: &mut ListSpan,
+        count: u64,
+    ) -> Result<(), RowsError> {
+        if count > 0 && count >= span.length() {
+            return self.truncate(rows, span, 0);
+        }
+        let target = span.start.item + count;
+        let (mut chunks, mut bytes) = (0, 0);
+        while span.start.item < target {
+            if chunks == DROP_CHUNKS_MAX || bytes >= DROP_BYTES_MAX {
+                let chunk = self.find(rows, *span, target)?;
+                let (session_id, name) = (self.session_id.to_owned(), self.name.to_owned());
+                rows.clear(RowPrefix::ListBefore(session_id, name, chunk));
+                span.start = ListStart {
+                    item: target,
+                    chunk,
+                };
+                break;
+            }
+            let first = span.start.chunk;
+            let mut items = self.read(rows, first)?.items;
+            let next = first + items.len() as u64;
+            (chunks, bytes) = (chunks + 1, bytes + items.bytes());
+            let _ = items.split_off(index(target - first));
+            let dropped = items.split_off(index(span.start.item - first));
+            span.end.bytes = span.end.bytes.saturating_sub(dropped.bytes());
+            span.start.item = target.min(next);
+            if target >= next {
+                rows.delete(self.chunk(first));
+                span.start.chunk = next;
+            }
+        }
+        Ok(())
     }
 
     /// Delete all items.
@@ -217,14 +310,15 @@ impl ListKey<'_> {
     pub(crate) fn truncate<R: RowsMut>(
         &self,
         rows: &mut R,
-        end: &mut ListEnd,
+        span: &mut ListSpan,
         length: u64,
     ) -> Result<(), RowsError> {
         if length == 0 {
             self.clear(rows);
-            *end = ListEnd::default();
+            *span = ListSpan::default();
             return Ok(());
         }
+        let (end, length) = (&mut span.end, span.start.item + length);
         while end.length > length {
             let first = end.last_chunk;
             let mut chunk = self.read(rows, first)?;
@@ -263,6 +357,13 @@ impl ListKey<'_> {
             end.last_chunk = first;
             rows.put(self.chunk(first), Row::Chunk(chunk));
         }
+    }
+}
+
+fn missing(key: &RowKey) -> RowsError {
+    RowsError {
+        key: format!("{key:?}"),
+        reason: "the list lacks this chunk".into(),
     }
 }
 
@@ -330,19 +431,70 @@ mod tests {
 
     #[test]
     fn the_end_can_be_removed_and_written_again() {
-        for (mut rows, mut end) in lists() {
+        for (mut rows, end) in lists() {
+            let mut span = ListSpan::from(end);
             for length in [9, 5, 4, 0] {
-                KEY.truncate(&mut rows, &mut end, length).unwrap();
-                let items = KEY.items(&rows, end, 0, 100, 1_000).unwrap();
+                KEY.truncate(&mut rows, &mut span, length).unwrap();
+                let items = KEY.items(&rows, span, 0, 100, 1_000).unwrap();
                 assert_eq!(items, numbers(0..length));
-                assert_eq!((end.length, end.bytes), (length, items.bytes()));
-                KEY.append(&mut rows, &mut end, numbers(length..20));
-                let items = KEY.items(&rows, end, 0, 100, 1_000).unwrap();
+                assert_eq!((span.length(), span.end.bytes), (length, items.bytes()));
+                KEY.append(&mut rows, &mut span.end, numbers(length..20));
+                let items = KEY.items(&rows, span, 0, 100, 1_000).unwrap();
                 assert_eq!(items, numbers(0..20));
             }
-            KEY.truncate(&mut rows, &mut end, 0).unwrap();
+            KEY.truncate(&mut rows, &mut span, 0).unwrap();
             assert_eq!(rows, MemoryRows::default());
         }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_list_follows_its_model(
+            steps in proptest::collection::vec((0..4_u64, 0..120_u64, 1..5_u64, 0..150_u64), 1..12),
+            (skip, limit) in (0..40_u64, 0..200_u64),
+        ) {
+            let (mut rows, mut span) = (MemoryRows::default(), ListSpan::default());
+            let (mut model, mut next) = (Vec::new(), 0);
+            for (removed, chunks, size, dropped) in steps {
+                model.truncate(model.len().saturating_sub(index(removed)));
+                KEY.truncate(&mut rows, &mut span, model.len() as u64).unwrap();
+                for _ in 0..chunks {
+                    let items = numbers(next..next + size);
+                    next += size;
+                    model.extend(items.json.clone());
+                    KEY.append(&mut rows, &mut span.end, items);
+                }
+                model.drain(..model.len().min(index(dropped)));
+                KEY.drop_first(&mut rows, &mut span, dropped).unwrap();
+
+                let all = KEY.items(&rows, span, 0, u64::MAX, u64::MAX).unwrap();
+                assert_eq!((&all.json, span.length()), (&model, model.len() as u64));
+                assert!(span.end.bytes >= all.bytes() && !span.is_larger_than(all.bytes()));
+                let (from, most) = (index(skip), index(limit));
+                let part = KEY.items(&rows, span, skip, limit, u64::MAX).unwrap();
+                assert!(part.json.iter().eq(model.iter().skip(from).take(most)));
+                let part = KEY.last_items(&rows, span, skip, limit, u64::MAX).unwrap();
+                assert!(part.json.iter().eq(model.iter().rev().skip(from).take(most)));
+                let first = rows.iter().next().map(|(key, _)| key.clone());
+                assert_eq!(first, (!model.is_empty()).then(|| KEY.chunk(span.start.chunk)));
+            }
+        }
+    }
+
+    #[test]
+    fn dropping_writes_little_in_a_list_of_any_length() {
+        let changes = |length: u64, dropped: u64| {
+            let (mut rows, mut span) = (MemoryRows::default(), ListSpan::default());
+            for number in 0..length {
+                KEY.append(&mut rows, &mut span.end, numbers(number..number + 1));
+            }
+            let mut overlay = crate::Overlay::new(&rows);
+            KEY.drop_first(&mut overlay, &mut span, dropped).unwrap();
+            let changes = overlay.into_changes();
+            changes.rows.len() + changes.cleared.len()
+        };
+        assert_eq!([changes(100, 2), changes(10_000, 2)], [2, 2]);
+        assert_eq!([changes(100, 90), changes(10_000, 5_000)], [1, 1]);
     }
 
     #[test]

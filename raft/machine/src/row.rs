@@ -69,6 +69,8 @@ pub enum RowPrefix {
     Lists(String),
     /// The items of one list, by the variable's name.
     List(String, String),
+    /// The chunks of one list whose first items have lower indexes than this.
+    ListBefore(String, String, u64),
 }
 
 impl RowPrefix {
@@ -83,7 +85,9 @@ impl RowPrefix {
             Self::Programs(session_id) => RowKey::Program(session_id.clone(), String::new()),
             Self::Tools(session_id) => RowKey::Tool(session_id.clone(), String::new()),
             Self::Lists(session_id) => RowKey::Chunk(session_id.clone(), String::new(), 0),
-            Self::List(session_id, name) => RowKey::Chunk(session_id.clone(), name.clone(), 0),
+            Self::List(session_id, name) | Self::ListBefore(session_id, name, _) => {
+                RowKey::Chunk(session_id.clone(), name.clone(), 0)
+            }
         }
     }
 
@@ -96,6 +100,9 @@ impl RowPrefix {
             | (Self::Tools(a), RowKey::Tool(b, _))
             | (Self::Lists(a), RowKey::Chunk(b, _, _)) => a == b,
             (Self::List(a, name), RowKey::Chunk(b, key_name, _)) => a == b && name == key_name,
+            (Self::ListBefore(a, name, end), RowKey::Chunk(b, key_name, first)) => {
+                first < end && a == b && name == key_name
+            }
             (Self::RequestEpoch(a, epoch), RowKey::Request(b, key_epoch, _)) => {
                 epoch == key_epoch && a == b
             }
@@ -292,6 +299,11 @@ pub struct VariableRow {
 }
 
 impl VariableRow {
+    /// Position of the event that set the current version.
+    pub fn position(&self) -> u64 {
+        self.chain.first().copied().unwrap_or(0)
+    }
+
     /// Positions of the versions that the next version links to.
     pub fn past_of_next(&self) -> Option<Past> {
         let position = |index: usize| self.chain.get(index).copied().unwrap_or(0);

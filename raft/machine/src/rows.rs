@@ -39,6 +39,10 @@ pub trait RowsMut: Rows {
     fn delete(&mut self, key: RowKey);
     /// Delete all rows with this prefix.
     fn clear(&mut self, prefix: RowPrefix);
+    /// Whether the items of lists get rows. If not, the row of such a variable has only the length of its list.
+    fn keeps_items(&self) -> bool {
+        true
+    }
     /// Store the answer to a request.
     fn keep(&mut self, session_id: &str, epoch: u64, request_id: &str, answer: &Answer) {
         let key = RowKey::Request(session_id.to_owned(), epoch, request_id.to_owned());

@@ -4,9 +4,10 @@ use crate::commands::{Context, DecideError};
 use crate::evolve::{ended_session, evolve};
 use crate::row::outliving_request;
 use crate::rows::RowsExt;
+use crate::version::PERSONAL_IDS_SINCE;
 use crate::{
     Answer, Body, Cause, Command, Event, ID_BYTES_MAX, Kept, Outcome, Payload, Rejection, Rows,
-    RowsError, RowsMut, SessionRow, Stamp,
+    RowsError, RowsMut, SessionRow, Stamp, incomplete,
 };
 
 /// Position of a command in the Raft log.
@@ -25,6 +26,27 @@ pub struct StepResult {
     pub outcome: Outcome,
     /// The events, in order; empty if nothing changed.
     pub events: Vec<Event>,
+    /// Whether the outcome is the stored answer to an earlier request with the same id.
+    pub is_stored: bool,
+}
+
+impl StepResult {
+    fn rejected(rejection: Rejection) -> Self {
+        Self {
+            outcome: Err(rejection),
+            events: Vec::new(),
+            is_stored: false,
+        }
+    }
+
+    /// The events, and the outcome for the node that has proposed the command in this version of the state machine.
+    pub fn into_parts(self, version: u32) -> (Vec<Event>, Outcome) {
+        let outcome = match self.is_stored && version >= PERSONAL_IDS_SINCE {
+            true => self.outcome.map(|answer| Answer::Repeated(answer.into())),
+            false => self.outcome,
+        };
+        (self.events, outcome)
+    }
 }
 
 /// Decide a command and apply its events to the rows. A repeated request changes nothing and gets the first answer. If
@@ -48,22 +70,27 @@ pub fn step<R: RowsMut>(
         origin: &command.origin,
     };
     if let Err(rejection) = check_origin(command) {
-        return Ok(StepResult {
-            outcome: Err(rejection),
-            events: Vec::new(),
-        });
+        return Ok(StepResult::rejected(rejection));
     }
     let session_id = command.body.session_id();
     let session = rows.session(session_id)?;
     let stored_answer = match &command.body {
         // It changes how long the answer is stored, and changes nothing if it is repeated.
         Body::HoldCallKey(_) => None,
-        _ => find_answer(rows, head.answers, session.as_deref(), time_ms, command)?,
+        _ => find_answer(rows, head.answers, session.as_deref(), context, command)?,
     };
     let revision_before = match &session {
         Some(session) => session.revision,
         None if session_id.is_empty() => head.revision,
         None => 0,
+    };
+    let admitted = match &session {
+        Some(session)
+            if stamp.version >= incomplete::SINCE && rows.is_alive(&**session, time_ms)? =>
+        {
+            incomplete::check(incomplete::import_id(session), command)
+        }
+        _ => Ok(()),
     };
     // Without this reference, `evolve` can change the session in place.
     drop(session);
@@ -71,21 +98,19 @@ pub fn step<R: RowsMut>(
         return Ok(StepResult {
             outcome: Ok(answer),
             events: Vec::new(),
+            is_stored: true,
         });
     }
     if command.origin.is_repeat && session_ended_recently(rows, head.answers, command)? {
-        return Ok(StepResult {
-            outcome: Err(Rejection::lost(session_id)),
-            events: Vec::new(),
-        });
+        return Ok(StepResult::rejected(Rejection::lost(session_id)));
+    }
+    if let Err(rejection) = admitted {
+        return Ok(StepResult::rejected(rejection));
     }
     let decision = match command.body.decide(rows, context) {
         Ok(decision) => decision,
         Err(DecideError::Rejected(rejection)) => {
-            return Ok(StepResult {
-                outcome: Err(rejection),
-                events: Vec::new(),
-            });
+            return Ok(StepResult::rejected(rejection));
         }
         Err(DecideError::Rows(error)) => return Err(error),
     };
@@ -123,6 +148,7 @@ pub fn step<R: RowsMut>(
     Ok(StepResult {
         outcome: Ok(decision.answer),
         events,
+        is_stored: false,
     })
 }
 
@@ -170,7 +196,7 @@ fn find_answer<R: Rows>(
     rows: &R,
     cluster_answers: Kept,
     session: Option<&SessionRow>,
-    time_ms: u64,
+    context: Context<'_>,
     command: &Command,
 ) -> Result<Option<Answer>, RowsError> {
     let request_id = &command.origin.request_id;
@@ -178,14 +204,21 @@ fn find_answer<R: Rows>(
         return Ok(None);
     }
     let session_id = command.body.session_id();
-    if command.body.answer_outlives_session() {
-        let request_id = outliving_request(session_id, request_id);
-        return rows.kept_answer("", cluster_answers, &request_id);
-    }
-    match session {
-        Some(session) if rows.is_alive(session, time_ms)? => {
-            rows.kept_answer(session_id, session.answers, request_id)
+    let outlives = command.body.answer_outlives_session();
+    let answers = match session {
+        _ if outlives => cluster_answers,
+        Some(session) if rows.is_alive(session, context.time_ms)? => session.answers,
+        _ => return Ok(None),
+    };
+    let find = |id: &str| match outlives {
+        true => rows.kept_answer("", answers, &outliving_request(session_id, id)),
+        false => rows.kept_answer(session_id, answers, id),
+    };
+    match find(request_id)? {
+        // The request may have run with its personal id, because of an answer that has been deleted since.
+        None if context.version >= PERSONAL_IDS_SINCE && answers.epoch >= 2 => {
+            find(&command.origin.personal_request_id())
         }
-        _ => Ok(None),
+        answer => Ok(answer),
     }
 }

@@ -3,7 +3,7 @@
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
-use crate::{Array, ListEnd, SEALED_EXTRA_BYTES};
+use crate::{Array, ListEnd, ListSpan, SEALED_EXTRA_BYTES};
 
 /// A value, either as a client sent it, or converted to the type of its variable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub enum Value {
     Sealed(Sealed),
     /// A list whose items have rows of their own. Only rows of variables have this value.
     Items(ListEnd),
+    /// The same, after its oldest items were dropped.
+    TrimmedItems(ListSpan),
 }
 
 /// A value that a node encrypted before it proposed it. Only the key reveals its type and content.
@@ -55,17 +57,18 @@ impl Value {
             Self::Null => "null",
             Self::Bytes(_) => "bytes",
             Self::Map(_) => "map",
-            Self::List(_) | Self::Items(_) => "list",
+            Self::List(_) | Self::Items(_) | Self::TrimmedItems(_) => "list",
             Self::Array(_) => "tensor",
             Self::Sealed(_) => "sealed",
         }
     }
 
-    /// Size of the value with all its items, in bytes.
-    pub fn whole_bytes(&self) -> u64 {
+    /// Where the items are, if this is a list whose items have rows of their own.
+    pub fn list_span(&self) -> Option<ListSpan> {
         match self {
-            Self::Items(end) => end.bytes,
-            value => value.size_bytes(),
+            Self::Items(end) => Some((*end).into()),
+            Self::TrimmedItems(span) => Some(*span),
+            _ => None,
         }
     }
 
@@ -76,8 +79,8 @@ impl Value {
             Self::Integer(integer) => integer.bits().div_ceil(8).max(1),
             Self::String(text) | Self::Map(text) | Self::List(text) => text.len() as u64,
             Self::Boolean(_) | Self::Null => 1,
-            // The variable's row has only three numbers.
-            Self::Items(_) => 24,
+            // The variable's row has only a few numbers.
+            Self::Items(_) | Self::TrimmedItems(_) => 24,
             Self::Bytes(bytes) => bytes.len() as u64,
             Self::Array(array) => array.data.len() as u64 + 8 * array.shape.len() as u64,
             Self::Sealed(sealed) => (sealed.data.len() as u64).saturating_sub(SEALED_EXTRA_BYTES),
@@ -100,6 +103,7 @@ impl PartialEq for Value {
             (Self::Array(a), Self::Array(b)) => a == b,
             (Self::Sealed(a), Self::Sealed(b)) => a == b,
             (Self::Items(a), Self::Items(b)) => a == b,
+            (Self::TrimmedItems(a), Self::TrimmedItems(b)) => a == b,
             _ => false,
         }
     }

@@ -25,7 +25,7 @@ macro_rules! for_field {
             Value::Array(array) => array::$function(10, array $(, $buffer)?),
             Value::Sealed(sealed) => encoding::message::$function(11, sealed $(, $buffer)?),
             // Events and requests never have it.
-            Value::Items(_) => encoding::bool::$function(6, &true $(, $buffer)?),
+            Value::Items(_) | Value::TrimmedItems(_) => encoding::bool::$function(6, &true $(, $buffer)?),
         }
     };
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rocksdb::{PrefixRange, Range, ReadOptions, WriteBatch};
+use rocksdb::{Range, ReadOptions, WriteBatch};
 use snakepit_machine::{Changes, RowKey, RowPrefix};
 
 use super::columns;
@@ -89,10 +89,8 @@ fn put_rows(
 }
 
 fn clear(db: &StateDb, batch: &mut WriteBatch, prefix: &RowPrefix) -> io::Result<()> {
-    let (column, start) = keys::row_prefix(prefix)?;
+    let (column, start, end) = keys::row_range(prefix)?;
     let family = db.column(column.family())?;
-    // Only a prefix of the highest bytes has no end, and no id begins with them.
-    let end = keys::prefix_end(&start).unwrap_or_default();
     let sizes = db
         .raw()
         .get_approximate_sizes_cf(family, &[Range::new(&start, &end)]);
@@ -105,7 +103,7 @@ fn clear(db: &StateDb, batch: &mut WriteBatch, prefix: &RowPrefix) -> io::Result
         return Ok(());
     }
     let mut options = ReadOptions::default();
-    options.set_iterate_range(PrefixRange(start.clone()));
+    options.set_iterate_range(start.clone()..end.clone());
     let mut items = db.raw().raw_iterator_cf_opt(family, options);
     items.seek(&start);
     let mut count = 0;

@@ -13,6 +13,7 @@ mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
 pub(crate) mod history;
+mod lists;
 pub(crate) mod past;
 mod rows;
 mod scrub;
@@ -43,6 +44,7 @@ use crate::traits::StateStorage;
 
 pub use self::archive::{ArchivedSegment, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
+pub use self::lists::ListCursor;
 pub use self::past::PastSession;
 pub use self::rows::{CachedRows, LatestRows};
 pub use self::scrub::EventCheck;

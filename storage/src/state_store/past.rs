@@ -3,7 +3,10 @@
 use std::io;
 
 use rocksdb::{Direction, ErrorKind, IteratorMode, PrefixRange, ReadOptions, ReadTier, WriteBatch};
-use snakepit_machine::{Answer, Event, MemoryRows, RowKey, RowPrefix, RowsExt as _, RowsMut as _};
+use snakepit_machine::{
+    Answer, Event, MemoryRows, Row, RowKey, RowPrefix, Rows, RowsError, RowsExt as _, RowsMut,
+    TRIMS_SINCE,
+};
 
 use super::db::StateDb;
 use super::{StateStore, columns, events};
@@ -29,7 +32,8 @@ const READ_EVENTS: usize = 1_024;
 /// The rows of a session after one of its events.
 #[derive(Clone, Debug, Default)]
 pub struct PastSession {
-    /// Its rows, without stored answers. If the session did not exist, there is no session row.
+    /// Its rows, without the items of lists, whose rows have only a valid length. [`StateStore::list_items_back`] reads the
+    /// items. If the session did not exist, there is no session row.
     pub rows: MemoryRows,
     /// Position of its last event at that time; 0 if there is none.
     pub position: u64,
@@ -39,10 +43,37 @@ pub struct PastSession {
 
 impl PastSession {
     fn apply(&mut self, event: &Event) -> io::Result<()> {
-        snakepit_machine::replay(&mut self.rows, event).map_err(rows_error)?;
+        snakepit_machine::replay(&mut WithoutItems(&mut self.rows), event).map_err(rows_error)?;
         self.position = event.position;
         self.time_ms = event.time_ms;
         Ok(())
+    }
+}
+
+/// Rows in which lists have no items, because lists have no limit in bytes.
+struct WithoutItems<'a>(&'a mut MemoryRows);
+
+impl Rows for WithoutItems<'_> {
+    fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
+        self.0.get(key)
+    }
+}
+
+impl RowsMut for WithoutItems<'_> {
+    fn put(&mut self, key: RowKey, row: Row) {
+        self.0.put(key, row);
+    }
+
+    fn delete(&mut self, key: RowKey) {
+        self.0.delete(key);
+    }
+
+    fn clear(&mut self, prefix: RowPrefix) {
+        self.0.clear(prefix);
+    }
+
+    fn keeps_items(&self) -> bool {
+        false
     }
 }
 
@@ -126,7 +157,7 @@ pub(crate) fn continues(earlier: &Event, event: &Event) -> bool {
         && (earlier.raft_index, &earlier.cause) == (event.raft_index, &event.cause)
 }
 
-fn decode(stored: &StoredEvent) -> io::Result<Event> {
+pub(super) fn decode(stored: &StoredEvent) -> io::Result<Event> {
     snakepit_proto::events::decode(&stored.bytes)
         .map_err(|error| damaged(format_args!("event {}: {error}", stored.position)))
 }
@@ -147,9 +178,10 @@ fn nearest_point(db: &StateDb, session_id: &str, position: u64) -> io::Result<Pa
         ..Default::default()
     };
     for (column, key, value) in session_point::decode(&value)? {
-        session
-            .rows
-            .put(keys::decode_row_key(column, key)?, codec::decode(value)?);
+        let key = keys::decode_row_key(column, key)?;
+        if !matches!(key, RowKey::Chunk(..)) {
+            session.rows.put(key, codec::decode(value)?);
+        }
     }
     session.time_ms = session.rows.head().map_err(rows_error)?.time_ms;
     Ok(session)
@@ -162,6 +194,8 @@ pub(super) struct PendingPoint {
     /// Position of the session's last event.
     position: u64,
     bytes_max: u64,
+    /// Whether it contains the items of lists. Earlier releases need them, and can get the point in a snapshot.
+    has_items: bool,
 }
 
 pub(super) fn pending_points(effects: &Effects) -> Vec<PendingPoint> {
@@ -179,6 +213,7 @@ pub(super) fn pending_points(effects: &Effects) -> Vec<PendingPoint> {
             session_id: event.session_id.clone(),
             position,
             bytes_max: point_bytes_max(event.revision),
+            has_items: effects.applied.machine_version < TRIMS_SINCE,
         });
     }
     points
@@ -200,7 +235,7 @@ impl PendingPoint {
             true => ReadTier::All,
             false => ReadTier::BlockCache,
         };
-        let point = match encode_point(db, &self.session_id, self.bytes_max, tier) {
+        let point = match encode_point(db, self, tier) {
             Ok(Some(point)) => point,
             Ok(None) => return Ok(true),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -215,12 +250,8 @@ impl PendingPoint {
 
 /// Encode the rows of a session. Returns `None` if they exceed `bytes_max` or the session does not exist. Fails with
 /// `WouldBlock` if a row is not in `tier`.
-fn encode_point(
-    db: &StateDb,
-    session_id: &str,
-    bytes_max: u64,
-    tier: ReadTier,
-) -> io::Result<Option<Vec<u8>>> {
+fn encode_point(db: &StateDb, point: &PendingPoint, tier: ReadTier) -> io::Result<Option<Vec<u8>>> {
+    let (session_id, bytes_max) = (point.session_id.as_str(), point.bytes_max);
     let read_error = |error: rocksdb::Error| match error.kind() {
         ErrorKind::Incomplete => io::ErrorKind::WouldBlock.into(),
         _ => rocksdb_error("read rows")(error),
@@ -246,12 +277,13 @@ fn encode_point(
     if !push_row(RowColumn::Sessions, &RowKey::Session(session_id.into()))? {
         return Ok(None);
     }
-    for prefix in [
+    let prefixes = [
         RowPrefix::Variables(session_id.into()),
         RowPrefix::Programs(session_id.into()),
         RowPrefix::Tools(session_id.into()),
-        RowPrefix::Lists(session_id.into()),
-    ] {
+    ];
+    let lists = point.has_items.then(|| RowPrefix::Lists(session_id.into()));
+    for prefix in prefixes.into_iter().chain(lists) {
         let (column, start) = keys::row_prefix(&prefix)?;
         let mut options = options();
         options.set_iterate_range(PrefixRange(start.clone()));

@@ -49,20 +49,68 @@ impl<'a> StateView<'a> {
     /// They begin after `after_id`, or with the first one if it is empty.
     pub fn find_sessions<'b>(
         &'b self,
-        pattern: &'b str,
+        pattern: &str,
         after_id: &str,
-    ) -> io::Result<impl Iterator<Item = io::Result<SessionRow>> + 'b> {
-        let prefix = pattern.split(['*', '?']).next().unwrap_or_default();
+    ) -> io::Result<impl Iterator<Item = io::Result<SessionRow>> + use<'a, 'b>> {
+        let all = (RowColumn::Sessions, Vec::new());
+        self.find(all, pattern, after_id, |row| match row {
+            Row::Session(session) => Some(Arc::unwrap_or_clone(session)),
+            _ => None,
+        })
+    }
+
+    /// Like [`Self::find_sessions`], for the variables of a session and their names.
+    pub fn find_variables<'b>(
+        &'b self,
+        session_id: &str,
+        pattern: &str,
+        after_name: &str,
+    ) -> io::Result<impl Iterator<Item = io::Result<VariableRow>> + use<'a, 'b>> {
+        let prefix = keys::row_prefix(&RowPrefix::Variables(session_id.into()))?;
+        self.find(prefix, pattern, after_name, |row| match row {
+            Row::Variable(variable) => Some(Arc::unwrap_or_clone(variable)),
+            _ => None,
+        })
+    }
+
+    /// Like [`Self::find_sessions`], for the programs of a session. An empty session id selects global programs.
+    pub fn find_programs<'b>(
+        &'b self,
+        session_id: &str,
+        pattern: &str,
+        after_id: &str,
+    ) -> io::Result<impl Iterator<Item = io::Result<ProgramRow>> + use<'a, 'b>> {
+        let prefix = keys::row_prefix(&RowPrefix::Programs(session_id.into()))?;
+        self.find(prefix, pattern, after_id, |row| match row {
+            Row::Program(program) => Some(Arc::unwrap_or_clone(program)),
+            _ => None,
+        })
+    }
+
+    /// The rows whose keys consist of `prefix` and a name that matches, one at a time. `content` returns `None` if a row
+    /// has the wrong type.
+    fn find<'b, T>(
+        &'b self,
+        (column, prefix): (RowColumn, Vec<u8>),
+        pattern: &str,
+        after: &str,
+        content: fn(Row) -> Option<T>,
+    ) -> io::Result<impl Iterator<Item = io::Result<T>> + use<'a, 'b, T>> {
+        let pattern = glob::shortened(pattern);
+        let fixed = pattern.split(['*', '?']).next().unwrap_or_default();
+        let key_of = |name: &str| [&prefix[..], name.as_bytes()].concat();
         let mut options = ReadOptions::default();
-        options.set_iterate_range(PrefixRange(prefix));
-        let family = self.db.column(RowColumn::Sessions.family())?;
+        options.set_iterate_range(PrefixRange(key_of(fixed)));
+        let family = self.db.column(column.family())?;
         let mut items = self.snapshot.raw_iterator_cf_opt(family, options);
-        // The first possible key after this id.
-        items.seek(prefix.max(format!("{after_id}\0").as_str()));
+        // The first possible key after this name.
+        items.seek(key_of(fixed.max(format!("{after}\0").as_str())));
         Ok(std::iter::from_fn(move || {
-            // The key is the id, so other sessions are skipped without reading their rows.
-            let is_other =
-                |key: &[u8]| str::from_utf8(key).is_ok_and(|id| !glob::matches(pattern, id));
+            // The key has the name, so other rows are skipped without decoding them.
+            let is_other = |key: &[u8]| {
+                str::from_utf8(&key[prefix.len()..])
+                    .is_ok_and(|name| !glob::matches(&pattern, name))
+            };
             while items.key().is_some_and(is_other) {
                 items.next();
             }
@@ -70,43 +118,16 @@ impl<'a> StateView<'a> {
                 let error = items.status().err();
                 return error.map(|error| Err(rocksdb_error("read rows")(error)));
             };
-            let session = match codec::decode(value) {
-                Ok(Row::Session(session)) => Ok(Arc::unwrap_or_clone(session)),
-                Ok(_) => Err(damaged("a row of a session has the wrong type")),
+            let row = match codec::decode(value).map(content) {
+                Ok(Some(row)) => Ok(row),
+                Ok(None) => Err(damaged(format_args!(
+                    "a row in {column:?} has the wrong type"
+                ))),
                 Err(error) => Err(error.into()),
             };
             items.next();
-            Some(session)
+            Some(row)
         }))
-    }
-
-    /// Variables of a session in the order of their names, beginning after `after_name`.
-    pub fn list_variables(
-        &self,
-        session_id: &str,
-        after_name: Option<&str>,
-        limit: usize,
-    ) -> io::Result<Vec<VariableRow>> {
-        let prefix = keys::row_prefix(&RowPrefix::Variables(session_id.into()))?;
-        self.list(prefix, after_name, limit, |row| match row {
-            Row::Variable(variable) => Some(Arc::unwrap_or_clone(variable)),
-            _ => None,
-        })
-    }
-
-    /// Programs of a session in the order of their ids, beginning after `after_id`. An empty session id selects
-    /// global programs, including those whose deadline has passed.
-    pub fn list_programs(
-        &self,
-        session_id: &str,
-        after_id: Option<&str>,
-        limit: usize,
-    ) -> io::Result<Vec<ProgramRow>> {
-        let prefix = keys::row_prefix(&RowPrefix::Programs(session_id.into()))?;
-        self.list(prefix, after_id, limit, |row| match row {
-            Row::Program(program) => Some(Arc::unwrap_or_clone(program)),
-            _ => None,
-        })
     }
 
     /// Tools of a session in the order of their names.

@@ -54,7 +54,12 @@ fn large_values_are_deleted_without_reading_them() {
         "{read_bytes} bytes were read"
     );
 
-    let variables = |session: &str| state.with_view(|view| view.list_variables(session, None, 10));
+    let variables = |session: &str| {
+        state.with_view(|view| {
+            view.find_variables(session, "*", "")?
+                .collect::<Result<Vec<_>, _>>()
+        })
+    };
     for number in 0..SESSIONS {
         let expected = if number == 7 { 2 } else { 0 };
         assert_eq!(variables(&format!("s{number:02}")).unwrap().len(), expected);

@@ -131,11 +131,11 @@ fn lists_and_deadlines() {
     assert_eq!(ids("b", "b"), [""; 0]);
     assert_eq!(ids("a*", "c"), [""; 0]);
     let names = |session: &str, after: Option<&str>| -> Vec<_> {
-        let variables = state.with_view(|view| view.list_variables(session, after, 10).unwrap());
-        variables
-            .into_iter()
-            .map(|variable| variable.name)
-            .collect()
+        state.with_view(|view| {
+            let variables = view.find_variables(session, "*", after.unwrap_or_default());
+            let variables = variables.unwrap();
+            variables.map(|variable| variable.unwrap().name).collect()
+        })
     };
     assert_eq!(names("a", None), ["x", "y"]);
     assert_eq!(names("a", Some("x")), ["y"]);
@@ -362,7 +362,10 @@ fn change_list(session: &str, name: &str, remove_last: u64, added: usize) -> Bod
         session_id: session.into(),
         changes: vec![VariableChange {
             name: format!("list-{name}"),
-            action: ChangeAction::List(list),
+            action: match remove_last {
+                1 => ChangeAction::TrimmedList { list, keep_last: 3 },
+                _ => ChangeAction::List(list),
+            },
             rules_position: 0,
             written_at: String::new(),
         }],

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
-use snakepit_machine::{MemoryRows, Row, RowKey, Value};
+use snakepit_machine::{ListItems, ListKey, ListSpan, MemoryRows, Row, RowKey, Value, VariableRow};
 use snakepit_proto::values;
+use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{Replay, StateStore};
 
 use super::moment::MomentArg;
@@ -195,7 +196,7 @@ async fn replay_until(source: &Source, moment: Moment) -> Result<State> {
             .feed(&for_replay(stored)?)
             .map_err(CliError::failed)?;
     }
-    Ok(state_from_rows(&replay.rows().without_answers()))
+    state_from_rows(&replay.rows().without_answers()).map_err(CliError::failed)
 }
 
 /// A session of a stopped node; empty if it did not exist.
@@ -205,7 +206,13 @@ fn stored_session(store: &StateStore, session: &str, moment: Moment) -> std::io:
         Moment::Position(position) => position,
         Moment::Now => u64::MAX,
     };
-    Ok(state_from_rows(&store.session_at(session, position)?.rows))
+    state_with_items(
+        &store.session_at(session, position)?.rows,
+        |_, row, span| {
+            let end = ListCursor::at_end(row.position(), span.length());
+            Ok(store.list_items(end, u64::MAX)?.unwrap_or_default())
+        },
+    )
 }
 
 /// A session of a running cluster; empty if it did not exist.
@@ -222,7 +229,8 @@ fn exported(export: &SessionExport) -> Result<State> {
     let mut state = State::from([((session.clone(), None), json!({}))]);
     for variable in &export.variables {
         let value = variable.value.clone().unwrap_or_default();
-        let value = values::decode(&value, &variable.binary_value).map_err(CliError::failed)?;
+        let value =
+            values::decode_exported(&value, &variable.binary_value).map_err(CliError::failed)?;
         let version = u64::try_from(variable.version).unwrap_or(0);
         let item = variable_item(&variable.r#type, version, &value);
         state.insert((session.clone(), Some(variable.name.clone())), item);
@@ -230,16 +238,46 @@ fn exported(export: &SessionExport) -> Result<State> {
     Ok(state)
 }
 
-fn state_from_rows(rows: &MemoryRows) -> State {
-    let items = rows.iter().filter_map(|(key, row)| match (key, row) {
-        (_, Row::Session(session)) => Some(((session.id.clone(), None), json!({}))),
-        (RowKey::Variable(session, name), Row::Variable(row)) => Some((
-            (session.clone(), Some(name.clone())),
-            variable_item(&row.type_name, row.version, &row.value),
-        )),
-        _ => None,
-    });
-    items.collect()
+/// The state in rows that include the items of lists.
+fn state_from_rows(rows: &MemoryRows) -> std::io::Result<State> {
+    state_with_items(rows, |session_id, row, span| {
+        let key = ListKey {
+            session_id,
+            name: &row.name,
+        };
+        key.items(rows, span, 0, u64::MAX, u64::MAX)
+            .map_err(std::io::Error::other)
+    })
+}
+
+fn state_with_items(
+    rows: &MemoryRows,
+    read_items: impl Fn(&str, &VariableRow, ListSpan) -> std::io::Result<ListItems>,
+) -> std::io::Result<State> {
+    let mut state = State::new();
+    for (key, row) in rows.iter() {
+        match (key, row) {
+            (_, Row::Session(session)) => drop(state.insert((session.id.clone(), None), json!({}))),
+            (RowKey::Variable(session, name), Row::Variable(row)) => {
+                let items = row
+                    .value
+                    .list_span()
+                    .map(|span| read_items(session, row, span))
+                    .transpose()?;
+                // Of an encrypted list, only the length is known.
+                let items = items.filter(|items| items.sealed.is_empty());
+                let list = items.map(|items| Value::List(format!("[{}]", items.json.join(","))));
+                let item = variable_item(
+                    &row.type_name,
+                    row.version,
+                    list.as_ref().unwrap_or(&row.value),
+                );
+                state.insert((session.clone(), Some(name.clone())), item);
+            }
+            _ => {}
+        }
+    }
+    Ok(state)
 }
 
 fn variable_item(type_name: &str, version: u64, value: &Value) -> Json {
@@ -306,7 +344,7 @@ mod tests {
             };
             replay(&mut rows, &event).unwrap();
         }
-        state_from_rows(&rows)
+        state_from_rows(&rows).unwrap()
     }
 
     #[test]

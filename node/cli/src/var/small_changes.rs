@@ -24,8 +24,15 @@ pub(crate) struct Append {
     /// Name of the variable
     name: String,
     /// Items as JSON; anything else is text; - for standard input
-    #[arg(required = true, allow_negative_numbers = true, value_name = "ITEM")]
+    #[arg(
+        required_unless_present = "keep_last",
+        allow_negative_numbers = true,
+        value_name = "ITEM"
+    )]
     items: Vec<String>,
+    /// Then drop the oldest items, so that at most this many stay
+    #[arg(long, value_name = "COUNT")]
+    keep_last: Option<u64>,
     #[command(flatten)]
     options: Options,
 }
@@ -56,13 +63,18 @@ pub(super) async fn append(context: &Context, args: &Append) -> Result {
     let items = items.map(|item| Ok(value(&files::argument(item)?, None)));
     let change_of_list = ListChange {
         items: items.collect::<Result<_>>()?,
+        keep_last: args.keep_last,
         ..ListChange::default()
     };
     let commit = Commit::default().change_list(name, change_of_list);
     let changed = change(context, &args.options, name, commit).await?;
     let (version, length) = (changed.version, changed.length);
+    let state = match version {
+        0 => "has not changed".to_owned(),
+        _ => format!("is at version {version}"),
+    };
     context.done(
-        &format!("{name} is at version {version}; number of items: {length}"),
+        &format!("{name} {state}; number of items: {length}"),
         &json!({ "name": name, "version": version, "length": length }),
     )
 }

@@ -107,17 +107,47 @@ pub(super) async fn import(
     id: &str,
     export: SessionExport,
 ) -> Result<Indexed<ImportSessionResponse>> {
-    if export.encoded_len() <= WHOLE_BYTES_MAX {
-        return client.import_part(id, export).await;
+    let first = match export.encoded_len() <= WHOLE_BYTES_MAX {
+        true => client.import_part(id, export.clone(), 0).await,
+        false => import_parts(client, id, split(export.clone(), PART_BYTES_MAX)).await,
+    };
+    let Some(limit) = first.as_ref().err().and_then(message_limit) else {
+        return first;
+    };
+    let mut client = client.clone();
+    if !client.request_id.is_empty() {
+        client.request_id.push_str("/smaller");
     }
+    match split(export, limit / 2) {
+        parts if parts.len() > 1 => import_parts(&client, id, parts).await,
+        _ => first,
+    }
+}
+
+/// The maximum size of a message, if a node has refused a larger one. The gRPC library names it only in its text.
+fn message_limit(error: &ClientError) -> Option<usize> {
+    let text = error.to_string();
+    let (_, rest) = text
+        .split_once("message length too large")?
+        .1
+        .split_once("the limit is: ")?;
+    rest.split(' ').next()?.parse().ok()
+}
+
+async fn import_parts(
+    client: &Client,
+    id: &str,
+    parts: Vec<SessionExport>,
+) -> Result<Indexed<ImportSessionResponse>> {
     let mut imported: Option<Indexed<ImportSessionResponse>> = None;
-    for part in split(export, PART_BYTES_MAX) {
+    for part in parts {
         let mut sender = client.clone();
         if part.part > 0 && !client.request_id.is_empty() {
             // With the id of the first part, a node would take it for a repeated request.
             sender.request_id = format!("{}/part-{}", client.request_id, part.part);
         }
-        let next = sender.import_part(id, part).await;
+        let import_id = imported.as_ref().map_or(0, |earlier| earlier.import_id);
+        let next = sender.import_part(id, part, import_id).await;
         imported = Some(match (imported, next) {
             (None, first) => first?,
             (Some(earlier), Ok(mut next)) => {
@@ -125,6 +155,8 @@ pub(super) async fn import(
                 next.value.programs += earlier.programs;
                 next
             }
+            // The session belongs to another import now.
+            (Some(_), Err(error @ ClientError::AlreadyExists(_))) => return Err(error),
             (Some(earlier), Err(error)) => {
                 let client = client.clone().with_request_id("");
                 let _ = client.end_session(&earlier.session_id, true).await;

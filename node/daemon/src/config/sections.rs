@@ -146,7 +146,7 @@ settings_struct! {
         /// Maximum size of one value, in bytes.
         value_bytes_max: u64 = 4 * MIB, KIB..=32 * MIB;
         /// Maximum number of variables in one batch.
-        batch_variables_max: u64 = 2_000, 1..=1_000_000;
+        batch_variables_max: u64 = 10_000, 1..=1_000_000;
         /// Maximum size of all changes of one request, in bytes: values, metadata and constraints, plus 1 KiB for each
         /// variable, program and dependency.
         change_bytes_max: u64 = 6 * MIB, MIB..=GIB;

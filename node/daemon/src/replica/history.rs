@@ -1,15 +1,14 @@
 //! Reads earlier versions of a variable from the event log. Each event of a variable links to events before it.
 
 use std::io;
-use std::sync::Arc;
 
-use snakepit_machine::{Event, ListItems, Past, Payload, RowsExt as _, Value, VariableRow, stored};
+use snakepit_machine::{Event, ListItems, Past, Payload, Value, VariableRow, stored};
 use snakepit_storage::StateStore;
+use snakepit_storage::state_store::ListCursor;
 
-use crate::convert::{self, Shown, ViewContext};
+use super::last_rules::Earlier;
 use crate::failure::{Failure, invalid_data};
-use crate::keys::Decryptor;
-use crate::lists;
+use crate::readable::{Readable, Shown};
 
 /// A version of a variable, with the event that created it.
 pub(crate) struct Version {
@@ -18,6 +17,10 @@ pub(crate) struct Version {
     pub number: u64,
     /// Positions of earlier versions.
     past: Past,
+    /// The variable's id.
+    pub id: String,
+    /// Its access rules at that time.
+    pub access_json: String,
     /// The variable's name.
     pub name: String,
     /// Its type.
@@ -29,102 +32,104 @@ pub(crate) struct Version {
 impl Version {
     /// Read the version from the event at a position.
     pub fn read(state: &StateStore, position: u64) -> io::Result<Self> {
-        let mut event = event_at(state, position)?;
-        macro_rules! fields {
-            ($body:expr) => {
-                (
-                    $body.version,
-                    $body.past.unwrap_or_default(),
-                    $body.name.clone(),
-                    $body.r#type.clone(),
-                    $body.value.take().unwrap_or_default(),
-                )
-            };
-        }
-        let (number, past, name, type_name, value) = match &mut event.payload {
-            Payload::VariableRegistered(body) => fields!(body),
-            Payload::VariableSet(body) => fields!(body),
-            Payload::VariableRolledBack(body) => fields!(body),
-            Payload::ListChanged(body) => (
-                body.version,
-                body.past.unwrap_or_default(),
-                body.name.clone(),
-                body.r#type.clone(),
-                Value::Null,
-            ),
-            other => {
-                return Err(invalid_data(format!(
-                    "event {position} is {}, not a version of a variable",
-                    other.name()
-                )));
-            }
-        };
-        Ok(Self {
-            event,
-            number,
-            past,
-            name,
-            type_name,
-            value,
+        let event = event_at(state, position)?;
+        let kind = event.payload.name();
+        Self::of(event).ok_or_else(|| {
+            invalid_data(format!(
+                "event {position} is {kind}, not a version of a variable"
+            ))
         })
     }
 
-    /// The variable's value in this version, as clients receive it. After a change of the end of a list, only the new
-    /// items.
-    pub fn encode_value(&self, view: &ViewContext) -> Result<Shown, Failure> {
-        let session_id = &self.event.session_id;
-        let items = match &self.event.payload {
-            Payload::ListChanged(body) => Some(new_items(&view.decryptor, session_id, body)?),
-            _ => None,
-        };
-        self.encode(items.as_ref().unwrap_or(&self.value), view)
+    /// The version that an event has made, if any.
+    pub fn of(mut event: Event) -> Option<Self> {
+        macro_rules! version {
+            ($body:expr, $value:expr) => {
+                Self {
+                    number: $body.version,
+                    past: $body.past.unwrap_or_default(),
+                    id: $body.id.clone(),
+                    access_json: $body.access_json.clone(),
+                    name: $body.name.clone(),
+                    type_name: $body.r#type.clone(),
+                    value: $value.unwrap_or_default(),
+                    event,
+                }
+            };
+        }
+        Some(match &mut event.payload {
+            Payload::VariableRegistered(body) => version!(body, body.value.take()),
+            Payload::VariableSet(body) => version!(body, body.value.take()),
+            Payload::VariableRolledBack(body) => version!(body, body.value.take()),
+            Payload::ListChanged(body) => version!(body, None::<Value>),
+            _ => return None,
+        })
     }
 
-    /// The variable's whole value in this version, as clients receive it.
+    /// The variable in this version.
+    pub fn variable(&self) -> Earlier<'_> {
+        Earlier {
+            id: &self.id,
+            name: &self.name,
+            rules: &self.access_json,
+            position: self.event.position,
+        }
+    }
+
+    /// The end of the list, if this version is a change of a list.
+    pub fn list_end(&self) -> Option<ListCursor> {
+        match &self.event.payload {
+            Payload::ListChanged(body) => {
+                Some(ListCursor::at_end(self.event.position, body.length))
+            }
+            _ => None,
+        }
+    }
+
+    /// The variable's value in this version, as clients receive it. After a change of a list, only the new items.
+    pub fn encode_value(&self, readable: Readable<'_>) -> Result<Shown, Failure> {
+        readable.note_shown(self.number);
+        match &self.event.payload {
+            Payload::ListChanged(body) => {
+                readable.value(&readable.list(new_items(body))?, &self.type_name)
+            }
+            _ => readable.value(&self.value, &self.type_name),
+        }
+    }
+
+    /// The variable's whole value in this version, as clients receive it. `None` for a list that is too long for that.
     pub fn encode_whole_value(
         &self,
         state: &StateStore,
-        view: &ViewContext,
-    ) -> Result<Shown, Failure> {
-        self.encode(&self.whole_value(state, view)?, view)
+        readable: Readable<'_>,
+    ) -> Result<Option<Shown>, Failure> {
+        let Some(end) = self.list_end() else {
+            return self.encode_value(readable).map(Some);
+        };
+        let Some(items) = state.list_items(end, readable.view().value_bytes_max)? else {
+            return Ok(None);
+        };
+        readable.note_shown(self.number);
+        readable
+            .value(&readable.list(items)?, &self.type_name)
+            .map(Some)
     }
 
-    fn encode(&self, value: &Value, view: &ViewContext) -> Result<Shown, Failure> {
-        let session_id = &self.event.session_id;
-        view.note_shown(session_id, &self.name, self.number);
-        convert::value(session_id, &self.name, value, &self.type_name, view)
-    }
-
-    /// The variable's whole value in this version, not encrypted. For a list whose end was changed, this restores the
-    /// session of that moment.
-    pub fn whole_value(&self, state: &StateStore, view: &ViewContext) -> Result<Value, Failure> {
-        let (session_id, name) = (&self.event.session_id, &self.name);
-        if !matches!(self.event.payload, Payload::ListChanged(_)) {
-            return Ok(self.value.clone());
-        }
-        let past = state.session_at(session_id, self.event.position)?.rows;
-        let row = past.variable_named(session_id, name)?;
-        let mut row = row
-            .filter(|row| row.version == self.number)
-            .map(Arc::unwrap_or_clone)
-            .ok_or_else(|| invalid_data(format!("version {} of {name} is missing", self.number)))?;
-        lists::load(&past, session_id, &mut row, view)?;
-        Ok(row.value)
+    /// The version before this one, if there is one.
+    pub fn previous(&self, state: &StateStore) -> io::Result<Option<Self>> {
+        let position = self.past.previous;
+        (position > 0)
+            .then(|| Self::read(state, position))
+            .transpose()
     }
 }
 
-/// The items that a change has added to a list, as a list.
-pub(crate) fn new_items(
-    decryptor: &Decryptor,
-    session_id: &str,
-    change: &stored::ListChanged,
-) -> Result<Value, Failure> {
-    let items = ListItems {
+/// The items that a change has added to a list.
+pub(crate) fn new_items(change: &stored::ListChanged) -> ListItems {
+    ListItems {
         json: change.items_json.clone(),
         sealed: change.items_sealed.clone(),
-    };
-    let items = lists::open(decryptor, session_id, &change.name, items)?;
-    Ok(Value::List(lists::join(&items)))
+    }
 }
 
 /// Read the event at a position of the log.
@@ -160,31 +165,6 @@ pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Re
                 row.name
             )));
         }
-    }
-}
-
-/// Versions up to `from`, the newest first: at most `limit` versions, and values of about `bytes_max` bytes.
-pub(crate) fn list_versions(
-    state: &StateStore,
-    row: &VariableRow,
-    from: u64,
-    limit: usize,
-    bytes_max: u64,
-) -> io::Result<Vec<Version>> {
-    let mut versions = Vec::new();
-    if from == 0 || limit == 0 {
-        return Ok(versions);
-    }
-    let mut bytes = 0;
-    let mut next = find(state, row, from.min(row.version))?;
-    loop {
-        let past = next.past;
-        bytes += next.value.size_bytes() + 64;
-        versions.push(next);
-        if past.previous == 0 || versions.len() == limit || bytes >= bytes_max {
-            return Ok(versions);
-        }
-        next = Version::read(state, past.previous)?;
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `options` | reads the headers from which the context is made |
 //! | `principal` | who sent a request, for the event log |
 //! | `prepare` | checks commands before they are proposed |
+//! | `repeats` | whose the stored answer to a repeated request is |
 //! | `commits` | proposes several changes in one step |
 //! | `sealing` | encrypts and decrypts the values of sealed sessions |
 //! | `subjects` | manages the keys of sealed sessions |
@@ -19,6 +20,7 @@
 //! | `status` | the gRPC status of a failed request |
 //! | `touches` | extends the life of sessions that are read |
 //! | `history` | reads earlier versions of variables |
+//! | `last_rules` | the access rules of variables that no longer exist |
 //! | `archive` | moves old events to segment files |
 //! | `backup` | records backups, and knows the last one |
 //! | `integrity` | compares this copy with those of other nodes |
@@ -33,10 +35,12 @@ mod expired;
 pub(crate) mod history;
 pub mod integrity;
 mod key_sync;
+pub(crate) mod last_rules;
 mod monitor;
 mod options;
 mod prepare;
 mod principal;
+mod repeats;
 mod request;
 mod sealing;
 mod status;
@@ -45,12 +49,13 @@ mod touches;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_machine::{
-    Answer, Body, Command, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
+    Answer, Body, Command, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow, incomplete,
 };
 use snakepit_raft::{Barrier, Consistency, Group, ReadError};
 use snakepit_storage::StateStore;
@@ -103,6 +108,8 @@ pub struct Replica {
     unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
     /// Start of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
+    /// The highest log index of a write to a sealed session through this node.
+    last_sealed_write: AtomicU64,
 }
 
 /// What a node has on disk, except the Raft log.
@@ -144,6 +151,7 @@ impl Replica {
             touches: touches::Touches::default(),
             unused_keys: Mutex::default(),
             confirmed_read: Mutex::default(),
+            last_sealed_write: AtomicU64::new(0),
             completeness: Mutex::default(),
         });
         // Nothing is checked yet, and the leader must not assume otherwise.
@@ -177,11 +185,31 @@ impl Replica {
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
         record_session(&session_id);
+        let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
         let mut command = Command { origin, body };
-        let copy = prepare::copy_for_retry(&command);
+        let mut copy = prepare::copy_for_retry(&command, has_callers_id);
+        // The copy has the origin of nearly all commands.
+        let origin = (has_callers_id && copy.is_none()).then(|| command.origin.clone());
+        let mut is_personal = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
             let proposed = self.group.propose(prepared, context.deadline).await?;
+            if let (true, Ok(answer)) = (proposed.is_stored && has_callers_id, &proposed.outcome)
+                && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
+                && !Box::pin(self.is_own_answer(
+                    context,
+                    &session_id,
+                    origin,
+                    (proposed.index, answer),
+                ))
+                .await?
+            {
+                let copy = copy.as_mut().filter(|_| !is_personal);
+                let copy = copy.ok_or_else(repeats::id_of_another)?;
+                copy.origin.request_id = copy.origin.personal_request_id();
+                (command, is_personal) = (copy.clone(), true);
+                continue;
+            }
             match (&proposed.outcome, &copy) {
                 // This node checked the command by old rules of a variable. Apply the change of the rules, then try again.
                 (Err(rejection), Some(copy)) if rejection.kind == RejectionKind::Outdated => {
@@ -191,6 +219,10 @@ impl Replica {
                 _ => break proposed,
             }
         };
+        if is_sealed(&session_id) {
+            self.last_sealed_write
+                .fetch_max(proposed.index, Ordering::Relaxed);
+        }
         let config = || self.state.session_config(&session_id).ok().flatten();
         let mut session_config = config();
         if session_config.is_none() && !session_id.is_empty() && proposed.outcome.is_ok() {
@@ -220,8 +252,11 @@ impl Replica {
         let read = self.read_rows(context, session_id, move |rows, session, _| {
             Ok(rows.kept_answer(&id, session.answers, &origin.request_id)?)
         });
-        let (index, answer) = read.await?;
-        Ok(answer.map(|answer| (index, answer)))
+        let (index, Some(answer)) = read.await? else {
+            return Ok(None);
+        };
+        let is_own = self.is_own_answer(context, session_id, &context.origin, (index, &answer));
+        Ok(is_own.await?.then_some((index, answer)))
     }
 
     /// Refuse requests while this node has no data of a cluster. Otherwise, it would answer that nothing exists.
@@ -378,7 +413,9 @@ impl Replica {
 
     fn record_use(&self, context: &RequestContext, session: &SessionRow, now_ms: u64) {
         log_request(context, session, None);
-        self.touch_in_background(session, now_ms);
+        if context.is_use {
+            self.touch_in_background(session, now_ms);
+        }
     }
 }
 
@@ -405,7 +442,7 @@ fn log_request(context: &RequestContext, session: &SessionRow, rejection: Option
     }
 }
 
-/// Read from a session. Fails if it does not exist.
+/// Read from a session. Fails if it does not exist, or if its import is not complete.
 fn read_live_session<T>(
     rows: &dyn Rows,
     session_id: &str,
@@ -414,6 +451,9 @@ fn read_live_session<T>(
 ) -> Result<(Arc<SessionRow>, T), Failure> {
     match rows.session(session_id)? {
         Some(session) if rows.is_alive(&*session, view.now_ms)? => {
+            if incomplete::import_id(&session).is_some() {
+                return Err(incomplete::refusal(session_id).into());
+            }
             let result = read(&session)?;
             Ok((session, result))
         }

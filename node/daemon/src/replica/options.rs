@@ -75,6 +75,10 @@ pub(crate) struct RequestOptions {
     pub user: Option<Arc<VerifiedUser>>,
     /// The tool call that sent the request, if any.
     pub call: Option<CallContext>,
+    /// The token that names this call; may be empty.
+    pub call_token: String,
+    /// Whether a read shall not extend the life of its session.
+    pub is_no_use: bool,
     /// The name that the caller declares; may be empty.
     pub principal: String,
     /// Id of the request, so that a retry takes effect only once; may be empty.
@@ -103,6 +107,10 @@ impl RequestOptions {
         Ok(Self {
             user: None,
             call: None,
+            call_token: headers::text(headers, headers::CALL_TOKEN)?
+                .unwrap_or_default()
+                .into_owned(),
+            is_no_use: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
             is_repeat: headers::text(headers, headers::REPEAT)?.as_deref() == Some("yes"),

@@ -84,9 +84,9 @@ impl From<DecideError> for Failure {
     }
 }
 
-/// Copy a command that is checked by the rules of variables, so that it can be checked and proposed again if the rules
-/// have changed. `None` for other commands and for large ones.
-pub(crate) fn copy_for_retry(command: &Command) -> Option<Command> {
+/// Copy a command that may have to be proposed again: because the rules of its variables have changed, or because another
+/// principal has used its request id. `None` for other commands and for large ones.
+pub(crate) fn copy_for_retry(command: &Command, has_callers_id: bool) -> Option<Command> {
     let bytes = match &command.body {
         Body::SetVariables(body) => {
             let values = body.updates.iter().map(|update| update.value.as_ref());
@@ -95,6 +95,7 @@ pub(crate) fn copy_for_retry(command: &Command) -> Option<Command> {
         Body::RollbackVariable(body) => body.value.size_bytes(),
         // Two callers can create the same variable at once. This must not refuse a commit, whatever its size.
         Body::Commit(_) => 0,
+        body if has_callers_id => body.size_bytes() as u64,
         _ => return None,
     };
     (bytes <= COPY_BYTES_MAX).then(|| command.clone())

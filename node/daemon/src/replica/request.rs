@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::options::{RequestOptions, VerifiedUser};
 use super::principal;
-use crate::convert::ViewContext;
 use crate::correlation::CorrelationId;
 use crate::failure::Failure;
 use crate::keys::Decryptor;
@@ -49,12 +48,18 @@ pub struct RequestContext {
     pub trace: TraceContext,
     /// The tool call that sent the request, if any.
     pub call: Option<CallContext>,
+    /// The token that names this call until it ends; may be empty.
+    pub(crate) call_token: String,
+    /// Whether a read extends the life of its session.
+    pub(crate) is_use: bool,
     /// The variables in the response, if a tool call sent the request and its journal lists them.
     pub(crate) shown: Option<ShownVariables>,
     /// Decrypts sealed values.
     pub(crate) decryptor: Decryptor,
     /// Maximum size of a list that is sent as one value, in bytes.
-    value_bytes_max: u64,
+    pub(crate) value_bytes_max: u64,
+    /// Maximum size of a response, in bytes.
+    pub(crate) message_bytes_max: usize,
     /// Held until the request ends, because the number of requests is limited. `None` for requests that this node serves
     /// in any state, and for those of this node and of running tool calls: without them, work that has a permit could
     /// not end.
@@ -110,6 +115,9 @@ impl Replica {
             trace: options.trace,
             shown: options.call.as_ref().and_then(ShownVariables::to),
             call: options.call,
+            call_token: options.call_token,
+            is_use: !options.is_no_use,
+            message_bytes_max: self.settings.limits.message_bytes_max,
             decryptor: self.decryptor(),
             value_bytes_max: self.settings.limits.value_bytes_max,
             permit: None,
@@ -169,18 +177,6 @@ impl RequestContext {
                 )))
             }
             _ => Ok(()),
-        }
-    }
-
-    /// How to show rows to the caller. `now_ms` is the cluster's time, in milliseconds since 1970.
-    pub(crate) fn view(&self, now_ms: u64) -> ViewContext {
-        ViewContext {
-            now_ms,
-            arrays: self.arrays,
-            origin: self.origin.clone(),
-            decryptor: self.decryptor.clone(),
-            value_bytes_max: self.value_bytes_max,
-            shown: self.shown.clone(),
         }
     }
 }

@@ -5,10 +5,11 @@ mod commit;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use snakepit_machine::{
     Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, RowsExt as _,
-    SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow,
+    SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
 };
 use snakepit_proto::events;
 
@@ -151,6 +152,8 @@ impl Replica {
             Body::SetVariables(mut body) => {
                 let is_only_update = body.updates.len() == 1;
                 for update in &mut body.updates {
+                    self.convert_like_current(context, &session_id, update)
+                        .await?;
                     let row = self
                         .state
                         .rows()
@@ -167,7 +170,7 @@ impl Replica {
                 Body::RollbackVariable(body)
             }
             Body::Commit(mut body) => {
-                self.seal_commit(&key, &mut body)?;
+                self.seal_commit(context, &key, &mut body).await?;
                 Body::Commit(body)
             }
             Body::PutProgram(mut body) => {
@@ -196,6 +199,39 @@ impl Replica {
                 ));
             }
         })
+    }
+
+    /// Give the new value of a free variable the type of its current one, if that fits. In other sessions, the state
+    /// machine does this.
+    async fn convert_like_current(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        update: &mut SetVariable,
+    ) -> Result<(), Failure> {
+        let Ok(
+            value @ (Value::Float(_) | Value::Integer(_) | Value::Boolean(_) | Value::String(_)),
+        ) = &mut update.value
+        else {
+            return Ok(());
+        };
+        let free_row = || {
+            let row = self.state.rows().variable(session_id, &update.identifier);
+            row.map(|row| row.filter(|row| row.type_name == types::ANY))
+        };
+        if free_row()?.is_none() {
+            return Ok(());
+        }
+        // The caller's own last write must count. A barrier would make each of these writes much slower.
+        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
+        self.wait_until_applied(context, own_writes).await?;
+        if let Some(row) = free_row()? {
+            let current = self
+                .decryptor()
+                .open(&variable_aad(session_id, &row.name), &row.value)?;
+            *value = types::like(&current, std::mem::take(value));
+        }
+        Ok(())
     }
 
     /// Decrypt the value of a rollback, so that it can be checked. Other commands are returned as they are.
@@ -264,11 +300,18 @@ fn seal_update(
             update.value = Ok(seal_value(key, &variable_aad(session_id, &row.name), value));
         }
         (Some(_), Err(rejection)) if is_only_update => return Err(rejection.clone().into()),
-        (Some(_), Err(rejection)) if rejection.kind == RejectionKind::Denied => {}
+        (Some(_), Err(rejection)) if quotes_no_value(rejection) => {}
         // If the variable does not exist, the state machine reports that instead.
         _ => update.value = Err(Rejection::invalid(INVALID_VALUE)),
     }
     Ok(())
+}
+
+/// Whether the log may contain a rejection: it is about rights, or about the size of a value.
+fn quotes_no_value(rejection: &Rejection) -> bool {
+    rejection.kind == RejectionKind::Denied
+        || rejection.message.starts_with("the value of ")
+            && rejection.message.ends_with("split it or raise the limit")
 }
 
 fn seal_end(key: &Key, end: &mut EndCall) {

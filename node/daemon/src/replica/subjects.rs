@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use snakepit_machine::{Answer, Body, EraseSubject, PutSubject, Rejection, RowsExt as _};
+use snakepit_machine::{Answer, Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
 use snakepit_proto::session;
 
 use crate::failure::{Failure, request_id_reused};
@@ -33,15 +33,25 @@ impl Replica {
             let key = Key::generate();
             let id = key.id().clone();
             let bytes = key.bytes().to_vec();
+            let body = Body::PutSubject(PutSubject {
+                name: subject.to_owned(),
+                key_id: id.to_string(),
+            });
+            // A subject that is refused must not leave a key on the disks.
+            let trial = Context {
+                time_ms: 0,
+                position: 0,
+                version: self.machine_version(),
+                limits: &self.settings.limits.machine_limits(),
+                origin: &context.origin,
+            };
+            body.decide(&self.state.rows(), trial)?;
+            self.check_takes_writes()?;
             let keys = self.keys.clone();
             tokio::task::spawn_blocking(move || keys.put(key))
                 .await
                 .map_err(std::io::Error::other)??;
             let voters = self.distribute_key(&bytes).await?;
-            let body = Body::PutSubject(PutSubject {
-                name: subject.to_owned(),
-                key_id: id.to_string(),
-            });
             let mut origin = context.origin.as_ref().clone();
             origin.request_id.clear();
             let (index, _) = self.propose_with_origin(context, origin, body).await?;

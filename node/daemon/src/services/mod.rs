@@ -14,6 +14,7 @@ mod members;
 mod ready;
 mod relay;
 mod request_metrics;
+mod room;
 mod row_streams;
 mod rows;
 pub(crate) mod serve;

@@ -1,65 +1,43 @@
-//! Reads long lists of rows in parts, and splits them into pages.
+//! Splits long lists of rows into pages.
 
 use std::io;
 
-use snakepit_machine::{ProgramRow, VariableRow};
-use snakepit_storage::StateView;
+use prost::Message;
 
+use super::room::Room;
+use crate::convert::ViewContext;
 use crate::failure::Failure;
 
 /// Maximum number of rows on a page.
 pub(super) const PAGE_SIZE_MAX: usize = 1_000;
 /// Total size of values after which a page ends.
 pub(super) const PAGE_BYTES: u64 = 8 << 20;
-/// Maximum number of rows in one read.
-const READ_ROWS: usize = 256;
 
-/// The variables of a session, sorted by name, after the one called `after`; empty: all.
-pub(super) fn variables(
-    state: &StateView<'_>,
-    session_id: &str,
-    after: String,
-) -> impl Iterator<Item = io::Result<VariableRow>> {
-    let read = move |after: Option<&str>| state.list_variables(session_id, after, READ_ROWS);
-    list(after, read, |row| &row.name)
+/// The pattern of a request, where none means all names.
+pub(super) fn pattern(requested: &str) -> &str {
+    if requested.is_empty() { "*" } else { requested }
 }
 
-/// The programs of a session, or global ones if the session id is empty, sorted by id, after the one with the id
-/// `after`; empty: all.
-pub(super) fn programs(
-    state: &StateView<'_>,
-    session_id: &str,
-    after: String,
-) -> impl Iterator<Item = io::Result<ProgramRow>> {
-    let read = move |after: Option<&str>| state.list_programs(session_id, after, READ_ROWS);
-    list(after, read, |row| &row.id)
-}
-
-/// Calls `read` with the key of the last row until it returns fewer than [`READ_ROWS`] rows.
-fn list<R>(
-    after: String,
-    read: impl Fn(Option<&str>) -> io::Result<Vec<R>>,
-    key: impl Fn(&R) -> &String,
-) -> impl Iterator<Item = io::Result<R>> {
-    let mut last_key = (!after.is_empty()).then_some(after);
-    let mut rows = Vec::new().into_iter();
-    let mut is_last_read = false;
-    std::iter::from_fn(move || {
-        if rows.len() == 0 && !is_last_read {
-            match read(last_key.as_deref()) {
-                Ok(next_rows) => {
-                    is_last_read = next_rows.len() < READ_ROWS;
-                    last_key = next_rows.last().map(|row| key(row).clone());
-                    rows = next_rows.into_iter();
-                }
-                Err(error) => {
-                    is_last_read = true;
-                    return Some(Err(error));
-                }
-            }
+/// One page of messages, and whether others may follow. Each message comes with the size of its value.
+pub(super) fn fill<M: Message>(
+    messages: impl Iterator<Item = Result<(M, u64), Failure>>,
+    size: usize,
+    view: &ViewContext,
+) -> Result<(Vec<M>, bool), Failure> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut room = Room::new(view.message_bytes_max);
+    for message in messages {
+        let (message, value_bytes) = message?;
+        if !room.take(&message) {
+            return Ok((page, true));
         }
-        rows.next().map(Ok)
-    })
+        page.push(message);
+        bytes += value_bytes;
+        if page.len() == size || bytes >= PAGE_BYTES {
+            return Ok((page, true));
+        }
+    }
+    Ok((page, false))
 }
 
 /// One page of rows, and the token of the next page: the key of the last row on this page, or empty at the end. `select`

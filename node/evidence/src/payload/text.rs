@@ -62,9 +62,13 @@ pub(crate) fn change(payload: &Payload) -> String {
                 0 => String::new(),
                 count => format!("removed {count}, "),
             };
+            let dropped = match body.dropped {
+                0 => String::new(),
+                count => format!(", dropped the oldest {count}"),
+            };
             let (name, length) = (&body.name, body.length);
             return format!(
-                "{name}: {removed}added {items} (length {length}, v{})",
+                "{name}: {removed}added {items}{dropped} (length {length}, v{})",
                 body.version
             );
         }

@@ -46,6 +46,7 @@ pub(super) fn list_changed() -> Payload {
         }),
         r#type: "any".into(),
         access_json: "{}".into(),
+        dropped: 0,
     })
 }
 

@@ -201,7 +201,7 @@ _CAUSES: Final = (("request", "request_id"), ("call", "call_id"), ("tool", "tool
 
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
-_ADDED: Final = {"ClusterRestored": ("line", "rank", "incarnation", "is_copy")}
+_ADDED: Final = {"ClusterRestored": ("line", "rank", "incarnation", "is_copy"), "ListChanged": ("dropped",)}
 
 
 def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:

@@ -147,6 +147,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         8: ("past", "Past"),
         9: ("type", "string"),
         10: ("access_json", "string"),
+        11: ("dropped", "uint64"),
     },
     "VariableAccessSet": {1: ("id", "string"), 2: ("name", "string"), 3: ("access_json", "string")},
     "DependencyAdded": {1: ("from", "string"), 2: ("to", "string"), 3: ("kind", "string")},

@@ -8,7 +8,7 @@ use super::seal::{self, Seal};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{
     Answer, Lifetime as _, Limits, Payload, Rejection, RejectionKind, Rows, RowsExt, SessionConfig,
-    stored,
+    incomplete, stored,
 };
 
 /// Create a session from an exported one: completely or not at all.
@@ -62,7 +62,11 @@ impl CommandBody for ImportSession {
         let mut events = Vec::with_capacity(2 + self.variables.len() + self.programs.len());
         let mut sessions = rows.head()?.sessions;
         if let Some(session) = rows.session(&self.session_id)? {
-            if rows.is_alive(&*session, context.time_ms)? {
+            // The steps of an import with the same id could not be told apart.
+            let is_replaced = context.version >= incomplete::SINCE
+                && incomplete::import_id(&session).is_some_and(|id| id != self.ttl_ms);
+            let is_alive = rows.is_alive(&*session, context.time_ms)?;
+            if is_alive && !is_replaced {
                 return Err(Rejection::new(
                     RejectionKind::AlreadyExists,
                     format!(
@@ -72,9 +76,12 @@ impl CommandBody for ImportSession {
                 )
                 .into());
             }
-            events.push(Payload::SessionExpired(stored::SessionExpired {
-                deadline_ms: session.deadline_ms(rows.outage_end_ms()?),
-            }));
+            events.push(match is_alive {
+                true => Payload::SessionDeleted(stored::SessionDeleted {}),
+                false => Payload::SessionExpired(stored::SessionExpired {
+                    deadline_ms: session.deadline_ms(rows.outage_end_ms()?),
+                }),
+            });
             sessions = sessions.saturating_sub(1);
         }
         check_sessions(sessions, limits)?;

@@ -71,6 +71,11 @@ trait CommandBody {
     /// The first version of the state machine that knows the command, see [`crate::VERSIONS`].
     const SINCE: u32 = 1;
 
+    /// The first version that knows all parts of this command.
+    fn since(&self) -> u32 {
+        Self::SINCE
+    }
+
     /// Approximate size of its values, texts and lists, in bytes. Short names and ids do not count.
     fn size_bytes(&self) -> usize;
 
@@ -122,9 +127,9 @@ macro_rules! commands {
             /// The first version of the state machine that knows the command. A node with a lower version stops at it.
             pub fn since(&self) -> u32 {
                 match self {
-                    $(Self::$session_command(_) => $session_command::SINCE,)*
-                    $(Self::$command(_) => $command::SINCE,)*
-                    $(Self::$added_command(_) => $added_command::SINCE,)*
+                    $(Self::$session_command(body) => body.since(),)*
+                    $(Self::$command(body) => body.since(),)*
+                    $(Self::$added_command(body) => body.since(),)*
                 }
             }
 

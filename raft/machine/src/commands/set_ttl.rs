@@ -4,8 +4,8 @@ use super::checks::{check_ttl, live_session};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{Answer, Payload, Rows, stored};
 
-/// Change the time to live of a session, which begins again. An import in several steps begins with a short one, so that a
-/// session whose import was interrupted ends soon.
+/// Change the time to live of a session, which begins again. This is also the last step of an import, see
+/// [`crate::incomplete`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTtl {
     /// Id of the session.

@@ -52,7 +52,7 @@ pub(super) fn prepare<R: Rows>(
 fn new_value(action: &ChangeAction) -> Option<&Value> {
     match action {
         ChangeAction::Set { value, .. } => value.as_ref().ok(),
-        ChangeAction::Add { .. } | ChangeAction::List(_) | ChangeAction::Delete => None,
+        _ => None,
     }
 }
 
@@ -85,7 +85,7 @@ fn check(
                 Err(rejection) => (Err(rejection), Bounds::default()),
             };
         }
-        ChangeAction::List(list) => {
+        ChangeAction::List(list) | ChangeAction::TrimmedList { list, .. } => {
             let checked = allowed.and_then(|()| match row {
                 Some(row) => check_list(row, list.return_removed, origin),
                 None => Ok(()),

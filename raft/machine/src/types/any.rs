@@ -30,7 +30,7 @@ impl VariableType for Any {
 
 /// A new value of a free variable, in the type of the current value if that type accepts it. The state machine calls
 /// this when it applies a command, so the result must not depend on the release.
-pub(crate) fn like(current: &Value, value: Value) -> Value {
+pub fn like(current: &Value, value: Value) -> Value {
     let kind: &dyn VariableType = match current {
         Value::Float(_) => &float::Float,
         Value::Integer(_) => &integer::Integer,

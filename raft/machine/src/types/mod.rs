@@ -13,7 +13,7 @@ mod string;
 pub(crate) mod sum;
 mod tensor;
 
-pub(crate) use any::like;
+pub use any::like;
 pub use constraints::{Bound, Bounds, Constraints};
 
 use crate::{Rejection, Value};

@@ -218,3 +218,36 @@ fn encrypted_lists_are_divided_by_the_node() {
     assert_eq!(list.items_json, ["1", "3"]);
     assert_eq!(items(&machine), ["1", "3"]);
 }
+
+#[test]
+fn the_oldest_items_are_dropped_after_the_change_of_the_end() {
+    let mut machine = Machine::with_session("s");
+    machine.limits.list_items_max = 3;
+    let mut trim = |remove_last, items: &[&str], keep_last| {
+        let mut change = change_end("l", remove_last, items);
+        let list = change.action.list_mut().unwrap().clone();
+        change.action = ChangeAction::TrimmedList { list, keep_last };
+        let body = Body::Commit(commit(vec![change]));
+        assert_eq!(body.since(), 7);
+        let effects = machine.run(T0, body);
+        let Ok(Answer::Committed { lists, .. }) = &effects.outcome else {
+            panic!("{effects:?}")
+        };
+        let dropped = effects.events.first().map(|event| match &event.payload {
+            Payload::ListChanged(body) => body.dropped,
+            other => panic!("{other:?}"),
+        });
+        (lists["l"].length, lists["l"].removed.json.concat(), dropped)
+    };
+    assert_eq!(trim(0, &[], 2), (0, String::new(), None));
+    assert_eq!(
+        trim(0, &["1", "2", "3", "4"], 3),
+        (3, String::new(), Some(1))
+    );
+    assert_eq!(trim(0, &[], 3), (3, String::new(), None));
+    assert_eq!(trim(1, &["5", "6"], 3), (3, "4".into(), Some(1)));
+    assert_eq!(trim(9, &["7", "8"], 1), (1, "356".into(), Some(1)));
+    assert_eq!(trim(0, &["9"], 0), (0, String::new(), Some(2)));
+    assert_eq!(chunks(&machine), 0);
+    machine.check_replay();
+}

@@ -577,3 +577,18 @@ fn a_session_that_ends_twice_is_marked_once() {
     // Two creations, two deletions, and the mark.
     assert_eq!(machine.head().answers.count, 5);
 }
+
+#[test]
+fn a_personal_id_is_found_after_the_answer_to_the_plain_id_has_ended() {
+    let mut machine = Machine::with_session("s");
+    machine.register(T0, "s", "x", 0).outcome.unwrap();
+    let write = || set("s", true, vec![update("x", int(1))]);
+    let personal = command("r", write()).origin.personal_request_id();
+    let mut session = machine.session("s");
+    session.answers.epoch = 2;
+    let row = snakepit_machine::Row::Session(session.into());
+    snakepit_machine::RowsMut::put(&mut machine.rows, RowKey::Session("s".into()), row);
+    let first = machine.request(T0, &personal, write());
+    let again = machine.request(T0, "r", write());
+    assert_eq!((again.outcome, again.events.len()), (first.outcome, 0));
+}

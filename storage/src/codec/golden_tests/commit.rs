@@ -45,6 +45,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_end", of_end()),
         ("commit_add", additions()),
         ("commit_list", list_changes()),
+        ("commit_trimmed_list", trimmed_list()),
     ]
 }
 
@@ -123,6 +124,22 @@ fn list_changes() -> Body {
     })
 }
 
+fn trimmed_list() -> Body {
+    let list = ListChange {
+        remove_last: 1,
+        items: Ok(ListItems::of_text("[1]")),
+        expected_length: None,
+        return_removed: false,
+        opened: None,
+    };
+    let keep_last = 300;
+    Body::Commit(Commit {
+        session_id: "session-1".into(),
+        changes: vec![change("x", ChangeAction::TrimmedList { list, keep_last })],
+        ..Commit::default()
+    })
+}
+
 /// The rows of a list.
 pub(super) fn rows() -> Vec<(&'static str, Row)> {
     let end = ListEnd {
@@ -138,6 +155,11 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
         value: Value::Items(end),
         ..variable.unwrap()
     };
+    let start = ListStart { item: 9, chunk: 7 };
+    let trimmed = VariableRow {
+        value: ListSpan { start, end }.into(),
+        ..variable.clone()
+    };
     let chunk = ChunkRow {
         previous: 7,
         items: ListItems {
@@ -147,6 +169,7 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
     };
     vec![
         ("variable_list", Row::Variable(variable.into())),
+        ("variable_trimmed_list", Row::Variable(trimmed.into())),
         ("chunk", Row::Chunk(chunk)),
     ]
 }

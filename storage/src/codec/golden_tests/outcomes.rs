@@ -39,6 +39,10 @@ pub(in crate::codec) fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("variable_deleted", Ok(Answer::VariableDeleted)),
         ("done", Ok(Answer::Done { existed: true })),
         (
+            "repeated",
+            Ok(Answer::Repeated(Answer::VariableDeleted.into())),
+        ),
+        (
             "optimization_started",
             Ok(Answer::OptimizationStarted {
                 optimization_id: "opt_x_9".into(),

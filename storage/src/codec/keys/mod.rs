@@ -161,8 +161,21 @@ pub(crate) fn row_prefix(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>), Cod
             RowColumn::Variables,
             [CHUNKS.to_vec(), id_prefix(id)?].concat(),
         ),
-        RowPrefix::List(id, name) => (RowColumn::Variables, chunks_of(id, name)?),
+        RowPrefix::List(id, name) | RowPrefix::ListBefore(id, name, _) => {
+            (RowColumn::Variables, chunks_of(id, name)?)
+        }
     })
+}
+
+/// The keys that a prefix covers: their column, the first one, and the first one after them.
+pub(crate) fn row_range(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>, Vec<u8>), CodecError> {
+    let (column, start) = row_prefix(prefix)?;
+    let end = match prefix {
+        RowPrefix::ListBefore(_, _, first) => [&start[..], &number(*first)].concat(),
+        // Only a prefix of the highest bytes has no end, and no id begins with them.
+        _ => prefix_end(&start).unwrap_or_default(),
+    };
+    Ok((column, start, end))
 }
 
 /// The first possible key after all keys with a prefix. Returns `None` if there is none.

@@ -1,23 +1,56 @@
 //! Encrypts the changes of a commit.
 
+use std::collections::BTreeSet;
+
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
-    ChangeAction, Commit, CommittedCall, ListChange, ListItems, OpenedList, Rejection,
-    RejectionKind, RowsExt as _, Value, VariableChange,
+    ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Value,
+    VariableChange,
 };
+use snakepit_raft::Consistency;
 
-use super::{INVALID_VALUE, seal_end, seal_value};
+use super::{INVALID_VALUE, quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
 use crate::keys::{Key, variable_aad};
 use crate::lists;
-use crate::replica::Replica;
+use crate::replica::{Replica, RequestContext};
 
 impl Replica {
-    pub(super) fn seal_commit(&self, key: &Key, body: &mut Commit) -> Result<(), Failure> {
+    pub(super) async fn seal_commit(
+        &self,
+        context: &RequestContext,
+        key: &Key,
+        body: &mut Commit,
+    ) -> Result<(), Failure> {
+        let session_id = &body.session_id;
+        let mut deleted = BTreeSet::new();
         for change in &mut body.changes {
-            match &mut change.action {
-                ChangeAction::List(_) => self.seal_list_change(key, &body.session_id, change)?,
-                _ => seal_change(key, &body.session_id, change),
+            let name = &change.name;
+            if change.action == ChangeAction::Delete {
+                deleted.insert(name.clone());
+            }
+            let Some(list) = change.action.list_mut() else {
+                seal_change(key, session_id, change);
+                continue;
+            };
+            let Ok(items) = &mut list.items else {
+                continue;
+            };
+            *items = lists::seal(key, session_id, name, std::mem::take(items));
+            if deleted.contains(name) {
+                continue;
+            }
+            let mut opened = self.open_list(key, session_id, name)?;
+            if opened.is_err() {
+                // This node may not have the latest value yet.
+                self.group
+                    .barrier(Consistency::Linearizable, context.deadline)
+                    .await?;
+                opened = self.open_list(key, session_id, name)?;
+            }
+            match opened {
+                Ok(opened) => list.opened = opened,
+                Err(rejection) => list.items = Err(rejection),
             }
         }
         if let Some(CommittedCall::End(end)) = &mut body.call {
@@ -26,41 +59,29 @@ impl Replica {
         Ok(())
     }
 
-    fn seal_list_change(
+    /// The items of a list that was encrypted as a whole, which the state machine cannot divide. A rejection if the value
+    /// is no list.
+    fn open_list(
         &self,
         key: &Key,
         session_id: &str,
-        change: &mut VariableChange,
-    ) -> Result<(), Failure> {
-        let name = &change.name;
-        let ChangeAction::List(ListChange { items, opened, .. }) = &mut change.action else {
-            return Ok(());
-        };
-        if let Ok(items) = items {
-            *items = lists::seal(key, session_id, name, std::mem::take(items));
-        }
-        // The state machine cannot divide a list that was encrypted as a whole.
+        name: &str,
+    ) -> Result<Result<Option<OpenedList>, Rejection>, Failure> {
         let row = self.state.rows().variable_named(session_id, name)?;
-        *opened = match row {
-            Some(row) if matches!(row.value, Value::Sealed(_)) => {
-                let aad = variable_aad(session_id, name);
-                match &*self.decryptor().open(&aad, &row.value)? {
-                    Value::List(text) => Some(OpenedList {
-                        position: row.chain.first().copied().unwrap_or_default(),
-                        items: lists::seal(key, session_id, name, ListItems::of_text(text)),
-                    }),
-                    other => {
-                        *items = Err(Rejection::invalid(format!(
-                            "variable {name}: its value has type {}, which is not a list; hint: set it to a list first",
-                            other.type_name()
-                        )));
-                        None
-                    }
-                }
-            }
-            _ => None,
+        let Some(row) = row.filter(|row| matches!(row.value, Value::Sealed(_))) else {
+            return Ok(Ok(None));
         };
-        Ok(())
+        let aad = variable_aad(session_id, name);
+        Ok(match &*self.decryptor().open(&aad, &row.value)? {
+            Value::List(text) => Ok(Some(OpenedList {
+                position: row.position(),
+                items: lists::seal(key, session_id, name, ListItems::of_text(text)),
+            })),
+            other => Err(Rejection::invalid(format!(
+                "variable {name}: its value has type {}, which is not a list; hint: set it to a list first",
+                other.type_name()
+            ))),
+        })
     }
 }
 
@@ -69,7 +90,7 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
     match &mut change.action {
         ChangeAction::Set { value, .. } => match value {
             Ok(plain) => *plain = seal_value(key, &variable_aad(session_id, &change.name), plain),
-            Err(rejection) if rejection.kind == RejectionKind::Denied => {}
+            Err(rejection) if quotes_no_value(rejection) => {}
             Err(_) => *value = Err(Rejection::invalid(INVALID_VALUE)),
         },
         ChangeAction::Add { amount, bounds } => {
@@ -79,6 +100,6 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
                 change.name
             )));
         }
-        ChangeAction::List(_) | ChangeAction::Delete => {}
+        ChangeAction::List(_) | ChangeAction::TrimmedList { .. } | ChangeAction::Delete => {}
     }
 }

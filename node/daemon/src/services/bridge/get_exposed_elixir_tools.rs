@@ -1,5 +1,6 @@
 use snakepit_proto::bridge::{GetExposedElixirToolsRequest, GetExposedElixirToolsResponse};
 
+use crate::services::room::Room;
 use crate::services::{Reply, Scope};
 
 /// Lists the tools that other tools can call: those of all pools of the cluster. If the request names a session, it
@@ -13,12 +14,13 @@ pub(crate) async fn handle(
             .read_rows(&request.session_id, |_, _, _| Ok(()))
             .await?;
     }
-    let tools = scope.node.cluster_tools();
+    let mut tools = scope.node.cluster_tools();
+    let tools_left_out = Room::new(scope.context.message_bytes_max).shorten(&mut tools);
     Ok((
         0,
         GetExposedElixirToolsResponse {
             tools,
-            ..Default::default()
+            tools_left_out,
         },
     ))
 }

@@ -1,10 +1,7 @@
-use std::sync::Arc;
-
-use snakepit_machine::access::Action;
 use snakepit_proto::bridge::{GetVariableRequest, GetVariableResponse};
 
 use crate::services::{Reply, Scope};
-use crate::{convert, lists};
+use crate::{lists, readable};
 
 pub(crate) async fn handle(
     mut scope: Scope,
@@ -13,12 +10,18 @@ pub(crate) async fn handle(
     let session_id = &request.session_id;
     let replica = &scope.node.replica;
     let from_cache = replica.use_cache(&mut scope.context, session_id, request.bypass_cache);
-    let identifier = request.variable_identifier;
+    let (identifier, allow_unsent) = (request.variable_identifier, request.allow_unsent);
     let read = scope.read_rows(session_id, move |rows, session, view| {
-        let row = view.variable(rows, &session.id, &identifier, Action::Read)?;
-        let mut row = Arc::unwrap_or_clone(row);
-        lists::load(rows, &session.id, &mut row, view)?;
-        convert::variable(&session.id, row, view)
+        let row = readable::find(rows, &session.id, &identifier)?;
+        let variable = lists::variable(view.readable(&session.id, &row)?, rows, &row, u64::MAX)?;
+        if variable.unsent_items > 0 && !allow_unsent {
+            return Err(lists::too_long(
+                &row.name,
+                variable.unsent_items,
+                view.value_bytes_max,
+            ));
+        }
+        Ok(variable)
     });
     let (index, variable) = read.await?;
     let response = GetVariableResponse {

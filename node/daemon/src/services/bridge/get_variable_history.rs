@@ -1,14 +1,14 @@
-use snakepit_machine::access::Action;
 use snakepit_machine::{Payload, stored};
 use snakepit_proto::bridge::{
     ChangeCause, GetVariableHistoryRequest, GetVariableHistoryResponse, VariableHistoryEntry,
 };
 use snakepit_proto::times;
 
-use crate::convert::{self, ViewContext};
+use crate::convert;
 use crate::failure::Failure;
+use crate::readable::{self, Readable};
 use crate::replica::history::{self, Version};
-use crate::services::rows::{PAGE_BYTES, page_size};
+use crate::services::rows::{self, page_size};
 use crate::services::{Reply, Scope};
 
 /// Default number of versions per page.
@@ -32,23 +32,32 @@ pub(crate) async fn handle(
     let session_id = &request.session_id;
     let identifier = request.variable_identifier;
     let read = scope.read_session(session_id, move |state, session, view| {
-        let row = view.variable(&state.rows(), &session.id, &identifier, Action::Read)?;
-        let versions = history::list_versions(state, &row, from, limit, PAGE_BYTES)?;
-        let next_before_version = match versions.last() {
-            Some(last) if last.number > 1 => convert::version(last.number),
+        let row = readable::find(&state.rows(), &session.id, &identifier)?;
+        let readable = view.readable(&session.id, &row)?;
+        let newest = (from > 0).then(|| history::find(state, &row, from.min(row.version)));
+        let versions = std::iter::successors(newest, |version| {
+            version.as_ref().ok()?.previous(state).transpose()
+        });
+        let entries = versions.map(|version| {
+            let version = version?;
+            let bytes = version.value.size_bytes() + 64;
+            Ok((entry(version, readable)?, bytes))
+        });
+        let (entries, _) = rows::fill(entries, limit, view)?;
+        let next_before_version = match entries.last() {
+            Some(last) if last.version > 1 => last.version,
             _ => 0,
         };
-        let entries = versions.into_iter().map(|version| entry(version, view));
         Ok(GetVariableHistoryResponse {
-            entries: entries.collect::<Result<_, _>>()?,
+            entries,
             next_before_version,
         })
     });
     read.await
 }
 
-fn entry(version: Version, view: &ViewContext) -> Result<VariableHistoryEntry, Failure> {
-    let shown = version.encode_value(view)?;
+fn entry(version: Version, readable: Readable<'_>) -> Result<VariableHistoryEntry, Failure> {
+    let shown = version.encode_value(readable)?;
     let cause = ChangeCause::from(&version.event);
     let list_step = convert::list_step(&version.event.payload);
     let (update_type, rolled_back_to, metadata) = match version.event.payload {

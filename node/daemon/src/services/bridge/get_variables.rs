@@ -1,12 +1,12 @@
-use std::sync::Arc;
-
 use snakepit_machine::RowsExt;
-use snakepit_machine::access::Action;
 use snakepit_proto::bridge::{BatchGetVariablesRequest, BatchGetVariablesResponse};
+use snakepit_storage::StateView;
 
+use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
+use crate::lists;
+use crate::services::room::Room;
 use crate::services::{Reply, Scope};
-use crate::{convert, lists};
 
 pub(crate) async fn handle(
     mut scope: Scope,
@@ -20,33 +20,69 @@ pub(crate) async fn handle(
             request.variable_identifiers.len()
         )));
     }
-    let session_id = &request.session_id;
-    replica.use_cache(&mut scope.context, session_id, request.bypass_cache);
-    let convert_row = if request.include_metadata {
-        convert::variable
-    } else {
-        convert::bare_variable
-    };
-    let read = scope.read_session(session_id, move |state, session, view| {
-        // Read all variables from the same view of the state.
-        state.with_view(|state| {
-            let mut response = BatchGetVariablesResponse {
-                state: Some(convert::session_state(state, &session.id)?),
-                ..Default::default()
-            };
-            for identifier in request.variable_identifiers {
-                let Some(row) = state.variable(&session.id, &identifier)? else {
-                    response.missing_variables.push(identifier);
-                    continue;
-                };
-                view.check(Action::Read, &row)?;
-                let mut row = Arc::unwrap_or_clone(row);
-                lists::load(state, &session.id, &mut row, view)?;
-                let variable = convert_row(&session.id, row, view)?;
-                response.variables.insert(identifier, variable);
-            }
-            Ok(response)
-        })
+    let session_id = request.session_id.clone();
+    replica.use_cache(&mut scope.context, &session_id, request.bypass_cache);
+    let read = scope.read_session(&session_id, move |state, _, view| {
+        state.with_view(|state| read(state, request, view))
     });
     read.await
+}
+
+/// Read all variables from the same view of the state.
+fn read(
+    state: &StateView<'_>,
+    request: BatchGetVariablesRequest,
+    view: &ViewContext,
+) -> Result<BatchGetVariablesResponse, Failure> {
+    let session_id = &request.session_id;
+    let mut response = BatchGetVariablesResponse {
+        state: Some(convert::session_state(state, session_id)?),
+        ..Default::default()
+    };
+    // Each identifier is in the response, also if its variable is not.
+    let identifiers = request.variable_identifiers.iter();
+    let identifier_bytes: usize = identifiers.map(|identifier| identifier.len() + 4).sum();
+    let mut room = Room::new(view.message_bytes_max.saturating_sub(identifier_bytes));
+    for identifier in request.variable_identifiers {
+        if response.variables.contains_key(&identifier) {
+            continue;
+        }
+        let Some(row) = state.variable(session_id, &identifier)? else {
+            response.missing_variables.push(identifier);
+            continue;
+        };
+        // Long lists leave space for the others to say that they are unsent.
+        let list_bytes_max = if request.allow_unsent {
+            room.left() / 2
+        } else {
+            u64::MAX
+        };
+        let mut variable = lists::variable(
+            view.readable(session_id, &row)?,
+            state,
+            &row,
+            list_bytes_max,
+        )?;
+        if variable.unsent_items > 0 && !request.allow_unsent {
+            return Err(lists::too_long(
+                &row.name,
+                variable.unsent_items,
+                view.value_bytes_max,
+            ));
+        }
+        if !request.include_metadata {
+            variable = convert::bare(variable);
+        }
+        if room.take(&variable) {
+            response.variables.insert(identifier, variable);
+        } else if request.allow_unsent {
+            response.unsent_variables.push(identifier);
+        } else {
+            return Err(Failure::Exhausted(format!(
+                "the response has more than {} bytes, the limit message_bytes_max; hint: request less at once",
+                view.message_bytes_max
+            )));
+        }
+    }
+    Ok(response)
 }

@@ -1,15 +1,19 @@
-use snakepit_machine::access::Action;
-use snakepit_machine::{Answer, Body, CreateSession, SessionConfig};
+use std::collections::BTreeMap;
+
+use snakepit_machine::{Answer, Body, CreateSession, SessionConfig, SessionRow};
 use snakepit_proto::bridge;
 use snakepit_proto::bridge::{InitializeSessionRequest, InitializeSessionResponse};
+use snakepit_storage::StateView;
 
+use crate::convert::ViewContext;
 use crate::failure::{Failure, request_id_reused};
+use crate::lists;
 use crate::replica::is_sealed;
+use crate::services::room::Room;
 use crate::services::{Reply, Scope};
-use crate::{convert, lists};
 
 /// Maximum number of variables in the response for an existing session. `ListVariables` returns all.
-const INITIAL_VARIABLES_MAX: usize = 1_000;
+const INITIAL_VARIABLES_MAX: u64 = 1_000;
 
 pub(crate) async fn handle(
     scope: Scope,
@@ -25,10 +29,15 @@ pub(crate) async fn handle(
         node.replica.subject_key(context, &request.subject).await?;
     }
     let default_ttl_s = node.replica.settings.session.default_ttl_s;
+    let least_ms = if request.ttl_is_minimum {
+        ttl_ms(0, default_ttl_s)?
+    } else {
+        0
+    };
     let body = CreateSession {
         session_id: session_id.clone(),
         metadata: request.metadata,
-        ttl_ms: ttl_ms(config.ttl_seconds, default_ttl_s)?,
+        ttl_ms: ttl_ms(config.ttl_seconds, default_ttl_s)?.max(least_ms),
         config: session_config(&config)?,
         subject: request.subject,
     };
@@ -37,36 +46,57 @@ pub(crate) async fn handle(
     else {
         return Err(request_id_reused());
     };
-    let mut initial_variables = Default::default();
-    if !created {
-        // Wait even if the request accepts stale reads: the response says that the session exists.
-        node.replica.wait_until_applied(context, index).await?;
-        let read = scope.read_session(&session_id, |state, session, view| {
-            let rows = state.with_view(|state| {
-                let mut rows = state.list_variables(&session.id, None, INITIAL_VARIABLES_MAX)?;
-                for row in &mut rows {
-                    lists::load_if_small(state, &session.id, row, view)?;
-                }
-                Ok::<_, Failure>(rows)
-            })?;
-            rows.into_iter()
-                .filter(|row| view.check(Action::Read, row).is_ok())
-                .map(|row| Ok((row.name.clone(), convert::variable(&session.id, row, view)?)))
-                .collect::<Result<_, Failure>>()
-        });
-        (_, initial_variables) = read.await?;
-    }
-    let mut available_tools = node.registered_tools(&session_id).await?;
-    let cluster_tools = node.cluster_tools().into_iter();
-    available_tools.extend(cluster_tools.map(|tool| (tool.name.clone(), tool)));
-    let response = InitializeSessionResponse {
+    let mut response = InitializeSessionResponse {
         success: true,
-        available_tools,
-        initial_variables,
         created,
         ..Default::default()
     };
+    if !created {
+        // Wait even if the request accepts stale reads: the response says that the session exists.
+        node.replica.wait_until_applied(context, index).await?;
+    }
+    let mut tools = node.registered_tools(&session_id).await?;
+    tools.extend(
+        node.cluster_tools()
+            .into_iter()
+            .map(|tool| (tool.name.clone(), tool)),
+    );
+    let (count, mut room) = (tools.len(), Room::new(context.message_bytes_max));
+    tools.retain(|name, tool| room.take_entry(name, tool));
+    response.tools_left_out = (count - tools.len()) as u64;
+    response.available_tools = tools;
+    if !created {
+        let read = scope.read_session(&session_id, |state, session, view| {
+            state.with_view(|state| initial_variables(state, session, room, view))
+        });
+        (_, (response.initial_variables, response.variables_left_out)) = read.await?;
+    }
     Ok((index, response))
+}
+
+/// The first variables that the caller may read, and the number of variables after them.
+fn initial_variables(
+    state: &StateView<'_>,
+    session: &SessionRow,
+    mut room: Room,
+    view: &ViewContext,
+) -> Result<(BTreeMap<String, bridge::Variable>, u64), Failure> {
+    let mut variables = BTreeMap::new();
+    for (passed, row) in (0..).zip(state.find_variables(&session.id, "*", "")?) {
+        let row = row?;
+        let left_out = session.variables.saturating_sub(passed).max(1);
+        if passed == INITIAL_VARIABLES_MAX {
+            return Ok((variables, left_out));
+        }
+        if let Ok(readable) = view.readable(&session.id, &row) {
+            let variable = lists::variable(readable, state, &row, u64::MAX)?;
+            if !room.take_entry(&row.name, &variable) {
+                return Ok((variables, left_out));
+            }
+            variables.insert(row.name.clone(), variable);
+        }
+    }
+    Ok((variables, 0))
 }
 
 /// Default maximum age of cached reads, in milliseconds, as in Snakepit.

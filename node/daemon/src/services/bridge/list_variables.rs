@@ -1,5 +1,5 @@
-use snakepit_machine::access::Action;
-use snakepit_machine::{ID_BYTES_MAX, VariableRow, glob};
+use prost::Message as _;
+use snakepit_machine::{ID_BYTES_MAX, VariableRow};
 use snakepit_proto::bridge::{ListVariablesRequest, ListVariablesResponse};
 
 use crate::failure::Failure;
@@ -21,27 +21,32 @@ pub(crate) async fn handle(
     let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
     let session_id = &request.session_id;
     let read = scope.read_session(session_id, move |state, session, view| {
-        let select = |row: &VariableRow| {
-            (pattern.is_empty() || glob::matches(&pattern, &row.name))
-                && view.check(Action::Read, row).is_ok()
-        };
-        let (state, (rows, next_page_token)) = state.with_view(|state| {
-            let rows = rows::variables(state, &session.id, request.page_token);
-            let mut page = rows::page(rows, size, |row| {
-                select(row).then(|| (&row.name, row.value.whole_bytes()))
-            })?;
-            for row in &mut page.0 {
-                lists::load_if_small(state, &session.id, row, view)?;
-            }
-            Ok::<_, Failure>((convert::session_state(state, &session.id)?, page))
-        })?;
-        let variables = rows
-            .into_iter()
-            .map(|row| convert::variable(&session.id, row, view));
-        Ok(ListVariablesResponse {
-            variables: variables.collect::<Result<_, _>>()?,
-            next_page_token,
-            state: Some(state),
+        state.with_view(|state| {
+            let show = |row: VariableRow| {
+                let Ok(readable) = view.readable(&session.id, &row) else {
+                    return Ok(None);
+                };
+                if request.without_values {
+                    return Ok(Some((convert::without_value(&row, view.now_ms), 0)));
+                }
+                let variable = lists::variable(readable, state, &row, u64::MAX)?;
+                let bytes = match row.value.list_span() {
+                    Some(_) => variable.encoded_len() as u64,
+                    None => row.value.size_bytes(),
+                };
+                Ok(Some((variable, bytes)))
+            };
+            let found =
+                state.find_variables(&session.id, rows::pattern(&pattern), &request.page_token)?;
+            let shown =
+                found.filter_map(|row| row.map_err(Failure::from).and_then(show).transpose());
+            let (variables, is_full) = rows::fill(shown, size, view)?;
+            let last = variables.last().filter(|_| is_full);
+            Ok(ListVariablesResponse {
+                next_page_token: last.map(|last| last.name.clone()).unwrap_or_default(),
+                variables,
+                state: Some(convert::session_state(state, &session.id)?),
+            })
         })
     });
     read.await

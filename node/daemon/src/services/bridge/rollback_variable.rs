@@ -7,9 +7,12 @@ use snakepit_storage::StateStore;
 
 use crate::convert::{self, ViewContext};
 use crate::failure::{Failure, invalid_data, request_id_reused};
+use crate::keys::Decryptor;
 use crate::replica::history::{self, Version};
+use crate::replica::last_rules::LastRules;
 use crate::requests::expected_version;
 use crate::services::{Reply, Scope};
+use crate::{lists, readable};
 
 /// Reads the old value on this node and sends it with the command. This is safe because a version never changes.
 pub(crate) async fn handle(
@@ -31,8 +34,16 @@ pub(crate) async fn handle(
     let answer = match replica.stored_answer(context, &session_id).await? {
         Some(answer) => answer,
         None => {
+            let decryptor = replica.decryptor();
             let read = scope.read_session(&session_id, move |state, session, view| {
-                old_value(state, &session.id, &identifier, target_version, view)
+                old_value(
+                    state,
+                    &session.id,
+                    &identifier,
+                    target_version,
+                    view,
+                    &decryptor,
+                )
             });
             let (_, (id, value)) = read.await?;
             let body = RollbackVariable {
@@ -70,8 +81,10 @@ fn old_value(
     identifier: &str,
     target_version: u64,
     view: &ViewContext,
+    decryptor: &Decryptor,
 ) -> Result<(String, Value), Failure> {
-    let row = view.variable(&state.rows(), session_id, identifier, Action::Write)?;
+    let row = readable::find(&state.rows(), session_id, identifier)?;
+    view.check(Action::Write, &row)?;
     if target_version > row.version {
         return Err(Failure::Invalid(format!(
             "variable {} has versions 1 to {}, not {target_version}; hint: look at its history",
@@ -79,34 +92,48 @@ fn old_value(
         )));
     }
     let version = history::find(state, &row, target_version)?;
-    Ok((row.id.clone(), version.whole_value(state, view)?))
+    let Some(end) = version.list_end() else {
+        return Ok((row.id.clone(), version.value));
+    };
+    let items = state.list_items(end, view.value_bytes_max)?;
+    let items =
+        items.ok_or_else(|| lists::too_long(&row.name, end.remaining, view.value_bytes_max))?;
+    let items = lists::open(decryptor, session_id, &row.name, items)?;
+    Ok((row.id.clone(), Value::List(lists::join(&items))))
 }
 
 /// The variable after the rollback, from its event. A repeated request gets the same response, even if the variable has
-/// changed since.
+/// changed since. It has no value if the caller may not read it.
 fn restored_variable(
     state: &StateStore,
     position: u64,
     view: &ViewContext,
 ) -> Result<bridge::Variable, Failure> {
     let version = Version::read(state, position)?;
-    let shown = version.encode_value(view)?;
+    let session_id = &version.event.session_id;
+    let rules = LastRules::new(session_id).of(state, version.variable())?;
+    let readable = view.readable_by(session_id, &version.name, &[&rules]).ok();
+    let shown = readable
+        .map(|readable| version.encode_value(readable))
+        .transpose()?;
     let Payload::VariableRolledBack(body) = version.event.payload else {
         return Err(invalid_data(format!("event {position} is not a rollback")).into());
     };
     let by_tool = !version.event.cause.call_id.is_empty();
-    Ok(bridge::Variable {
-        value: Some(shown.any),
-        binary_value: shown.payload.into(),
+    let mut variable = bridge::Variable {
         version: convert::version(version.number),
         source: convert::source(&body.metadata, by_tool).into(),
         last_updated_at: Some(times::timestamp(version.event.time_ms)),
         access_control_json: body.access_json,
-        r#type: shown.type_name,
         free_type: body.r#type == ANY,
+        r#type: body.r#type,
         id: body.id,
         name: body.name,
         metadata: body.metadata,
         ..bridge::Variable::default()
-    })
+    };
+    if let Some(shown) = shown {
+        convert::put_value(&mut variable, shown);
+    }
+    Ok(variable)
 }

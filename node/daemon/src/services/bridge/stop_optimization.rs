@@ -3,9 +3,11 @@ use snakepit_proto::bridge::{StopOptimizationRequest, StopOptimizationResponse};
 
 use crate::failure::request_id_reused;
 use crate::replica::history::Version;
+use crate::replica::last_rules::LastRules;
 use crate::services::{Reply, Scope};
 
-/// `success` is false if no optimization had locked the variable.
+/// `success` is false if no optimization had locked the variable. The value is left out if the caller may not read it,
+/// or if it is a list that is too long.
 pub(crate) async fn handle(
     scope: Scope,
     request: StopOptimizationRequest,
@@ -28,13 +30,19 @@ pub(crate) async fn handle(
     let view = context.view(0);
     let read = replica.read_blocking(move |state| {
         let version = Version::read(state, position)?;
-        Ok(version.encode_whole_value(state, &view))
+        let rules = LastRules::new(&session_id).of(state, version.variable())?;
+        Ok(
+            match view.readable_by(&session_id, &version.name, &[&rules]) {
+                Ok(readable) => version.encode_whole_value(state, readable),
+                Err(_) => Ok(None),
+            },
+        )
     });
-    let shown = read.await??;
+    let (final_value, payload) = read.await??.map(|shown| (shown.any, shown.payload)).unzip();
     let response = StopOptimizationResponse {
         success: existed,
-        final_value: Some(shown.any),
-        final_binary_value: shown.payload.into(),
+        final_value,
+        final_binary_value: payload.unwrap_or_default().into(),
     };
     Ok((index, response))
 }

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Answer, ChangedList, Value, VariableVersion};
+use snakepit_machine::{Answer, ChangedList, Rows, RowsExt as _, Value, VariableVersion};
 use snakepit_proto::session::{Changed, CommitRequest, CommitResponse};
-use snakepit_proto::values;
 
 use crate::convert::{self, ViewContext};
 use crate::failure::{Failure, request_id_reused};
-use crate::lists::open;
 use crate::requests;
 use crate::services::{Reply, Scope};
 
@@ -30,11 +28,14 @@ pub(crate) async fn handle(scope: Scope, request: CommitRequest) -> Reply<Commit
     let version_of = |name: &str| changed.get(name).map(|variable| variable.version);
     scope.context.note_writes(version_of);
     let view = scope.context.view(0);
-    let response = to_response(&session_id, changed, sums, lists, &view)?;
+    let rows = scope.node.replica.state.rows();
+    let response = to_response(&rows, &session_id, changed, sums, lists, &view)?;
     Ok((index, response))
 }
 
+/// Sums and removed items are left out if the caller may not read their variable.
 fn to_response(
+    rows: &impl Rows,
     session_id: &str,
     versions: BTreeMap<String, VariableVersion>,
     mut sums: BTreeMap<String, Value>,
@@ -43,24 +44,36 @@ fn to_response(
 ) -> Result<CommitResponse, Failure> {
     let mut changed = BTreeMap::new();
     for (name, VariableVersion { id, version }) in versions {
-        let encode = |value: &Value| {
-            let shown = convert::value(session_id, &name, value, ANY, view)?;
-            Ok::<_, Failure>(shown.any)
-        };
-        let list = lists.remove(&name).unwrap_or_default();
-        let removed = open(&view.decryptor, session_id, &name, list.removed)?;
-        let sum = sums.remove(&name).as_ref().map(encode).transpose()?;
-        if sum.is_some() || !removed.is_empty() {
-            view.note_shown(session_id, &name, version);
-        }
-        let change = Changed {
+        let (sum, list) = (sums.remove(&name), lists.remove(&name).unwrap_or_default());
+        let mut change = Changed {
             variable_id: id,
             version: convert::version(version),
-            sum,
             length: list.length,
-            removed: removed.into_iter().map(values::from_item_text).collect(),
+            ..Changed::default()
         };
+        if sum.is_some() || !list.removed.is_empty() {
+            // This node has checked the commit by the rules that applied to it. A variable that it lacks is new.
+            let row = rows.variable_named(session_id, &name)?;
+            let rules = row.as_ref().map_or("", |row| &row.access_json);
+            if let Ok(readable) = view.readable_by(session_id, &name, &[rules]) {
+                readable.note_shown(version);
+                let sum = sum.map(|sum| readable.value(&sum, ANY)).transpose()?;
+                change.sum = sum.map(|shown| shown.any);
+                change.removed = readable.items(list.removed)?;
+            }
+        }
         changed.insert(name, change);
+    }
+    // These lists have not changed, so they have no new version.
+    for (name, list) in lists.into_iter().filter(|(_, list)| list.length > 0) {
+        let length = list.length;
+        changed.insert(
+            name,
+            Changed {
+                length,
+                ..Changed::default()
+            },
+        );
     }
     Ok(CommitResponse { changed })
 }

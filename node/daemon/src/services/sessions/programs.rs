@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use snakepit_machine::{
     Answer, Body, DeleteProgram, Lifetime as _, ProgramRow, PutProgram, Rejection, RejectionKind,
-    RowsExt, glob,
+    RowsExt,
 };
 use snakepit_proto::session::{
     DeleteProgramRequest, DeleteProgramResponse, GetProgramRequest, GetProgramResponse,
@@ -73,22 +73,25 @@ pub(crate) async fn list(
     let (session_id, pattern) = (request.session_id.clone(), request.pattern);
     let read = read(&scope, &request.session_id, move |state, view| {
         let outage_end_ms = state.rows().outage_end_ms()?;
-        let is_selected = |row: &ProgramRow| {
-            view.now_ms < row.deadline_ms(outage_end_ms)
-                && (pattern.is_empty() || glob::matches(&pattern, &row.id))
+        let show = |row: ProgramRow| {
+            let bytes = row.value.size_bytes();
+            Ok((
+                convert::program(&session_id, row, outage_end_ms, view)?,
+                bytes,
+            ))
         };
-        let (rows, next_page_token) = state.with_view(|state| {
-            let rows = rows::programs(state, &session_id, request.page_token);
-            rows::page(rows, size, |row| {
-                is_selected(row).then(|| (&row.id, row.value.size_bytes()))
-            })
+        let (programs, is_full) = state.with_view(|state| {
+            let found =
+                state.find_programs(&session_id, rows::pattern(&pattern), &request.page_token)?;
+            let alive = found.filter(
+                |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
+            );
+            rows::fill(alive.map(|row| show(row?)), size, view)
         })?;
-        let programs = rows
-            .into_iter()
-            .map(|row| convert::program(&session_id, row, outage_end_ms, view));
+        let last = programs.last().filter(|_| is_full);
         Ok(ListProgramsResponse {
-            programs: programs.collect::<Result<_, _>>()?,
-            next_page_token,
+            next_page_token: last.map(|last| last.program_id.clone()).unwrap_or_default(),
+            programs,
         })
     });
     read.await
@@ -109,21 +112,38 @@ pub(crate) async fn delete(
     Ok((index, DeleteProgramResponse { existed }))
 }
 
-/// A user who may use only some sessions can read global programs, but not change them.
+/// A user who may use only some sessions can read global programs, but not change them. A tool has the rights of its
+/// caller.
 fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
-    match &scope.context.user {
-        Some(user) if session_id.is_empty() && !user.sessions.is_empty() => {
-            Err(Failure::Rejected(Rejection::new(
-                RejectionKind::Denied,
-                format!(
-                    "user {} may not change the programs of the whole cluster; hint: put the program into one of its sessions, {}",
-                    user.name,
-                    user.sessions.join(", ")
-                ),
-            )))
-        }
-        _ => Ok(()),
+    if !session_id.is_empty() {
+        return Ok(());
     }
+    let context = &scope.context;
+    let (name, sessions) = match (&context.call, &context.user) {
+        (Some(call), _) if call.principal.verified => {
+            let name = call.principal.name.split('/').next().unwrap_or_default();
+            let users = scope.node.replica.state.rows().users()?;
+            (
+                name,
+                users
+                    .get(name)
+                    .map(|user| user.sessions.clone())
+                    .unwrap_or_default(),
+            )
+        }
+        (_, Some(user)) => (user.name.as_str(), user.sessions.clone()),
+        _ => return Ok(()),
+    };
+    if sessions.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Rejected(Rejection::new(
+        RejectionKind::Denied,
+        format!(
+            "user {name} may not change the programs of the whole cluster; hint: put the program into one of its sessions, {}",
+            sessions.join(", ")
+        ),
+    )))
 }
 
 /// Read programs of a session, which must exist, or global programs if the session id is empty.

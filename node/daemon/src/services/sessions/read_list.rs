@@ -1,82 +1,273 @@
-//! Reads a part of a list, of any size.
+//! Reads a part of a list, of any size. The current version comes from the rows, and any other one from the events.
 
-use std::sync::Arc;
+use std::io;
 
-use snakepit_machine::access::Action;
-use snakepit_machine::{ListItems, ListKey, Rejection, Rows, Value, VariableRow};
+use snakepit_machine::{ListItems, ListKey, Rejection, RowsExt as _, Value, VariableRow};
 use snakepit_proto::session::{ReadListRequest, ReadListResponse};
-use snakepit_proto::values;
+use snakepit_storage::state_store::ListCursor;
+use snakepit_storage::{StateStore, StateView};
 
 use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::keys::variable_aad;
-use crate::lists;
+use crate::readable::{self, Readable};
+use crate::replica::history::{Version, event_at};
+use crate::replica::last_rules::LastRules;
 use crate::services::rows::{PAGE_BYTES, PAGE_SIZE_MAX};
 use crate::services::{Reply, Scope};
 
+/// Maximum size of the type and the lengths around an item in a response, in bytes.
+const ITEM_BYTES: u64 = 56;
+
 pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<ReadListResponse> {
+    let token = Token::parse(&request.page_token)?;
+    let position = token.map_or(request.at_position, |token| token.version_position);
+    if position > 0 && !request.newest_first {
+        let message =
+            "at_position and page_token need newest_first; hint: set it, and reverse the items";
+        return Err(Failure::Invalid(message.into()));
+    }
     let session_id = request.session_id.clone();
-    let read = scope.read_session(&session_id, move |state, session, view| {
-        state.with_view(|state| {
-            let identifier = &request.variable_identifier;
-            let row = view.variable(state, &session.id, identifier, Action::Read)?;
-            view.note_shown(&session.id, &row.name, row.version);
-            read_list(state, &session.id, &row, &request, view)
-        })
+    let read = scope.read_session(&session_id, move |state, _, view| {
+        let reader = Reader::new(&request, token, view);
+        match state.with_view(|rows| reader.current(rows, position))? {
+            Some(response) => Ok(response),
+            None => reader.earlier(state, position),
+        }
     });
     read.await
 }
 
-fn read_list(
-    rows: &impl Rows,
-    session_id: &str,
-    row: &Arc<VariableRow>,
-    request: &ReadListRequest,
-    view: &ViewContext,
-) -> Result<ReadListResponse, Failure> {
-    let from = request.from;
-    let limit = match request.limit {
-        0 => PAGE_SIZE_MAX as u64,
-        limit => limit,
-    };
-    let name = &row.name;
-    let (items, length) = match &row.value {
-        Value::Items(end) => {
-            let key = ListKey { session_id, name };
-            let items = match request.newest_first {
-                true => key.last_items(rows, *end, from, limit, PAGE_BYTES)?,
-                false => key.items(rows, *end, from, limit, PAGE_BYTES)?,
-            };
-            (items, end.length)
+/// Where the next part begins.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Token {
+    /// Position of the event that has made the version.
+    version_position: u64,
+    cursor: ListCursor,
+}
+
+impl Token {
+    fn parse(text: &str) -> Result<Option<Self>, Failure> {
+        if text.is_empty() {
+            return Ok(None);
         }
-        value => {
-            let opened = view
-                .decryptor
-                .open(&variable_aad(session_id, name), value)?;
-            let Value::List(text) = &*opened else {
-                return Err(Rejection::invalid(format!(
-                    "variable {name} has type {}, not list; hint: read it with GetVariable",
-                    opened.type_name()
-                ))
-                .into());
-            };
-            let mut items = ListItems::of_text(text);
-            let length = items.len() as u64;
-            if request.newest_first {
-                items.reverse();
-            }
-            let mut items = items.split_off(index(from));
-            let _ = items.split_off(index(limit));
-            (items, length)
+        let numbers: Option<Vec<u64>> = text.splitn(4, '.').map(|part| part.parse().ok()).collect();
+        match numbers.as_deref() {
+            Some(&[version_position @ 1..=u64::MAX, position, skip, remaining]) => Ok(Some(Self {
+                version_position,
+                cursor: ListCursor {
+                    position,
+                    skip,
+                    remaining,
+                },
+            })),
+            _ => Err(wrong_token()),
         }
-    };
-    let items = lists::open(&view.decryptor, session_id, name, items)?;
-    Ok(ReadListResponse {
-        items: items.into_iter().map(values::from_item_text).collect(),
-        length,
-        version: convert::version(row.version),
-        ..Default::default()
-    })
+    }
+
+    fn text(self) -> String {
+        let ListCursor {
+            position,
+            skip,
+            remaining,
+        } = self.cursor;
+        match remaining {
+            0 => String::new(),
+            _ => format!("{}.{position}.{skip}.{remaining}", self.version_position),
+        }
+    }
+}
+
+fn wrong_token() -> Failure {
+    Failure::Invalid(
+        "page_token does not belong to this list; hint: send next_page_token of the previous part"
+            .into(),
+    )
+}
+
+struct Reader<'a> {
+    request: &'a ReadListRequest,
+    token: Option<Token>,
+    view: &'a ViewContext,
+    /// Maximum number of items, and the size after which a part ends.
+    limit: u64,
+    bytes_max: u64,
+}
+
+impl<'a> Reader<'a> {
+    fn new(request: &'a ReadListRequest, token: Option<Token>, view: &'a ViewContext) -> Self {
+        let limit = match request.limit {
+            0 => PAGE_SIZE_MAX as u64,
+            limit => limit,
+        };
+        // The last item can be as large as a value. Texts and the fields around them share the rest.
+        let share = (view.message_bytes_max as u64).saturating_sub(view.value_bytes_max) / 2;
+        Self {
+            request,
+            token,
+            view,
+            limit: limit.min(share / ITEM_BYTES).max(1),
+            bytes_max: PAGE_BYTES.min(2 * view.value_bytes_max).min(share).max(1),
+        }
+    }
+
+    /// Where this part begins in the version at a position.
+    fn cursor(&self, position: u64, length: u64) -> ListCursor {
+        let mut cursor = ListCursor::at_end(position, length);
+        cursor.advance(self.request.from);
+        self.token.map_or(cursor, |token| token.cursor)
+    }
+
+    /// A part of the current version. `None` if the position names another one.
+    fn current(
+        &self,
+        rows: &StateView<'_>,
+        position: u64,
+    ) -> Result<Option<ReadListResponse>, Failure> {
+        let (session_id, identifier) =
+            (&self.request.session_id, &self.request.variable_identifier);
+        let row = match position {
+            0 => readable::find(rows, session_id, identifier)?,
+            _ => match rows.variable(session_id, identifier)? {
+                Some(row) if row.position() == position => row,
+                _ => return Ok(None),
+            },
+        };
+        let readable = self.view.readable(session_id, &row)?;
+        let VariableRow {
+            id,
+            name,
+            value,
+            version,
+            ..
+        } = &*row;
+        let Some(span) = value.list_span() else {
+            let part = self.of_whole(readable, name, value, row.position())?;
+            return part.response(readable, id, *version).map(Some);
+        };
+        let mut cursor = self.cursor(row.position(), span.length());
+        if cursor.position != row.position() {
+            return Ok(None);
+        }
+        let key = ListKey { session_id, name };
+        let items = match self.request.newest_first {
+            true => key.last_items(rows, span, cursor.skip, self.limit, self.bytes_max)?,
+            false => key.items(rows, span, cursor.skip, self.limit, self.bytes_max)?,
+        };
+        cursor.advance(items.len() as u64);
+        let part = self.part(items, span.length(), row.position(), cursor);
+        part.response(readable, id, *version).map(Some)
+    }
+
+    /// A part of the version at a position. As in a history, the last rules of the variable apply.
+    fn earlier(&self, state: &StateStore, position: u64) -> Result<ReadListResponse, Failure> {
+        let version = self.version_at(state, position)?;
+        let session_id = &self.request.session_id;
+        let rules = LastRules::new(session_id).of(state, version.variable())?;
+        let readable = self
+            .view
+            .readable_by(session_id, &version.name, &[&rules])?;
+        let Some(end) = version.list_end() else {
+            let part = self.of_whole(readable, &version.name, &version.value, position)?;
+            return part.response(readable, &version.id, version.number);
+        };
+        let mut cursor = self.cursor(position, end.remaining);
+        if cursor.position != position && self.version_at(state, cursor.position)?.id != version.id
+        {
+            return Err(wrong_token());
+        }
+        let items = match state.list_items_back(&mut cursor, self.limit, self.bytes_max) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(wrong_token()),
+            items => items?,
+        };
+        let part = self.part(items, end.remaining, position, cursor);
+        part.response(readable, &version.id, version.number)
+    }
+
+    /// The version that the event at a position has made, which must be one of the requested variable.
+    fn version_at(&self, state: &StateStore, position: u64) -> Result<Version, Failure> {
+        let identifier = &self.request.variable_identifier;
+        let exists = (1..=state.head().position).contains(&position);
+        let event = exists.then(|| event_at(state, position)).transpose()?;
+        let event = event.filter(|event| event.session_id == self.request.session_id);
+        let version = event.and_then(Version::of);
+        let version = version.filter(|version| [&version.id, &version.name].contains(&identifier));
+        version.ok_or_else(|| {
+            Failure::Invalid(format!(
+                "event {position} is no version of variable {identifier} on this node; hint: use its unsent_position, in a read that is not stale"
+            ))
+        })
+    }
+
+    /// A part of a list that was set as a whole.
+    fn of_whole(
+        &self,
+        readable: Readable<'_>,
+        name: &str,
+        value: &Value,
+        position: u64,
+    ) -> Result<Part, Failure> {
+        let opened = readable.open(value)?;
+        let Value::List(text) = &*opened else {
+            return Err(Rejection::invalid(format!(
+                "variable {name} has type {}, not list; hint: read it with GetVariable",
+                opened.type_name()
+            ))
+            .into());
+        };
+        let mut items = ListItems::of_text(text);
+        let length = items.len() as u64;
+        if self.request.newest_first {
+            items.reverse();
+        }
+        let mut cursor = self.cursor(position, length);
+        let mut items = items.split_off(index(cursor.skip));
+        let _ = items.split_off(index(self.limit));
+        cursor.advance(items.len() as u64);
+        Ok(self.part(items, length, position, cursor))
+    }
+
+    fn part(
+        &self,
+        items: ListItems,
+        length: u64,
+        version_position: u64,
+        cursor: ListCursor,
+    ) -> Part {
+        let next = self.request.newest_first.then_some(Token {
+            version_position,
+            cursor,
+        });
+        Part {
+            items,
+            length,
+            next,
+        }
+    }
+}
+
+struct Part {
+    items: ListItems,
+    /// Number of items in the whole list.
+    length: u64,
+    next: Option<Token>,
+}
+
+impl Part {
+    fn response(
+        self,
+        readable: Readable<'_>,
+        id: &str,
+        version: u64,
+    ) -> Result<ReadListResponse, Failure> {
+        readable.note_shown(version);
+        Ok(ReadListResponse {
+            items: readable.items(self.items)?,
+            length: self.length,
+            version: convert::version(version),
+            variable_id: id.to_owned(),
+            next_page_token: self.next.map(Token::text).unwrap_or_default(),
+        })
+    }
 }
 
 fn index(number: u64) -> usize {

@@ -4,26 +4,28 @@ use std::io;
 use std::sync::Arc;
 
 use snakepit_evidence::format::cut;
-use snakepit_machine::access::Action;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{
-    Event, Lifetime as _, ListKey, Payload, Row, Rows, RowsExt as _, Value, VariableRow,
-};
+use snakepit_machine::{Event, Lifetime as _, Payload, Row, Rows, RowsExt as _, VariableRow};
+use snakepit_proto::events;
 use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
-use snakepit_proto::{events, values};
+use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{StateStore, StoredEvent};
 
 use crate::convert::ViewContext;
 use crate::failure::{Failure, invalid_data};
-use crate::keys::variable_aad;
 use crate::lists;
+use crate::readable::Readable;
 use crate::replica::history::event_at;
+use crate::replica::last_rules::{Earlier, LastRules};
+use crate::services::room::Room;
 use crate::services::{Reply, Scope, rows};
 
 const PAGE_SIZE: usize = 50;
 /// Maximum number and size of the events before a moment, and after it, in which changes are searched.
 const NEAR_EVENTS: usize = 100;
 const NEAR_BYTES: usize = 1 << 20;
+/// Space in a response for the positions of these changes, and for their authors, in bytes.
+const CHANGES_BYTES: usize = 8 << 10;
 /// Maximum number of items at the end of a shortened list.
 const LAST_ITEMS: u64 = 20;
 
@@ -78,8 +80,8 @@ impl Viewer<'_> {
                 let first = now
                     .variable_named(id, first_name)?
                     .map(Arc::unwrap_or_clone);
-                let rest = rows::variables(now, id, first_name.clone());
-                self.page(now, first.map(Ok).into_iter().chain(rest))
+                let rest = now.find_variables(id, "*", first_name)?;
+                self.page(now, last_position, first.map(Ok).into_iter().chain(rest))
             })?;
             (last_position, page)
         } else {
@@ -91,7 +93,10 @@ impl Viewer<'_> {
             let mut variables: Vec<_> = variables.collect();
             variables.sort_by_key(|row| &row.name);
             let variables = variables.into_iter().map(|row| Ok(VariableRow::clone(row)));
-            (past.position, self.page(&past.rows, variables)?)
+            (
+                past.position,
+                self.page(&past.rows, past.position, variables)?,
+            )
         };
         let before =
             decode_all(state.session_events_back(id, position, NEAR_EVENTS, NEAR_BYTES)?)?;
@@ -116,10 +121,11 @@ impl Viewer<'_> {
         })
     }
 
-    /// The session in these rows, with the first of these variables.
+    /// The session in these rows, which are of the event at this position, with the first of these variables.
     fn page(
         &self,
         rows: &impl Rows,
+        position: u64,
         variables: impl Iterator<Item = io::Result<VariableRow>>,
     ) -> Result<SessionView, Failure> {
         let Some(session) = rows.session(&self.request.session_id)? else {
@@ -132,49 +138,59 @@ impl Viewer<'_> {
             variable_count: session.variables,
             ..SessionView::default()
         };
+        let mut last_rules = LastRules::new(&session.id);
+        let mut room = Room::new(self.view.message_bytes_max.saturating_sub(CHANGES_BYTES));
         let mut bytes = 0;
         for row in variables {
             let row = row?;
-            if page.variables.len() == self.size || bytes >= rows::PAGE_BYTES {
-                page.next_name = row.name;
-                break;
+            if page.variables.len() < self.size && bytes < rows::PAGE_BYTES {
+                let rules = last_rules.of(self.state, Earlier::of(&row, position))?;
+                let variable = self.variable(&row, &rules)?;
+                if room.take(&variable) {
+                    bytes += (variable.value_json.len() + variable.constraints_json.len()) as u64;
+                    page.variables.push(variable);
+                    continue;
+                }
             }
-            let variable = self.variable(rows, row)?;
-            bytes += (variable.value_json.len() + variable.constraints_json.len()) as u64;
-            page.variables.push(variable);
+            page.next_name = row.name;
+            break;
         }
         Ok(page)
     }
 
-    /// The caller must be allowed to read a variable by its rules at the moment, and by its present ones.
-    fn variable(&self, rows: &impl Rows, mut row: VariableRow) -> Result<VariableView, Failure> {
-        let (id, view) = (&self.request.session_id, self.view);
+    /// The caller must be allowed to read a variable by its rules at the moment, by its last ones, and by those of the
+    /// variable that has its name now.
+    fn variable(&self, row: &VariableRow, last_rules: &str) -> Result<VariableView, Failure> {
+        let id = &self.request.session_id;
         let now = self.state.rows().variable_named(id, &row.name)?;
-        let is_allowed_now = now.map_or(Ok(()), |now| view.check(Action::Read, &now));
-        if let Err(refusal) = is_allowed_now.and_then(|()| view.check(Action::Read, &row)) {
-            return Ok(VariableView {
-                name: row.name,
-                refusal: refusal.message,
-                ..VariableView::default()
-            });
-        }
-        view.note_shown(id, &row.name, row.version);
-        let written = row
-            .chain
-            .first()
-            .map(|position| event_at(self.state, *position))
-            .transpose()?;
+        let rules = [
+            now.as_ref().map_or("", |now| &now.access_json),
+            last_rules,
+            &row.access_json,
+        ];
+        let readable = match self.view.readable_by(id, &row.name, &rules) {
+            Ok(readable) => readable,
+            Err(refusal) => {
+                return Ok(VariableView {
+                    name: row.name.clone(),
+                    refusal: refusal.message,
+                    ..VariableView::default()
+                });
+            }
+        };
+        readable.note_shown(row.version);
+        let written = event_at(self.state, row.position())?;
         let mut variable = VariableView {
             name: row.name.clone(),
             r#type: row.type_name.clone(),
-            constraints_json: std::mem::take(&mut row.constraints_json),
+            constraints_json: row.constraints_json.clone(),
             version: row.version,
-            position: written.as_ref().map_or(0, |event| event.position),
+            position: written.position,
             time_ms: row.updated_ms,
-            cause: written.as_ref().map(Into::into),
+            cause: Some((&written).into()),
             ..VariableView::default()
         };
-        match self.add_value(rows, row, &mut variable) {
+        match self.add_value(readable, row, &mut variable) {
             // Its key is missing.
             Ok(()) | Err(Failure::Refused(_)) => Ok(variable),
             Err(failure) => Err(failure),
@@ -183,53 +199,62 @@ impl Viewer<'_> {
 
     fn add_value(
         &self,
-        rows: &impl Rows,
-        mut row: VariableRow,
+        readable: Readable<'_>,
+        row: &VariableRow,
         variable: &mut VariableView,
     ) -> Result<(), Failure> {
-        let (session_id, view) = (&self.request.session_id, self.view);
         let chars_max = match self.request.value_chars_max {
             0 => usize::MAX,
             chars_max => chars_max as usize,
         };
-        if let Value::Items(end) = row.value {
-            (variable.r#type, variable.length) = ("list".into(), Some(end.length));
-            if end.bytes > view.value_bytes_max.min(chars_max as u64) {
-                // The newest items are at the end.
-                let (name, mut shown, mut chars) = (&row.name, Vec::new(), 0);
-                for index in (end.length.saturating_sub(LAST_ITEMS)..end.length).rev() {
-                    let item = ListKey { session_id, name }.items(
-                        rows,
-                        end,
-                        index,
-                        index + 1,
-                        u64::MAX,
-                    )?;
-                    let item = lists::open(&view.decryptor, session_id, name, item)?.concat();
-                    chars += item.chars().count() + 1;
-                    if chars > chars_max && !shown.is_empty() {
-                        break;
-                    }
-                    shown.insert(0, cut(&item, chars_max));
-                }
-                if (shown.len() as u64) < end.length {
-                    shown.insert(0, "…".into());
-                }
-                (variable.value_json, variable.is_shortened) = (lists::join(&shown), true);
-                return Ok(());
+        let (text, type_name) = match row.value.list_span() {
+            None => readable.text(&row.value)?,
+            Some(span) => {
+                (variable.r#type, variable.length) = ("list".into(), Some(span.length()));
+                let end = ListCursor::at_end(row.position(), span.length());
+                let bytes_max = self.view.value_bytes_max.min(chars_max as u64);
+                let Some(items) = self.state.list_items(end, bytes_max)? else {
+                    variable.value_json = self.end_of_list(readable, end, chars_max)?;
+                    variable.is_shortened = true;
+                    return Ok(());
+                };
+                readable.text(&readable.list(items)?)?
             }
-            lists::load(rows, session_id, &mut row, view)?;
-        }
-        let value = view
-            .decryptor
-            .open(&variable_aad(session_id, &row.name), &row.value)?;
+        };
         if variable.r#type == ANY {
-            value.type_name().clone_into(&mut variable.r#type);
+            type_name.clone_into(&mut variable.r#type);
         }
-        let text = values::to_json_text(&value);
         variable.value_json = cut(&text, chars_max);
         variable.is_shortened = variable.value_json != text;
         Ok(())
+    }
+
+    /// The newest items of a list that is too long to be shown.
+    fn end_of_list(
+        &self,
+        readable: Readable<'_>,
+        mut end: ListCursor,
+        chars_max: usize,
+    ) -> Result<String, Failure> {
+        let length = end.remaining;
+        // A character has up to four bytes, and encryption adds some.
+        let bytes_max = (chars_max as u64).saturating_mul(4).saturating_add(1 << 10);
+        let bytes_max = bytes_max.min(self.view.value_bytes_max);
+        let items = self
+            .state
+            .list_items_back(&mut end, LAST_ITEMS, bytes_max)?;
+        let (mut shown, mut chars) = (Vec::new(), 0);
+        for item in readable.item_texts(items)? {
+            chars += item.chars().count() + 1;
+            if chars > chars_max && !shown.is_empty() {
+                break;
+            }
+            shown.insert(0, cut(&item, chars_max));
+        }
+        if (shown.len() as u64) < length {
+            shown.insert(0, "…".into());
+        }
+        Ok(lists::join(&shown))
     }
 }
 

@@ -9,10 +9,11 @@ use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, events, times};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::convert::{self, ViewContext};
+use crate::convert;
 use crate::failure::Failure;
-use crate::keys::Decryptor;
+use crate::readable::Readable;
 use crate::replica::history::new_items;
+use crate::replica::last_rules::{Earlier, LastRules};
 
 /// An event that concerns the watches of its session.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl Change {
 pub(super) struct VariableChange {
     pub(super) id: String,
     pub(super) name: String,
-    /// Access rules from the event, and the current ones. Both must allow the caller to watch.
+    /// Access rules from the event, and the last ones. Both must allow the caller to watch.
     pub(super) rules: [String; 2],
     type_name: String,
     event: Event,
@@ -55,18 +56,14 @@ pub(super) struct VariableChange {
 type UpdateResult = Result<Box<bridge::VariableUpdate>, String>;
 
 impl VariableChange {
-    /// The update for this encoding of arrays. It is created once for all watches.
-    pub(super) fn update(
-        &self,
-        arrays: Arrays,
-        decryptor: &Decryptor,
-    ) -> Result<bridge::VariableUpdate, Failure> {
-        let cached = match arrays {
+    /// The update for a caller. It is created once for all watches with the same encoding of arrays.
+    pub(super) fn update(&self, readable: Readable<'_>) -> Result<bridge::VariableUpdate, Failure> {
+        let cached = match readable.view().arrays() {
             Arrays::Json => &self.json_update,
             Arrays::Raw => &self.raw_update,
         };
         let create = || {
-            let update = self.create_update(arrays, decryptor);
+            let update = self.create_update(readable);
             update.map(Box::new).map_err(|failure| failure.to_string())
         };
         match cached.get_or_init(create) {
@@ -75,49 +72,29 @@ impl VariableChange {
         }
     }
 
-    fn create_update(
-        &self,
-        arrays: Arrays,
-        decryptor: &Decryptor,
-    ) -> Result<bridge::VariableUpdate, Failure> {
-        let view = ViewContext {
-            now_ms: self.event.time_ms,
-            arrays,
-            origin: Arc::default(),
-            decryptor: decryptor.clone(),
-            value_bytes_max: 0,
-            // All watches share the update. `watch_variables` notes what a tool gets.
-            shown: None,
-        };
-        let session_id = &self.event.session_id;
+    fn create_update(&self, readable: Readable<'_>) -> Result<bridge::VariableUpdate, Failure> {
         let metadata = update_metadata(&self.event.payload);
         let by_tool = !self.event.cause.call_id.is_empty();
         let source = convert::source(&metadata, by_tool);
         // Rules, dependencies and locks are the current ones. Value, version and time come from the event.
-        let mut variable = match self.row.clone() {
-            Some(row) => convert::variable(session_id, Arc::unwrap_or_clone(row), &view)?,
-            None => bridge::Variable::default(),
-        };
-        let items = match &self.event.payload {
-            Payload::ListChanged(body) => Some(new_items(decryptor, session_id, body)?),
-            _ => None,
-        };
-        let value = items.as_ref().or(self.value.as_ref());
-        let shown = value
-            .map(|value| convert::value(session_id, &self.name, value, &self.type_name, &view))
-            .transpose()?;
+        let row = self.row.as_deref();
+        let variable = row.map(|row| convert::without_value(row, self.event.time_ms));
+        let mut variable = variable.unwrap_or_default();
         variable.id.clone_from(&self.id);
         variable.name.clone_from(&self.name);
         variable.free_type = self.type_name == ANY;
-        if shown.is_some() || !variable.free_type {
-            let type_name = shown
-                .as_ref()
-                .map_or(&self.type_name, |shown| &shown.type_name);
-            variable.r#type.clone_from(type_name);
+        let items = match &self.event.payload {
+            Payload::ListChanged(body) => Some(readable.list(new_items(body))?),
+            _ => None,
+        };
+        match (items.as_ref().or(self.value.as_ref()), row) {
+            (Some(value), _) => {
+                convert::put_value(&mut variable, readable.value(value, &self.type_name)?)
+            }
+            _ if !variable.free_type => variable.r#type.clone_from(&self.type_name),
+            (None, Some(row)) => variable.r#type = readable.open(&row.value)?.type_name().into(),
+            (None, None) => {}
         }
-        let (value, payload) = shown.map(|shown| (shown.any, shown.payload)).unzip();
-        variable.value = value;
-        variable.binary_value = payload.unwrap_or_default().into();
         variable.version = convert::version(self.version);
         variable.source = source.into();
         variable.last_updated_at = Some(times::timestamp(self.event.time_ms));
@@ -160,11 +137,12 @@ fn update_metadata(payload: &Payload) -> std::collections::BTreeMap<String, Stri
 }
 
 /// Read a stored event. Returns its session and the change, or `None` if the session is not watched or the event does
-/// not concern watches.
+/// not concern watches. `last_rules` are those of the session, if the caller reads many of its events.
 pub(super) fn read(
     state: &StateStore,
     stored: &StoredEvent,
     is_watched: impl FnOnce(&str) -> bool,
+    last_rules: Option<&mut LastRules>,
 ) -> io::Result<Option<(String, Change)>> {
     let event = events::decode(&stored.bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -186,6 +164,22 @@ pub(super) fn read(
         .map_err(io::Error::other)?
         .filter(|row| fields.id.is_none_or(|id| *id == row.id));
     let current = |field: fn(&VariableRow) -> &String| row.as_deref().map(field).cloned();
+    let rules = fields.access_json.cloned().unwrap_or_default();
+    let last = match (current(|row| &row.access_json), fields.id) {
+        (Some(current), _) => current,
+        (None, Some(id)) if fields.kind != "deleted" => {
+            let variable = Earlier {
+                id,
+                name: fields.name,
+                rules: &rules,
+                position: event.position,
+            };
+            last_rules
+                .unwrap_or(&mut LastRules::new(&session_id))
+                .of(state, variable)?
+        }
+        _ => String::new(),
+    };
     let change = VariableChange {
         id: fields
             .id
@@ -193,10 +187,7 @@ pub(super) fn read(
             .or_else(|| current(|row| &row.id))
             .unwrap_or_default(),
         name: fields.name.to_owned(),
-        rules: [
-            fields.access_json.cloned().unwrap_or_default(),
-            current(|row| &row.access_json).unwrap_or_default(),
-        ],
+        rules: [rules, last],
         type_name: fields
             .type_name
             .cloned()

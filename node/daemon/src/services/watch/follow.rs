@@ -4,26 +4,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::access::Action;
-use snakepit_machine::{Payload, Rejection, RowsExt as _, VariableRow};
+use snakepit_machine::{Payload, Rejection};
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
-use snakepit_proto::times;
-use snakepit_proto::values::Arrays;
+use snakepit_storage::StateStore;
 use snakepit_storage::history::Beginning;
 use snakepit_storage::restore::restores_before;
-use snakepit_storage::{StateStore, StateView};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::change::{self, Change};
+use super::change::{self, Change, VariableChange};
 use super::filter::WatchFilter;
 use super::hub::{Hub, Subscription};
-use crate::convert::{self, ViewContext};
+use super::values::{self, InitialValue};
+use crate::convert::ViewContext;
 use crate::failure::Failure;
-use crate::lists;
 use crate::replica::history::event_at;
-use crate::services::{Node, Reply, Scope, rows};
+use crate::replica::last_rules::LastRules;
+use crate::services::{Node, Reply, Scope};
 
 /// Maximum number of log entries that a client may have seen beyond those of this node.
 const UNSEEN_ENTRIES_MAX: u64 = 10_000_000;
@@ -54,12 +52,12 @@ pub(crate) async fn watch(
     let subscription = Hub::subscribe(&scope.node, &session_id)?;
     let filter = WatchFilter {
         identifiers: BTreeSet::from_iter(request.variable_identifiers.iter().cloned()),
-        origin: scope.context.origin.clone(),
     };
     let read = scope.read_session(&session_id, move |state, session, view| {
         let (initial, position) = if request.after_position == 0 && request.after_index == 0 {
             let with_values = request.include_initial_values;
-            state.with_view(|state| start(state, &session.id, &filter, with_values, view))?
+            state
+                .with_view(|state| values::start(state, &session.id, &filter, with_values, view))?
         } else {
             (Vec::new(), resume_position(state, &request)?)
         };
@@ -73,7 +71,7 @@ pub(crate) async fn watch(
         node: scope.node,
         session_id,
         filter,
-        arrays: scope.context.arrays,
+        call_token: scope.context.call_token.clone(),
         view: scope.context.view(0),
         list_changes,
         position,
@@ -81,62 +79,6 @@ pub(crate) async fn watch(
     };
     tokio::spawn(watch.run(initial, log_end, subscription));
     Ok((index, outgoing))
-}
-
-/// The initial values of a new watch, and the position after which it sends changes. All variables that the watch names
-/// must exist, and the caller must be allowed to watch them.
-fn start(
-    state: &StateView<'_>,
-    session_id: &str,
-    filter: &WatchFilter,
-    with_values: bool,
-    view: &ViewContext,
-) -> Result<(Vec<VariableUpdate>, u64), Failure> {
-    let (position, _) = state.chain_head()?;
-    let mut updates = Vec::new();
-    let mut names = BTreeSet::new();
-    for identifier in &filter.identifiers {
-        let row = view.variable(state, session_id, identifier, Action::Watch)?;
-        if names.insert(row.name.clone()) && with_values {
-            let row = Arc::unwrap_or_clone(row);
-            updates.push(initial_value(state, session_id, row, view)?);
-        }
-    }
-    if filter.identifiers.is_empty() && with_values {
-        for row in rows::variables(state, session_id, String::new()) {
-            let row = row?;
-            if view.check(Action::Watch, &row).is_ok() {
-                updates.push(initial_value(state, session_id, row, view)?);
-            }
-        }
-    }
-    // Only the last initial value gets the position: a client can resume there only if it has received all of them.
-    if let Some(last) = updates.last_mut() {
-        last.position = position;
-    }
-    Ok((updates, position))
-}
-
-fn initial_value(
-    state: &StateView<'_>,
-    session_id: &str,
-    mut row: VariableRow,
-    view: &ViewContext,
-) -> Result<VariableUpdate, Failure> {
-    lists::load_if_small(state, session_id, &mut row, view)?;
-    let source = convert::source(&row.metadata, row.by_tool);
-    let timestamp = Some(times::timestamp(row.updated_ms));
-    let variable = convert::variable(session_id, row, view)?;
-    Ok(VariableUpdate {
-        variable_id: variable.id.clone(),
-        update_source: source.as_str_name().to_lowercase(),
-        update_metadata: variable.metadata.clone(),
-        timestamp,
-        update_type: "initial_value".to_owned(),
-        dependents: variable.dependents.clone(),
-        variable: Some(variable),
-        ..VariableUpdate::default()
-    })
 }
 
 /// The position after which a resumed watch continues.
@@ -220,7 +162,8 @@ struct Watch {
     node: Arc<Node>,
     session_id: String,
     filter: WatchFilter,
-    arrays: Arrays,
+    /// The token of the tool call that watches; empty for other callers.
+    call_token: String,
     view: ViewContext,
     /// Whether the client wants only the new items of lists.
     list_changes: bool,
@@ -230,7 +173,7 @@ struct Watch {
 }
 
 impl Watch {
-    async fn run(mut self, initial: Vec<VariableUpdate>, log_end: u64, subscription: Subscription) {
+    async fn run(mut self, initial: Vec<InitialValue>, log_end: u64, subscription: Subscription) {
         if let Err(failure) = self.follow(initial, log_end, subscription).await {
             let status = self.node.replica.status(failure);
             let _ = self.updates.send(Err(status)).await;
@@ -240,12 +183,17 @@ impl Watch {
     /// Send updates until the client closes the watch, or the watch fails. Changes up to `log_end` are read from the log.
     async fn follow(
         &mut self,
-        initial: Vec<VariableUpdate>,
+        initial: Vec<InitialValue>,
         log_end: u64,
         mut subscription: Subscription,
     ) -> Result<(), Failure> {
-        for update in initial {
-            self.send(update).await?;
+        for value in initial {
+            self.send(
+                value
+                    .update(&self.node.replica, &self.session_id, &self.view)
+                    .await?,
+            )
+            .await?;
         }
         self.catch_up(log_end).await?;
         let mut leader_check = tokio::time::interval(LEADER_CHECK_INTERVAL);
@@ -253,6 +201,7 @@ impl Watch {
             let change = tokio::select! {
                 () = self.updates.closed() => return Ok(()),
                 _ = leader_check.tick() => {
+                    self.check_call()?;
                     if self.node.replica.leader_confirmed() {
                         continue;
                     }
@@ -283,18 +232,21 @@ impl Watch {
 
     /// Send the changes in the log up to a position.
     async fn catch_up(&mut self, end: u64) -> Result<(), Failure> {
+        let mut kept_rules = LastRules::new(&self.session_id);
         while self.position < end {
+            let mut last_rules = kept_rules;
             let (session_id, from) = (self.session_id.clone(), self.position + 1);
             let read = self.node.replica.read_blocking(move |state| {
                 let events = state.session_events(&session_id, from, READ_EVENTS, READ_BYTES)?;
                 let last = events.last().map(|event| event.position);
                 let mut changes = Vec::new();
                 for event in events.iter().filter(|event| event.position <= end) {
-                    changes.extend(change::read(state, event, |_| true)?);
+                    changes.extend(change::read(state, event, |_| true, Some(&mut last_rules))?);
                 }
-                Ok((last, changes))
+                Ok((last, changes, last_rules))
             });
-            let (last, changes) = read.await?;
+            let (last, changes, last_rules) = read.await?;
+            kept_rules = last_rules;
             for (_, change) in changes {
                 self.process(&change).await?;
             }
@@ -310,12 +262,9 @@ impl Watch {
         match change {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
             Change::Variable(variable) => {
-                if self.filter.covers(variable) {
-                    let mut update =
-                        variable.update(self.arrays, &self.node.replica.decryptor())?;
-                    if variable.is_list_change() && !self.list_changes {
-                        update = self.with_whole_list(update).await?;
-                    }
+                if self.filter.covers(variable)
+                    && let Some(update) = self.update(variable).await?
+                {
                     self.send(update).await?;
                 }
                 self.position = change.position();
@@ -324,29 +273,55 @@ impl Watch {
         }
     }
 
-    /// The update for clients that do not know changes of lists: with the whole list, as it is now.
-    async fn with_whole_list(&self, mut update: VariableUpdate) -> Result<VariableUpdate, Failure> {
-        let view = self.view.clone();
-        let (session_id, name) = (self.session_id.clone(), update.variable_id.clone());
+    /// `None` if the caller may not watch the variable.
+    async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
+        let rules = change.rules.each_ref().map(String::as_str);
+        let Ok(readable) = self
+            .view
+            .watchable_by(&self.session_id, &change.name, &rules)
+        else {
+            return Ok(None);
+        };
+        let update = change.update(readable)?;
+        if !change.is_list_change() || self.list_changes {
+            return Ok(Some(update));
+        }
+        let (session_id, view, rules) = (
+            self.session_id.clone(),
+            self.view.clone(),
+            change.rules.clone(),
+        );
         let read = self.node.replica.read_blocking(move |state| {
-            Ok(state.with_view(|state| {
-                let row = state.variable(&session_id, &name)?;
-                let Some(mut row) = row.map(Arc::unwrap_or_clone) else {
-                    return Ok(None);
-                };
-                lists::load_if_small(state, &session_id, &mut row, &view)?;
-                convert::variable(&session_id, row, &view).map(Some)
-            }))
+            Ok(values::with_whole_list(
+                state,
+                &session_id,
+                update,
+                &rules,
+                &view,
+            ))
         });
-        let current: Result<_, Failure> = read.await?;
-        // If the variable was deleted meanwhile, an update for this follows.
-        update.variable = current?.or(update.variable);
-        update.update_type = "value_change".to_owned();
-        update.list_step = None;
-        Ok(update)
+        read.await?
+    }
+
+    /// The access of a tool ends with its call.
+    fn check_call(&self) -> Result<(), Failure> {
+        if self.call_token.is_empty()
+            || self
+                .node
+                .router
+                .pools
+                .context_of_token(&self.call_token)
+                .is_some()
+        {
+            return Ok(());
+        }
+        Err(Failure::Refused(
+            "the call that began this watch has ended; hint: watch while the tool runs".into(),
+        ))
     }
 
     async fn send(&self, update: VariableUpdate) -> Result<(), Failure> {
+        self.check_call()?;
         let sent = self.updates.send(Ok(update)).await;
         sent.map_err(|_| Failure::Refused("the client closed the watch".into()))
     }

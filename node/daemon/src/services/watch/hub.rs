@@ -139,7 +139,7 @@ async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
             for event in &events {
                 let is_watched =
                     |session_id: &str| reader.watches.inner().feeds.contains_key(session_id);
-                changes.extend(change::read(state, event, is_watched)?);
+                changes.extend(change::read(state, event, is_watched, None)?);
             }
             Ok((last, changes))
         });

@@ -5,6 +5,7 @@ mod change;
 mod filter;
 mod follow;
 mod hub;
+mod values;
 
 pub(super) use follow::watch;
 pub(super) use hub::Hub;

@@ -81,7 +81,12 @@ impl<'a> Changes<'a> {
                 self.sums.insert(change.name.clone(), sum?);
                 event
             }
-            ChangeAction::List(list) => return self.change_list(rows, context, change, list),
+            ChangeAction::List(list) => {
+                return self.change_list(rows, context, change, list, u64::MAX);
+            }
+            ChangeAction::TrimmedList { list, keep_last } => {
+                return self.change_list(rows, context, change, list, *keep_last);
+            }
             ChangeAction::Delete => {
                 self.names.remove(change.name.as_str());
                 self.delete(rows, context, change)?

@@ -1,4 +1,4 @@
-//! Decides changes of the end of a list.
+//! Decides changes of the ends of a list.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,10 @@ use crate::commands::checks::{
 };
 use crate::commands::register_variable::{check_new, new_id};
 use crate::commands::{Context, DecideError};
+use crate::list::DROP_BYTES_MAX;
 use crate::types::ANY;
 use crate::{
-    ChangedList, ListEnd, ListItems, ListKey, Payload, Rejection, RejectionKind, Rows, RowsExt,
+    ChangedList, ListItems, ListKey, ListSpan, Payload, Rejection, RejectionKind, Rows, RowsExt,
     Value, VariableRow, stored,
 };
 
@@ -45,7 +46,7 @@ enum Current {
     /// The variable does not exist.
     Missing,
     /// Its items have rows.
-    Rows(ListEnd),
+    Rows(ListSpan),
     /// It was set as a whole.
     Whole(ListItems),
     /// It was set as a whole, and the event must contain the items that stay, because they were encrypted again.
@@ -56,20 +57,22 @@ impl Current {
     fn length(&self) -> u64 {
         match self {
             Self::Missing => 0,
-            Self::Rows(end) => end.length,
+            Self::Rows(span) => span.length(),
             Self::Whole(items) | Self::Opened(items) => items.len() as u64,
         }
     }
 }
 
 impl Changes<'_> {
-    /// `None` if nothing changes, because there is nothing to remove and nothing to add.
+    /// Change the end of a list, and then keep at most `keep_last` items. `None` if nothing changes, because there is
+    /// nothing to remove and nothing to add.
     pub(super) fn change_list<R: Rows>(
         &mut self,
         rows: &R,
         context: Context<'_>,
         change: &VariableChange,
         list: &ListChange,
+        keep_last: u64,
     ) -> Result<Option<Payload>, DecideError> {
         let variable = rows.variable_named(self.session_id, &change.name)?;
         match &variable {
@@ -101,7 +104,16 @@ impl Changes<'_> {
         self.work.change(added.bytes() + documents_bytes)?;
         let kept = length - length.min(list.remove_last);
         let removed = self.removed(rows, &change.name, &current, kept, list.return_removed)?;
-        let new_length = kept + added.len() as u64;
+        let longest = kept + added.len() as u64;
+        let dropped = longest.saturating_sub(keep_last);
+        let new_length = longest - dropped;
+        if let Current::Rows(span) = &current
+            && dropped > 0
+        {
+            let estimate = (span.end.bytes / length.max(1)).saturating_mul(dropped);
+            let most = DROP_BYTES_MAX.min(context.limits.change_bytes_max);
+            self.work.replace(estimate.min(most))?;
+        }
         check_length(&change.name, new_length, context)?;
         let answer = ChangedList {
             length: new_length,
@@ -116,7 +128,7 @@ impl Changes<'_> {
             context.limits,
         )?;
         self.lists.insert(change.name.clone(), answer);
-        if kept == length && added.is_empty() {
+        if kept == length && added.is_empty() && dropped == 0 {
             return Ok(None);
         }
         let mut removed = length - kept;
@@ -131,6 +143,7 @@ impl Changes<'_> {
             None => self.first_version(rows, context, &change.name)?,
         };
         event.removed = removed;
+        event.dropped = dropped;
         event.length = new_length;
         event.items_json = added.json;
         event.items_sealed = added.sealed;
@@ -156,12 +169,12 @@ impl Changes<'_> {
             }
             // All rows are deleted at once.
             Current::Rows(_) if kept == 0 && !is_needed => Ok(ListItems::default()),
-            Current::Rows(end) => {
+            Current::Rows(span) => {
                 let key = ListKey {
                     session_id: self.session_id,
                     name,
                 };
-                read_end(rows, key, *end, kept, &mut self.work)
+                read_end(rows, key, *span, kept, &mut self.work)
             }
         }
     }
@@ -189,7 +202,8 @@ fn current(variable: Option<&VariableRow>, list: &ListChange) -> Result<Current,
         return Ok(Current::Missing);
     };
     match &variable.value {
-        Value::Items(end) => Ok(Current::Rows(*end)),
+        Value::Items(end) => Ok(Current::Rows((*end).into())),
+        Value::TrimmedItems(span) => Ok(Current::Rows(*span)),
         Value::List(text) => Ok(Current::Whole(ListItems::of_text(text))),
         Value::Sealed(_) => match &list.opened {
             Some(opened) if variable.chain.first() == Some(&opened.position) => {
@@ -218,17 +232,18 @@ fn next_version(variable: &VariableRow) -> stored::ListChanged {
     }
 }
 
-/// Read the items from index `kept` on, one chunk after the other.
+/// Read the items after the first `kept` ones, one chunk after the other.
 fn read_end<R: Rows>(
     rows: &R,
     key: ListKey<'_>,
-    end: ListEnd,
+    span: ListSpan,
     kept: u64,
     work: &mut Work,
 ) -> Result<ListItems, DecideError> {
     let mut removed = ListItems::default();
-    let mut length = end.length;
-    let mut first = end.last_chunk;
+    let kept = span.start.item + kept;
+    let mut length = span.end.length;
+    let mut first = span.end.last_chunk;
     while length > kept {
         let chunk = key.read(rows, first)?;
         let mut items = chunk.items;

@@ -19,7 +19,7 @@ use super::{CommandBody, Context, DecideError, Decision, EndCall, RecordCalls};
 use crate::types::Bounds;
 use crate::{
     Answer, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Rejection, Rows, SessionRow,
-    Value,
+    TRIMS_SINCE, Value,
 };
 
 pub use self::lists::{ListChange, OpenedList};
@@ -110,6 +110,23 @@ pub enum ChangeAction {
     },
     /// Change the end of a list.
     List(ListChange),
+    /// Change the end of a list, and then drop its oldest items.
+    TrimmedList {
+        /// The change of the end.
+        list: ListChange,
+        /// Maximum number of items that stay.
+        keep_last: u64,
+    },
+}
+
+impl ChangeAction {
+    /// The change of the end of a list, if this is one.
+    pub fn list_mut(&mut self) -> Option<&mut ListChange> {
+        match self {
+            Self::List(list) | Self::TrimmedList { list, .. } => Some(list),
+            _ => None,
+        }
+    }
 }
 
 /// The end of a tool call, for the log.
@@ -137,6 +154,15 @@ impl CommandBody for Commit {
     const HAS_VALUES: bool = true;
     const SINCE: u32 = COMMITS_SINCE;
 
+    fn since(&self) -> u32 {
+        let trims =
+            |change: &VariableChange| matches!(change.action, ChangeAction::TrimmedList { .. });
+        match self.changes.iter().any(trims) {
+            true => TRIMS_SINCE,
+            false => Self::SINCE,
+        }
+    }
+
     fn size_bytes(&self) -> usize {
         let seen = self.seen.iter().map(|seen| seen.name.len() + seen.id.len());
         let changes = self.changes.iter().map(|change| {
@@ -144,7 +170,7 @@ impl CommandBody for Commit {
                 ChangeAction::Set { value, .. } | ChangeAction::Add { amount: value, .. } => {
                     value.as_ref().map_or(0, value_bytes)
                 }
-                ChangeAction::List(list) => {
+                ChangeAction::List(list) | ChangeAction::TrimmedList { list, .. } => {
                     let opened = list
                         .opened
                         .as_ref()

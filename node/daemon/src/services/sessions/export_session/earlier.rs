@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use snakepit_machine::access::Action;
-use snakepit_machine::{ProgramRow, Rejection, RejectionKind, Row, RowsExt as _, VariableRow};
+use snakepit_machine::{ProgramRow, Rejection, RejectionKind, Row, RowsExt as _, incomplete};
 use snakepit_proto::session::{ExportSessionRequest, SessionExport};
 use snakepit_storage::{StateStore, state_store::PastSession};
 
+use super::items::EarlierItems;
 use super::{ExportBuilder, Parts};
 use crate::convert::ViewContext;
 use crate::failure::Failure;
+use crate::replica::last_rules::{Earlier, LastRules};
 use crate::services::{Reply, Scope};
 
 pub(super) async fn read(
@@ -55,6 +56,9 @@ fn export(
         )
         .into());
     };
+    if incomplete::import_id(&session).is_some() {
+        return Err(incomplete::refusal(id).into());
+    }
     let mut builder = ExportBuilder::new(Arc::unwrap_or_clone(session), parts);
     builder.export.position = past.position;
     add_rows(state, past, view, &mut builder)?;
@@ -62,7 +66,7 @@ fn export(
 }
 
 /// Add the variables and programs of the earlier session. The caller must be allowed to read each variable by its rules
-/// at that time and, if it still exists, by its current rules.
+/// at that time, by its last ones, and by those of the variable that has its name now.
 fn add_rows(
     state: &StateStore,
     past: PastSession,
@@ -70,16 +74,21 @@ fn add_rows(
     builder: &mut ExportBuilder,
 ) -> Result<(), Failure> {
     let current_rows = state.rows();
-    let past_rows = &past.rows;
     let id = builder.export.session_id.clone();
-    for (_, row) in past_rows.iter() {
+    let mut last_rules = LastRules::new(&id);
+    for (_, row) in past.rows.iter() {
         match row {
-            Row::Variable(variable) => {
-                view.check(Action::Read, variable)?;
-                if let Some(current) = current_rows.variable_named(&id, &variable.name)? {
-                    view.check(Action::Read, &current)?;
-                }
-                builder.add_variable(past_rows, VariableRow::clone(variable), view)?;
+            Row::Variable(row) => {
+                let now = current_rows.variable_named(&id, &row.name)?;
+                let last = last_rules.of(state, Earlier::of(row, past.position))?;
+                let rules = [
+                    row.access_json.as_str(),
+                    last.as_str(),
+                    now.as_ref().map_or("", |now| &now.access_json),
+                ];
+                let readable = view.readable_by(&id, &row.name, &rules)?;
+                let mut items = EarlierItems::new(state, row, builder.parts.bytes_max / 4)?;
+                builder.add_variable(readable, row, |_, bytes_max| Ok(items.next(bytes_max)?))?;
             }
             Row::Program(program) => builder.add_program(ProgramRow::clone(program), view)?,
             _ => {}

@@ -1,16 +1,16 @@
-use snakepit_machine::access::Action;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{ListEnd, ListKey, ProgramRow, Rows, SessionRow, Value, VariableRow};
+use snakepit_machine::{self as machine, ListKey, ProgramRow, SessionRow, VariableRow};
 use snakepit_proto::session::{ExportSessionRequest, ListItems, SessionExport};
 use snakepit_proto::times;
 use snakepit_storage::StateView;
 
 use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::lists;
-use crate::services::{Reply, Scope, rows};
+use crate::readable::Readable;
+use crate::services::{Reply, Scope};
 
 mod earlier;
+mod items;
 pub(crate) mod parts;
 
 /// Format version of exports.
@@ -59,21 +59,22 @@ fn export(
     parts: Parts,
 ) -> Result<SessionExport, Failure> {
     let mut builder = ExportBuilder::new(session.clone(), parts);
-    for row in rows::variables(state, &session.id, String::new()) {
+    let session_id = &session.id;
+    for row in state.find_variables(session_id, "*", "")? {
         let row = row?;
-        view.check(Action::Read, &row)?;
-        builder.add_variable(state, row, view)?;
+        let key = ListKey {
+            session_id,
+            name: &row.name,
+        };
+        let span = row.value.list_span().unwrap_or_default();
+        builder.add_variable(view.readable(session_id, &row)?, &row, |skip, bytes_max| {
+            Ok(key.items(state, span, skip, u64::MAX, bytes_max)?)
+        })?;
     }
-    for row in rows::programs(state, &session.id, String::new()) {
+    for row in state.find_programs(session_id, "*", "")? {
         builder.add_program(row?, view)?;
     }
     Ok(builder.export)
-}
-
-/// A list whose items have rows of their own, and the index of the next item to export.
-struct LongList {
-    end: ListEnd,
-    next: u64,
 }
 
 /// An export to which rows are added.
@@ -103,54 +104,40 @@ impl ExportBuilder {
         }
     }
 
+    /// Add a variable. If it is a list with rows, `next_items` gets the number of items that it has returned so far, and
+    /// the size after which it stops.
     fn add_variable(
         &mut self,
-        rows: &impl Rows,
-        mut row: VariableRow,
-        view: &ViewContext,
+        readable: Readable<'_>,
+        row: &VariableRow,
+        mut next_items: impl FnMut(u64, u64) -> Result<machine::ListItems, Failure>,
     ) -> Result<(), Failure> {
-        let name = row.name.clone();
-        let mut list = match &row.value {
-            Value::Items(end) => Some(LongList { end: *end, next: 0 }),
-            _ => None,
+        let mut exported = 0;
+        let mut next_part = |builder: &mut Self, exported: &mut u64| {
+            let items = next_items(*exported, builder.parts.bytes_max)?;
+            *exported += items.len() as u64;
+            builder.add_bytes(items.bytes())?;
+            readable.list(items)
         };
-        match &mut list {
-            Some(list) => row.value = self.next_items(rows, &name, list, view)?,
-            None => self.add_bytes(row.value.size_bytes())?,
-        }
-        // A lock is temporary and not part of an export.
-        row.lock = None;
-        let variable = convert::variable(&self.export.session_id, row, view)?;
-        self.export.variables.push(variable);
-        if let Some(mut list) = list {
-            while list.next < list.end.length {
-                let items = self.next_items(rows, &name, &mut list, view)?;
-                let items = convert::value(&self.export.session_id, &name, &items, ANY, view)?;
-                self.export.list_items.push(ListItems {
-                    variable: name.clone(),
-                    items: Some(items.any),
-                });
+        let span = row.value.list_span();
+        let mut variable = match span {
+            Some(_) => convert::variable(readable, row, &next_part(self, &mut exported)?)?,
+            None => {
+                self.add_bytes(row.value.size_bytes())?;
+                convert::variable(readable, row, &row.value)?
             }
+        };
+        // A lock is temporary and not part of an export.
+        variable.optimization_status = None;
+        self.export.variables.push(variable);
+        while exported < span.map_or(0, |span| span.length()) {
+            let items = next_part(self, &mut exported)?;
+            self.export.list_items.push(ListItems {
+                variable: row.name.clone(),
+                items: Some(readable.value(&items, ANY)?.any),
+            });
         }
         Ok(())
-    }
-
-    /// The next items of a list, as many as fit into one part.
-    fn next_items(
-        &mut self,
-        rows: &impl Rows,
-        name: &str,
-        list: &mut LongList,
-        view: &ViewContext,
-    ) -> Result<Value, Failure> {
-        let bytes_max = self.parts.bytes_max;
-        self.add_bytes(list.end.bytes.min(bytes_max))?;
-        let session_id = &self.export.session_id;
-        let key = ListKey { session_id, name };
-        let items = key.items(rows, list.end, list.next, list.end.length, bytes_max)?;
-        list.next += items.len() as u64;
-        let items = lists::open(&view.decryptor, session_id, name, items)?;
-        Ok(Value::List(lists::join(&items)))
     }
 
     fn add_program(&mut self, row: ProgramRow, view: &ViewContext) -> Result<(), Failure> {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use prost_types::Any;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{ImportedProgram, ImportedVariable, ListItems, Value};
+use snakepit_machine::{ImportedProgram, ImportedVariable, ListItems, Rejection, Value};
 use snakepit_proto::session::SessionExport;
+use snakepit_proto::values;
 
 use crate::failure::Failure;
-use crate::requests::decode_value;
 
 /// The contents of an export.
 pub(super) struct Contents {
@@ -105,6 +106,15 @@ fn programs(export: &SessionExport) -> Result<BTreeMap<String, ImportedProgram>,
         }
     }
     Ok(programs)
+}
+
+fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
+    match any {
+        Some(any) => {
+            values::decode_exported(any, payload).map_err(|error| Rejection::invalid(error.0))
+        }
+        None => crate::requests::decode_value(None, payload),
+    }
 }
 
 fn duplicate(kind: &str, name: &str) -> Failure {

@@ -34,6 +34,7 @@ pub(crate) async fn handle(
     let part = steps::Part {
         is_first: export.part == 0,
         is_last: !export.more,
+        import_id: request.import_id,
     };
     let format = match part.is_first && part.is_last {
         true => FORMAT,
@@ -48,6 +49,11 @@ pub(crate) async fn handle(
     let mut session_id = request.session_id;
     if session_id.is_empty() {
         session_id.clone_from(&export.session_id);
+    }
+    if session_id.chars().any(char::is_control) {
+        let message =
+            "session_id contains control characters; hint: use letters, digits and punctuation";
+        return Err(Failure::Invalid(message.into()));
     }
     // Otherwise, a request that is refused later could create a key.
     scope.context.check_session(&session_id)?;
@@ -83,12 +89,12 @@ pub(crate) async fn handle(
         metadata: export.metadata,
     };
     let (variables, programs) = (body.variables.len() as u64, body.programs.len() as u64);
-    let index = steps::import(&mut scope, body, contents.lists, part).await?;
+    let (index, import_id) = steps::import(&mut scope, body, contents.lists, part).await?;
     let response = ImportSessionResponse {
         session_id,
         variables: convert::version(variables),
         programs: convert::version(programs),
-        ..Default::default()
+        import_id: if part.is_last { 0 } else { import_id },
     };
     Ok((index, response))
 }

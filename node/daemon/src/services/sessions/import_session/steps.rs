@@ -4,31 +4,35 @@ use std::sync::Arc;
 
 use snakepit_machine::{
     Answer, Body, ChangeAction, Commit, DeleteSession, ID_BYTES_MAX, ImportPart, ImportSession,
-    ListChange, ListItems, RejectionKind, SetTtl, VariableChange,
+    ListChange, ListItems, Rejection, RejectionKind, RowsExt as _, SetTtl, VariableChange,
+    incomplete,
 };
 use snakepit_raft::ProposeError;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::services::Scope;
 
-/// Time to live of a session until its import is complete, in milliseconds. If the import was interrupted, the session ends
-/// after this time.
-const INCOMPLETE_TTL_MS: u64 = 600_000;
+/// The source of a session whose export has no id. Only a session with a source can be incomplete.
+const UNNAMED: &str = "an export without an id";
 
 /// The place of a request among those of the same import.
 #[derive(Clone, Copy)]
 pub(super) struct Part {
     pub is_first: bool,
     pub is_last: bool,
+    /// From the response to the first part; 0 if the client does not know it.
+    pub import_id: u64,
 }
 
-/// Import what a request contains, in as many steps as necessary. Returns the last log index.
+/// Import what a request contains, in as many steps as necessary. Returns the last log index, and the id of the
+/// import if it has one.
 pub(super) async fn import(
     scope: &mut Scope,
     body: ImportSession,
     lists: Vec<(String, Vec<String>)>,
     part: Part,
-) -> Result<u64, Failure> {
+) -> Result<(u64, u64), Failure> {
+    let mut import_id = None;
     let replica = scope.node.replica.clone();
     let limits = replica.settings.limits.machine_limits();
     let (session_id, ttl_ms) = (body.session_id.clone(), body.ttl_ms);
@@ -38,7 +42,7 @@ pub(super) async fn import(
             (Some(first), rest)
         }
         false => {
-            check_source(scope, &body).await?;
+            import_id = begun_import(scope, &body, part).await?;
             let body = ImportPart {
                 session_id: body.session_id,
                 variables: body.variables,
@@ -64,7 +68,11 @@ pub(super) async fn import(
     let mut index = 0;
     if let Some(mut first) = first {
         if can_end {
-            first.ttl_ms = ttl_ms.min(INCOMPLETE_TTL_MS.max(limits.ttl_min_ms));
+            import_id = incomplete::new_id(ttl_ms, random(scope), &limits);
+            first.ttl_ms = import_id.unwrap_or(ttl_ms);
+            if first.imported_from.is_empty() {
+                first.imported_from = UNNAMED.into();
+            }
         }
         let (created, answer) = scope.propose(Body::ImportSession(first)).await?;
         let Answer::SessionImported { .. } = answer else {
@@ -75,8 +83,21 @@ pub(super) async fn import(
     if can_end && part.is_last {
         steps.push(end);
     }
+    if let Some(id) = import_id {
+        Arc::make_mut(&mut scope.context.origin).optimization_id = incomplete::lock(id);
+    }
     let last = run(scope, &session_id, steps, part.is_first).await?;
-    Ok(last.unwrap_or(index))
+    Ok((last.unwrap_or(index), import_id.unwrap_or(0)))
+}
+
+/// A random number that is the same for each attempt of a request.
+fn random(scope: &Scope) -> u64 {
+    let origin = &scope.context.origin;
+    if origin.request_id.is_empty() {
+        return rand::random();
+    }
+    let hash = blake3::hash(origin.personal_request_id().as_bytes());
+    u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }
 
 /// Divide items into groups that are small enough for one command each.
@@ -123,18 +144,28 @@ fn add_items(session_id: &str, name: &str, items: Vec<String>) -> Body {
     })
 }
 
-/// Check that the session was created by an earlier part of the same export.
-async fn check_source(scope: &Scope, body: &ImportSession) -> Result<(), Failure> {
-    let read = scope.read_rows(&body.session_id, |_, session, _| {
-        Ok(session.imported_from.clone())
-    });
-    if read.await?.1 == body.imported_from {
-        return Ok(());
+/// Check that an earlier part of the same export has created the session. Returns the id of its import.
+async fn begun_import(
+    scope: &Scope,
+    body: &ImportSession,
+    part: Part,
+) -> Result<Option<u64>, Failure> {
+    let (replica, id) = (&scope.node.replica, &body.session_id);
+    replica.barrier(&scope.context).await?;
+    let session = replica.state.rows().session(id)?;
+    let session = session.ok_or_else(|| Rejection::no_session(id))?;
+    let is_unnamed = body.imported_from.is_empty() && session.imported_from == UNNAMED;
+    if session.imported_from != body.imported_from && !is_unnamed {
+        return Err(match part.import_id {
+            0 => Failure::Refused(format!(
+                "session {id} is not a copy of {}; hint: begin with the first part of the export",
+                body.imported_from
+            )),
+            _ => incomplete::replaced(id).into(),
+        });
     }
-    Err(Failure::Refused(format!(
-        "session {} is not a copy of {}; hint: begin with the first part of the export",
-        body.session_id, body.imported_from
-    )))
+    let sent = (part.import_id > 0).then_some(part.import_id);
+    Ok(sent.or(incomplete::import_id(&session)))
 }
 
 /// Propose the steps after the first one. If the cluster refuses one, delete the session if this request has created it.
@@ -155,6 +186,9 @@ async fn run(
         Arc::make_mut(&mut scope.context.origin).request_id = step_id;
         match scope.propose(step).await {
             Ok((index, _)) => last_index = Some(index),
+            Err(Failure::Rejected(rejection)) if rejection == incomplete::replaced(session_id) => {
+                return Err(rejection.into());
+            }
             // A repeated request must not delete what the first one has completed.
             Err(failure) if is_final(&failure) && !scope.context.origin.is_repeat => {
                 if is_new {

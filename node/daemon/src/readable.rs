@@ -1,0 +1,252 @@
+//! The only way in which the value of a variable leaves a node. A [`Readable`] exists only after a check of the access
+//! rules, and nothing else can decrypt or encode a value for a response.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use prost_types::Any;
+use snakepit_machine::access::{self, Action, Actor};
+use snakepit_machine::types::ANY;
+use snakepit_machine::{ListItems, Origin, Rejection, Rows, RowsExt as _, Value, VariableRow};
+use snakepit_proto::values::{self, Arrays};
+
+use crate::failure::Failure;
+use crate::keys::{Decryptor, program_aad, variable_aad};
+use crate::lists;
+use crate::shown::ShownVariables;
+
+/// How rows are shown, and to whom.
+#[derive(Clone, Debug)]
+pub(crate) struct ViewContext {
+    /// The time for checks of locks and sessions, milliseconds since 1970.
+    pub now_ms: u64,
+    /// Maximum size of a list that is sent as one value, in bytes.
+    pub value_bytes_max: u64,
+    /// Maximum size of a response, in bytes.
+    pub message_bytes_max: usize,
+    arrays: Arrays,
+    origin: Arc<Origin>,
+    decryptor: Decryptor,
+    /// Remembers the variables that are shown, if a tool gets them.
+    shown: Option<ShownVariables>,
+}
+
+/// A value as clients receive it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Shown {
+    /// The value.
+    pub any: Any,
+    /// Its binary payload, or empty.
+    pub payload: Vec<u8>,
+    /// The type of its variable. Earlier clients do not know the type `any`, so they get the type of the value instead.
+    pub type_name: String,
+}
+
+impl crate::replica::RequestContext {
+    /// How to show rows to the caller. `now_ms` is the cluster's time, in milliseconds since 1970.
+    pub(crate) fn view(&self, now_ms: u64) -> ViewContext {
+        ViewContext {
+            now_ms,
+            value_bytes_max: self.value_bytes_max,
+            message_bytes_max: self.message_bytes_max,
+            arrays: self.arrays,
+            origin: self.origin.clone(),
+            decryptor: self.decryptor.clone(),
+            shown: self.shown.clone(),
+        }
+    }
+}
+
+impl ViewContext {
+    /// The format of embeddings and tensors.
+    pub fn arrays(&self) -> Arrays {
+        self.arrays
+    }
+
+    /// Check whether the access rules of a variable allow an action.
+    pub fn check(&self, action: Action, row: &VariableRow) -> Result<(), Rejection> {
+        self.check_all(action, &row.name, &[&row.access_json])
+    }
+
+    fn check_all(&self, action: Action, name: &str, rules: &[&str]) -> Result<(), Rejection> {
+        let actor = Actor {
+            principal: &self.origin.principal.name,
+            tool: &self.origin.tool,
+        };
+        let check = |rules: &&str| access::check(rules, name, action, actor);
+        rules.iter().try_for_each(check)
+    }
+
+    /// A variable, if its rules allow the caller to read it.
+    pub fn readable<'a>(
+        &'a self,
+        session_id: &'a str,
+        row: &'a VariableRow,
+    ) -> Result<Readable<'a>, Rejection> {
+        self.readable_by(session_id, &row.name, &[&row.access_json])
+    }
+
+    /// A variable, if all of these rules allow the caller to read it.
+    pub fn readable_by<'a>(
+        &'a self,
+        session_id: &'a str,
+        name: &'a str,
+        rules: &[&str],
+    ) -> Result<Readable<'a>, Rejection> {
+        self.allow(Action::Read, session_id, name, rules)
+    }
+
+    /// A variable, if all of these rules allow the caller to watch it.
+    pub fn watchable_by<'a>(
+        &'a self,
+        session_id: &'a str,
+        name: &'a str,
+        rules: &[&str],
+    ) -> Result<Readable<'a>, Rejection> {
+        self.allow(Action::Watch, session_id, name, rules)
+    }
+
+    fn allow<'a>(
+        &'a self,
+        action: Action,
+        session_id: &'a str,
+        name: &'a str,
+        rules: &[&str],
+    ) -> Result<Readable<'a>, Rejection> {
+        self.check_all(action, name, rules)?;
+        Ok(Readable {
+            view: self,
+            session_id,
+            name,
+        })
+    }
+
+    /// The content of a program, with its binary payload. Programs have no access rules.
+    pub fn program(
+        &self,
+        session_id: &str,
+        id: &str,
+        value: &Value,
+    ) -> Result<(Any, Vec<u8>), Failure> {
+        let value = self.decryptor.open(&program_aad(session_id, id), value)?;
+        Ok(values::encode(&value, value.type_name(), self.arrays))
+    }
+}
+
+/// A variable by its id or name. Fails if it does not exist.
+pub(crate) fn find(
+    rows: &(impl Rows + ?Sized),
+    session_id: &str,
+    identifier: &str,
+) -> Result<Arc<VariableRow>, Failure> {
+    let row = rows.variable(session_id, identifier)?;
+    Ok(row.ok_or_else(|| Rejection::no_variable(identifier))?)
+}
+
+/// A variable whose values the caller may get.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Readable<'a> {
+    view: &'a ViewContext,
+    session_id: &'a str,
+    name: &'a str,
+}
+
+impl<'a> Readable<'a> {
+    pub fn view(&self) -> &'a ViewContext {
+        self.view
+    }
+
+    pub fn session_id(&self) -> &'a str {
+        self.session_id
+    }
+
+    /// The response shows this version. The journal of a tool call lists it.
+    pub fn note_shown(&self, version: u64) {
+        if let Some(shown) = &self.view.shown {
+            shown.note(self.session_id, self.name, version);
+        }
+    }
+
+    /// One of its values, decrypted if necessary.
+    pub fn open<'v>(&self, value: &'v Value) -> Result<Cow<'v, Value>, Failure> {
+        match value {
+            Value::Sealed(_) => {
+                let aad = variable_aad(self.session_id, self.name);
+                self.view.decryptor.open(&aad, value)
+            }
+            plain => Ok(Cow::Borrowed(plain)),
+        }
+    }
+
+    /// One of its values as clients receive it.
+    pub fn value(&self, value: &Value, type_name: &str) -> Result<Shown, Failure> {
+        let value = self.open(value)?;
+        let type_name = match type_name {
+            ANY => value.type_name(),
+            fixed => fixed,
+        };
+        let (any, payload) = values::encode(&value, type_name, self.view.arrays);
+        Ok(Shown {
+            any,
+            payload,
+            type_name: type_name.to_owned(),
+        })
+    }
+
+    /// One of its values as JSON text, with the name of its type.
+    pub fn text(&self, value: &Value) -> Result<(String, &'static str), Failure> {
+        let value = self.open(value)?;
+        Ok((values::to_json_text(&value), value.type_name()))
+    }
+
+    /// Some of its items as JSON texts.
+    pub fn item_texts(&self, items: ListItems) -> Result<Vec<String>, Failure> {
+        lists::open(&self.view.decryptor, self.session_id, self.name, items)
+    }
+
+    /// Some of its items as clients receive them.
+    pub fn items(&self, items: ListItems) -> Result<Vec<Any>, Failure> {
+        let texts = self.item_texts(items)?.into_iter();
+        Ok(texts.map(values::from_item_text).collect())
+    }
+
+    /// Some of its items as a list.
+    pub fn list(&self, items: ListItems) -> Result<Value, Failure> {
+        Ok(Value::List(lists::join(&self.item_texts(items)?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Path, PathBuf};
+
+    fn sources(path: &Path) -> Vec<PathBuf> {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries
+                .flat_map(|entry| sources(&entry.unwrap().path()))
+                .collect(),
+            Err(_) => vec![path.to_owned()],
+        }
+    }
+
+    /// Values that are not sealed are plain fields of rows, so the compiler cannot enforce this.
+    #[test]
+    fn services_encode_no_value_themselves() {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        let parts = ["services", "replica", "convert.rs", "lists.rs"];
+        for file in parts.iter().flat_map(|part| sources(&source.join(part))) {
+            let text = std::fs::read_to_string(&file).unwrap();
+            for function in [
+                "values::encode",
+                "to_json_text",
+                "from_item_text",
+                "value_json(",
+            ] {
+                assert!(
+                    !text.contains(function),
+                    "{file:?} uses {function}; use a Readable"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The access rules that a variable had last. They also protect its earlier values, after its deletion and after the end
+//! of its session.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use snakepit_machine::{MemoryRows, Payload, RowsExt as _, VariableRow};
+use snakepit_proto::events;
+use snakepit_storage::StateStore;
+
+use crate::failure::invalid_data;
+
+/// Maximum number and total size of the events in one read.
+const READ_EVENTS: usize = 256;
+const READ_BYTES: usize = 4 << 20;
+
+/// A variable after an event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Earlier<'a> {
+    pub id: &'a str,
+    pub name: &'a str,
+    /// Its access rules then.
+    pub rules: &'a str,
+    /// Position of the event.
+    pub position: u64,
+}
+
+impl<'a> Earlier<'a> {
+    /// The variable in a row, which is of the event at this position.
+    pub fn of(row: &'a VariableRow, position: u64) -> Self {
+        Self {
+            id: &row.id,
+            name: &row.name,
+            rules: &row.access_json,
+            position,
+        }
+    }
+}
+
+/// Finds the last rules of variables of one session. The positions in the questions must not decrease, because each later
+/// event is read at most once.
+#[derive(Debug, Default)]
+pub(crate) struct LastRules {
+    session_id: String,
+    /// The rows before the end of the session, if it has ended and they were needed.
+    last_rows: Option<MemoryRows>,
+    /// Position of the last event that was read.
+    read_to: u64,
+    /// From the events that were read: the latest rules and the deletions, by the ids of variables.
+    rules: BTreeMap<String, String>,
+    deleted: BTreeSet<String>,
+    /// Position of the last end of a session among them.
+    ended_at: u64,
+}
+
+impl LastRules {
+    pub fn new(session_id: &str) -> Self {
+        Self {
+            session_id: session_id.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// The present rules of a variable, or those at its end.
+    pub fn of(&mut self, state: &StateStore, variable: Earlier<'_>) -> io::Result<String> {
+        if let Some(rules) = self.in_last_rows(state, variable)? {
+            return Ok(rules);
+        }
+        if self.read_to < variable.position {
+            self.read_to = variable.position;
+            self.rules.clear();
+            self.deleted.clear();
+        }
+        while !self.deleted.contains(variable.id) && self.ended_at <= variable.position {
+            if !self.read_on(state)? {
+                break;
+            }
+        }
+        let rules = self.rules.get(variable.id).map(String::as_str);
+        Ok(rules.unwrap_or(variable.rules).to_owned())
+    }
+
+    /// Most variables live as long as their session. Then no events have to be searched.
+    fn in_last_rows(
+        &mut self,
+        state: &StateStore,
+        variable: Earlier<'_>,
+    ) -> io::Result<Option<String>> {
+        let (rows, session_id) = (state.rows(), &self.session_id);
+        let mut row = rows
+            .variable_named(session_id, variable.name)
+            .map_err(io::Error::other)?;
+        if row.is_none()
+            && rows
+                .session(session_id)
+                .map_err(io::Error::other)?
+                .is_none()
+        {
+            if self.last_rows.is_none() {
+                let end = state
+                    .last_session_event(session_id)?
+                    .map_or(0, |event| event.position);
+                self.last_rows = Some(state.session_at(session_id, end.saturating_sub(1))?.rows);
+            }
+            if let Some(rows) = &self.last_rows {
+                row = rows
+                    .variable_named(session_id, variable.name)
+                    .map_err(io::Error::other)?;
+            }
+        }
+        let row = row.filter(|row| row.id == variable.id);
+        Ok(row.map(|row| row.access_json.clone()))
+    }
+
+    /// Read the next events. Returns false if there are none.
+    fn read_on(&mut self, state: &StateStore) -> io::Result<bool> {
+        let stored =
+            state.session_events(&self.session_id, self.read_to + 1, READ_EVENTS, READ_BYTES)?;
+        for event in &stored {
+            self.read_to = event.position;
+            match events::decode(&event.bytes).map_err(invalid_data)?.payload {
+                Payload::VariableRegistered(body) => {
+                    drop(self.rules.insert(body.id, body.access_json))
+                }
+                Payload::VariableAccessSet(body) => {
+                    drop(self.rules.insert(body.id, body.access_json))
+                }
+                Payload::VariableDeleted(body) => {
+                    self.deleted.insert(body.id);
+                }
+                Payload::SessionDeleted(_) | Payload::SessionExpired(_) => {
+                    self.ended_at = event.position
+                }
+                _ => {}
+            }
+        }
+        Ok(!stored.is_empty())
+    }
+}

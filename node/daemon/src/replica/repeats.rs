@@ -1,0 +1,111 @@
+//! A request id belongs to one principal. The state machine stores answers by the id alone, because its rows must follow
+//! from the events of all releases. So a node that gets a stored answer looks up in the log whose it is. If it is not the
+//! caller's, the request runs under [`Origin::personal_request_id`].
+
+use std::io;
+
+use snakepit_machine::{Answer, Body, Origin, Principal};
+use snakepit_proto::events;
+use snakepit_raft::ProposeError;
+use snakepit_storage::StateStore;
+
+use crate::failure::{Failure, invalid_data};
+use crate::replica::{Replica, RequestContext};
+
+/// Maximum number and total size of the events in one read. The first attempt is nearly always recent.
+const READ_EVENTS: usize = 64;
+const READ_BYTES: usize = 1 << 20;
+
+/// Whether callers choose the id of such a request. Nodes make those of calls, and can use them for any principal.
+pub(super) fn has_callers_id(body: &Body) -> bool {
+    match body {
+        Body::StartCall(_) | Body::EndCall(_) | Body::PutChunks(_) | Body::HoldCallKey(_) => false,
+        Body::Commit(commit) => commit.call.is_none(),
+        _ => true,
+    }
+}
+
+/// The error for a request that cannot run under another id.
+pub(super) fn id_of_another() -> Failure {
+    Failure::Invalid(
+        "another principal has used this request id in the session; hint: use a random id".into(),
+    )
+}
+
+impl Replica {
+    /// Whether the answer that was stored at a log index belongs to the sender of a request.
+    pub(super) async fn is_own_answer(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        origin: &Origin,
+        (index, answer): (u64, &Answer),
+    ) -> Result<bool, Failure> {
+        let search = async {
+            self.wait_until_applied(context, index).await?;
+            let (session_id, answer) = (session_id.to_owned(), answer.clone());
+            let ids = [origin.request_id.clone(), origin.personal_request_id()];
+            self.read_blocking(move |state| author(state, &session_id, &ids, &answer))
+                .await
+        };
+        match search.await {
+            Ok(author) => Ok(is_same(&author, &origin.principal)),
+            Err(failure) => Err(ProposeError::Unknown(format!(
+                "its first attempt was not found: {failure}"
+            ))
+            .into()),
+        }
+    }
+}
+
+/// Who has got this answer last, to a request with one of these ids.
+fn author(
+    state: &StateStore,
+    session_id: &str,
+    ids: &[String],
+    answer: &Answer,
+) -> io::Result<Principal> {
+    let mut position = u64::MAX;
+    loop {
+        let stored = state.session_events_back(session_id, position, READ_EVENTS, READ_BYTES)?;
+        if stored.is_empty() {
+            return Err(io::Error::other("no event has the stored answer"));
+        }
+        for event in stored {
+            position = event.position - 1;
+            let event = events::decode(&event.bytes).map_err(invalid_data)?;
+            if ids.contains(&event.cause.request_id) && event.answer.as_ref() == Some(answer) {
+                return Ok(event.principal);
+            }
+        }
+    }
+}
+
+/// Releases without users have recorded only the declared name of a caller with the node key.
+fn is_same(author: &Principal, caller: &Principal) -> bool {
+    let declared = match caller.name.split_once('/') {
+        Some(("node-key", declared)) => Some(declared),
+        _ => (caller.name == "node-key").then_some(""),
+    };
+    author.name == caller.name || (!author.verified && declared == Some(&author.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_are_the_same_after_an_upgrade() {
+        let principal = |name: &str, verified| Principal {
+            name: name.into(),
+            verified,
+        };
+        let same = |author, verified, caller| {
+            is_same(&principal(author, verified), &principal(caller, true))
+        };
+        assert!(same("ann", true, "ann") && same("ann", false, "ann"));
+        assert!(same("ann", false, "node-key/ann") && same("", false, "node-key"));
+        assert!(!same("ann", true, "node-key/ann") && !same("ann", false, "bob/ann"));
+        assert!(!same("ann", true, "ann/bob") && !same("", false, "ann"));
+    }
+}

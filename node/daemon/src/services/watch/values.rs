@@ -1,0 +1,162 @@
+//! The updates of a watch that have whole values from the rows: initial values, and lists for clients that do not know
+//! their changes.
+
+use std::collections::BTreeSet;
+
+use snakepit_machine::{RowsExt as _, VariableRow};
+use snakepit_proto::bridge::{Variable, VariableUpdate};
+use snakepit_storage::{StateStore, StateView};
+
+use super::filter::WatchFilter;
+use crate::convert::{self, ViewContext};
+use crate::failure::Failure;
+use crate::lists;
+use crate::readable::{self, Readable};
+use crate::replica::Replica;
+use crate::replica::history::Version;
+use crate::services::rows::PAGE_BYTES;
+
+/// The update with the initial value of a variable.
+pub(super) struct InitialValue {
+    update: VariableUpdate,
+    /// If the value is still missing: the position of its event. Not all values of a session fit into memory.
+    unread: Option<u64>,
+}
+
+impl InitialValue {
+    pub(super) async fn update(
+        self,
+        replica: &Replica,
+        session_id: &str,
+        view: &ViewContext,
+    ) -> Result<VariableUpdate, Failure> {
+        let Self { mut update, unread } = self;
+        let Some(position) = unread else {
+            return Ok(update);
+        };
+        let mut variable = update.variable.take().unwrap_or_default();
+        let (session_id, view) = (session_id.to_owned(), view.clone());
+        let read = move |state: &StateStore| {
+            let (name, rules) = (variable.name.clone(), variable.access_control_json.clone());
+            let readable = view.watchable_by(&session_id, &name, &[&rules])?;
+            put_version(state, readable, position, &mut variable)?;
+            Ok::<_, Failure>(variable)
+        };
+        update.variable = Some(
+            replica
+                .read_blocking(move |state| Ok(read(state)))
+                .await??,
+        );
+        Ok(update)
+    }
+}
+
+/// The initial values of a new watch, and the position after which it sends changes. All variables that the watch names
+/// must exist, and the caller must be allowed to watch them.
+pub(super) fn start(
+    state: &StateView<'_>,
+    session_id: &str,
+    filter: &WatchFilter,
+    with_values: bool,
+    view: &ViewContext,
+) -> Result<(Vec<InitialValue>, u64), Failure> {
+    let (position, _) = state.chain_head()?;
+    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut add = |readable: Readable<'_>, row: &VariableRow| {
+        let unread = (bytes >= PAGE_BYTES).then(|| row.position());
+        let variable = match unread {
+            None => lists::variable(readable, state, row, u64::MAX)?,
+            Some(_) => convert::without_value(row, view.now_ms),
+        };
+        bytes += prost::Message::encoded_len(&variable) as u64;
+        let update = initial_update(variable);
+        values.push(InitialValue { update, unread });
+        Ok::<_, Failure>(())
+    };
+    let mut names = BTreeSet::new();
+    for identifier in &filter.identifiers {
+        let row = readable::find(state, session_id, identifier)?;
+        let readable = view.watchable_by(session_id, &row.name, &[&row.access_json])?;
+        if names.insert(row.name.clone()) && with_values {
+            add(readable, &row)?;
+        }
+    }
+    if filter.identifiers.is_empty() && with_values {
+        for row in state.find_variables(session_id, "*", "")? {
+            let row = row?;
+            if let Ok(readable) = view.watchable_by(session_id, &row.name, &[&row.access_json]) {
+                add(readable, &row)?;
+            }
+        }
+    }
+    // Only the last initial value gets the position: a client can resume there only if it has received all of them.
+    if let Some(last) = values.last_mut() {
+        last.update.position = position;
+    }
+    Ok((values, position))
+}
+
+fn initial_update(variable: Variable) -> VariableUpdate {
+    VariableUpdate {
+        variable_id: variable.id.clone(),
+        update_source: variable.source().as_str_name().to_lowercase(),
+        update_metadata: variable.metadata.clone(),
+        timestamp: variable.last_updated_at,
+        update_type: "initial_value".to_owned(),
+        dependents: variable.dependents.clone(),
+        variable: Some(variable),
+        ..VariableUpdate::default()
+    }
+}
+
+/// Replace the new items in the update of a list by the whole list, as it is now. If the variable was deleted meanwhile,
+/// by the list after the change. `None` if the caller may no longer watch it.
+pub(super) fn with_whole_list(
+    state: &StateStore,
+    session_id: &str,
+    mut update: VariableUpdate,
+    rules: &[String; 2],
+    view: &ViewContext,
+) -> Result<Option<VariableUpdate>, Failure> {
+    let mut variable = update.variable.take().unwrap_or_default();
+    let name = variable.name.clone();
+    let is_allowed = state.with_view(|rows| {
+        let row = rows.variable_named(session_id, &name)?;
+        let row = row.filter(|row| row.id == update.variable_id);
+        let current = row.as_ref().map_or("", |row| &row.access_json);
+        let Ok(readable) = view.watchable_by(session_id, &name, &[&rules[0], &rules[1], current])
+        else {
+            return Ok::<_, Failure>(false);
+        };
+        match &row {
+            Some(row) => variable = lists::variable(readable, rows, row, u64::MAX)?,
+            None => put_version(state, readable, update.position, &mut variable)?,
+        }
+        Ok(true)
+    })?;
+    update.variable = Some(variable);
+    update.update_type = "value_change".to_owned();
+    update.list_step = None;
+    Ok(is_allowed.then_some(update))
+}
+
+/// Give a variable the value that the event at a position has made.
+fn put_version(
+    state: &StateStore,
+    readable: Readable<'_>,
+    position: u64,
+    variable: &mut Variable,
+) -> Result<(), Failure> {
+    let version = Version::read(state, position)?;
+    match (
+        version.encode_whole_value(state, readable)?,
+        version.list_end(),
+    ) {
+        (Some(shown), _) => convert::put_value(variable, shown),
+        (None, end) => {
+            variable.value = None;
+            convert::put_unsent(variable, end.map_or(0, |end| end.remaining), position);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Sessions whose import has several steps, of which the last one is missing. They accept only the steps of their import,
+//! so that nobody takes a part of a session for the whole.
+//!
+//! Rows cannot get new fields, and verifiers of earlier releases refuse new fields of events. So the mark is the time to
+//! live: nodes give whole seconds to all sessions except these. The last step sets the real time. The marked time is also
+//! the id of the import, which its steps send like the id of a lock.
+
+use crate::{Body, Command, Limits, Rejection, RejectionKind, SessionRow};
+
+/// The first version of the state machine that protects incomplete sessions.
+pub(crate) const SINCE: u32 = 7;
+
+/// Approximate time to live of an incomplete session, in milliseconds.
+const TTL_MS: u64 = 600_000;
+/// Number of milliseconds above it from which ids are chosen.
+const IDS: u64 = 60_000;
+const LOCK_PREFIX: &str = "import:";
+
+/// The id of the import that has not completed this session; `None` for all other sessions.
+pub fn import_id(session: &SessionRow) -> Option<u64> {
+    let is_marked = !session.ttl_ms.is_multiple_of(1_000) && !session.imported_from.is_empty();
+    is_marked.then_some(session.ttl_ms)
+}
+
+/// An id for a new import, which is also the first time to live of its session. `None` if the limits allow only one time.
+pub fn new_id(ttl_ms: u64, random: u64, limits: &Limits) -> Option<u64> {
+    let lowest = ttl_ms
+        .min(TTL_MS)
+        .min(limits.ttl_max_ms.saturating_sub(IDS));
+    let lowest = lowest.max(limits.ttl_min_ms);
+    let count = IDS.min(limits.ttl_max_ms.saturating_sub(lowest));
+    let id = lowest + random.checked_rem(count)?;
+    Some(id + u64::from(id.is_multiple_of(1_000)))
+}
+
+/// What the steps of an import send as [`Origin::optimization_id`](crate::Origin).
+pub fn lock(id: u64) -> String {
+    format!("{LOCK_PREFIX}{id}")
+}
+
+/// The refusal of a request to an incomplete session.
+pub fn refusal(session_id: &str) -> Rejection {
+    Rejection::refused(format!(
+        "the import of session {session_id} is not complete; hint: wait for it, import the session again, or delete it"
+    ))
+}
+
+/// The refusal of a step whose session is no longer the one that its import has created.
+pub fn replaced(session_id: &str) -> Rejection {
+    Rejection::new(
+        RejectionKind::AlreadyExists,
+        format!(
+            "session {session_id} was replaced during the import; hint: import under a different id"
+        ),
+    )
+}
+
+/// Check that a command may change an existing session, which has this [`import_id`].
+pub(crate) fn check(import_id: Option<u64>, command: &Command) -> Result<(), Rejection> {
+    let sender = command.origin.optimization_id.strip_prefix(LOCK_PREFIX);
+    let sender = sender.and_then(|id| id.parse::<u64>().ok());
+    let ends_it = matches!(
+        command.body,
+        Body::DeleteSession(_) | Body::ExpireSession(_) | Body::ImportSession(_)
+    );
+    match sender {
+        _ if sender == import_id => Ok(()),
+        Some(_) => Err(replaced(command.body.session_id())),
+        None if ends_it => Ok(()),
+        None => Err(refusal(command.body.session_id())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn ids_are_allowed_times_but_no_whole_seconds(
+            ttl_min_ms in 1..900_000_u64,
+            range in 0..200_000_u64,
+            ttl_ms in 0..2_000_000_u64,
+            random: u64,
+        ) {
+            let limits = Limits { ttl_min_ms, ttl_max_ms: ttl_min_ms + range, ..Limits::default() };
+            match new_id(ttl_ms, random, &limits) {
+                Some(id) => assert!(id % 1_000 != 0 && (ttl_min_ms..=limits.ttl_max_ms).contains(&id)),
+                None => assert_eq!(range, 0),
+            }
+        }
+    }
+}

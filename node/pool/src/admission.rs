@@ -104,7 +104,11 @@ impl Pool {
         error: impl FnOnce(bool) -> CallError,
     ) -> CancelResult {
         let now = Instant::now();
-        let result = self.update(|state| state.cancel_call(key, reason, is_failure, error, now));
+        let (grace_period, result) = self.update(|state| {
+            let grace_period = state.cancel_grace(key);
+            let result = state.cancel_call(key, reason, is_failure, error, now);
+            (grace_period, result)
+        });
         if result != CancelResult::Ended {
             self.meters.taken_back.increment();
         }
@@ -116,7 +120,6 @@ impl Pool {
         {
             let pool = self.clone();
             runtime.spawn(async move {
-                let grace_period = Duration::from_millis(pool.settings().cancel_grace_ms);
                 tokio::time::sleep(grace_period).await;
                 pool.update(|state| state.give_up_cancelled(key));
             });

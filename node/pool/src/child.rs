@@ -60,7 +60,7 @@ pub(crate) struct ChildStatus {
     /// The state if there is no connection.
     pub(crate) idle_state: IdleState,
     pub(crate) restarts: u32,
-    /// Why the last worker crashed or failed to start. None if it ended as requested.
+    /// Why the last worker crashed, was killed or failed to start. None if it ended as requested.
     pub(crate) problem: Option<Arc<Problem>>,
     /// Times of the latest crashes.
     crashes: Vec<Instant>,

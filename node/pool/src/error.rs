@@ -230,6 +230,17 @@ impl CallError {
 /// Maximum number of tool names in an error message.
 const NAMES_SHOWN_MAX: usize = 50;
 
+/// Maximum length of a tool's name in the list of an error message, in characters. gRPC limits the size of errors.
+const NAME_CHARS_MAX: usize = 100;
+
+/// The beginning of a long name.
+pub(crate) fn shorten(name: &str) -> String {
+    match name.char_indices().nth(NAME_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &name[..end]),
+        None => name.to_owned(),
+    }
+}
+
 fn name_list(names: &[String]) -> String {
     if names.is_empty() {
         return "no tools are known: no worker has started yet, or its adapter has no tools".into();

@@ -3,7 +3,7 @@
 //! | Module | |
 //! |---|---|
 //! | `settings`, `settings_struct` | settings of a pool, and the macro that declares settings |
-//! | `pools`, `selection`, `chunks`, `status` | the public handle of all pools: calls, streams, status |
+//! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `shared` | what all pools of a node use |
 //! | `call`, `error` | input, result and errors of a call |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
@@ -27,6 +27,7 @@
 
 mod admission;
 mod call;
+mod catalog;
 mod child;
 mod chunks;
 mod error;
@@ -52,11 +53,14 @@ mod throttle;
 mod watchdog;
 
 pub use call::{CallContext, CallOutcome, CallResult, PoolReadiness, ToolCall};
+pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
 pub use pools::Pools;
 pub use reads::Reads;
-pub use settings::{Affinity, BUSY_HEARTBEAT_FACTOR, Concurrency, Journal, PoolSettings, Start};
+pub use settings::{
+    Affinity, BUSY_HEARTBEAT_FACTOR, CancelGrace, Concurrency, Journal, PoolSettings, Start,
+};
 pub use settings_struct::out_of_range;
 pub use status::{Control, Load};
 pub use stream::messages::PROTOCOL;

@@ -1,34 +1,74 @@
-//! Metrics of a pool. All have the label `pool`; times are in seconds.
-//!
-//! | Name | Kind | |
-//! |---|---|---|
-//! | `snakepit_worker_ready` | gauge | ready workers |
-//! | `snakepit_worker_starts_total` | counter | started processes |
-//! | `snakepit_worker_start_seconds` | histogram | from spawn to hello |
-//! | `snakepit_worker_exits_total` | counter | by `reason`: crashed, start_failed, killed, silent, drained, recycled, stopped |
-//! | `snakepit_worker_messages_total` | counter | messages on workers' streams, by `direction`: in, out |
-//! | `snakepit_call_total` | counter | finished calls, by `result`: ok, raised, lost, taken_back, refused |
-//! | `snakepit_call_seconds` | histogram | from admission to answer |
-//! | `snakepit_call_queue_seconds` | histogram | from admission until a worker was chosen |
-//! | `snakepit_call_moved_total` | counter | calls that moved to a different worker |
-//! | `snakepit_call_queue_timeouts_total` | counter | calls that waited too long |
-//! | `snakepit_call_retried_total` | counter | retries of lost calls |
-//! | `snakepit_worker_restarts_total` | counter | workers that replaced another worker |
-//! | `snakepit_worker_recycled_total` | counter | planned replacements, by `reason`: age, calls, memory, settings, asked, stuck |
-//! | `snakepit_worker_tainted_total` | counter | places tainted by crashes |
-//! | `snakepit_circuit_switched_total` | counter | changes of tools' circuits, by new `state`: open, half_open, closed |
-//! | `snakepit_call_queued` | gauge | waiting calls |
-//! | `snakepit_call_running` | gauge | calls at workers |
+//! Metrics of a pool. All have the label `pool`; times are in seconds. docs/metrics.md has the other labels.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use metrics::{
+    Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
+    gauge, histogram,
+};
 
 use crate::call::CallResult;
 use crate::events;
 use crate::reasons::{ExitReason, RetireReason};
 use crate::state::Effects;
 use crate::state::circuit::{Circuit, Phase};
+
+/// Register the help texts.
+pub(crate) fn describe() {
+    describe_gauge!("snakepit_worker_ready", "Workers that accept calls");
+    describe_counter!(
+        "snakepit_worker_starts_total",
+        "Worker processes that were started"
+    );
+    describe_histogram!(
+        "snakepit_worker_start_seconds",
+        "Time from the start of a worker until it is ready"
+    );
+    describe_counter!(
+        "snakepit_worker_exits_total",
+        "Workers that have ended, by reason"
+    );
+    describe_counter!(
+        "snakepit_worker_messages_total",
+        "Messages between workers and their node, by direction"
+    );
+    describe_counter!("snakepit_call_total", "Calls that have ended, by result");
+    describe_histogram!(
+        "snakepit_call_seconds",
+        "Time from the admission of a call until its answer"
+    );
+    describe_histogram!(
+        "snakepit_call_queue_seconds",
+        "Time from the admission of a call until a worker was chosen"
+    );
+    describe_counter!(
+        "snakepit_call_moved_total",
+        "Calls that moved to another worker"
+    );
+    describe_counter!(
+        "snakepit_call_queue_timeouts_total",
+        "Calls that waited too long for a worker"
+    );
+    describe_counter!("snakepit_call_retried_total", "Lost calls that ran again");
+    describe_counter!(
+        "snakepit_worker_restarts_total",
+        "Workers that replaced another one"
+    );
+    describe_counter!(
+        "snakepit_worker_recycled_total",
+        "Planned replacements of workers, by reason"
+    );
+    describe_counter!(
+        "snakepit_worker_tainted_total",
+        "Places that were tainted by crashes"
+    );
+    describe_counter!(
+        "snakepit_circuit_switched_total",
+        "Changes of the circuits of tools, by new state"
+    );
+    describe_gauge!("snakepit_call_queued", "Calls that wait for a worker");
+    describe_gauge!("snakepit_call_running", "Calls at workers");
+}
 
 /// A counter whose value since the start of the node can be read.
 pub(crate) struct Count {

@@ -243,7 +243,7 @@ impl Pool {
     pub(crate) fn wait_error(&self, waited: Duration, deadline_passed: bool) -> CallError {
         let pool = self.name.clone();
         if self.state().workers.is_empty() {
-            if let Some(problem) = self.problem() {
+            if let Some(problem) = self.problem().filter(|problem| !problem.is_of_call) {
                 let reason = problem.reason.clone();
                 return CallError::NoWorkers { pool, reason };
             }

@@ -40,6 +40,8 @@ pub(crate) struct Inner {
     pools: RwLock<Arc<[Arc<Pool>]>>,
     /// Names of all pools of the cluster.
     pub(crate) reserved: Mutex<BTreeSet<String>>,
+    /// Held while a process is admitted to an offer, so that two cannot pass a limit together.
+    pub(crate) offer_admission: Mutex<()>,
     /// Limits calls that wait for a tool that no pool offers yet.
     pub(crate) early_calls: Semaphore,
     /// Tasks that end the workers of removed pools.
@@ -85,6 +87,7 @@ impl Pools {
             shared,
             pools: RwLock::new(Arc::from([])),
             reserved: Mutex::default(),
+            offer_admission: Mutex::default(),
             early_calls: Semaphore::new(EARLY_CALLS_MAX),
             removals: Mutex::default(),
             removed_pools: Mutex::default(),

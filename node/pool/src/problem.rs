@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::process::worker_process::ExitStatus;
+use crate::reasons::KillReason;
 
 /// The Python runtime starts the line with the reason for its exit with this text; see `worker/_failure.py`.
 const REASON_PREFIX: &str = "CRITICAL snakepit.worker: ";
@@ -25,6 +26,8 @@ pub(crate) struct Problem {
     pub(crate) occurred_at: Instant,
     /// Whether the next worker is likely to fail in the same way.
     pub(crate) persistent: bool,
+    /// Whether a call has caused it, so that it says nothing about the next worker.
+    pub(crate) is_of_call: bool,
 }
 
 impl Problem {
@@ -34,7 +37,24 @@ impl Problem {
             log,
             occurred_at: Instant::now(),
             persistent,
+            is_of_call: false,
         }
+    }
+
+    /// A worker that its node has killed. None if it was asked to end.
+    pub(crate) fn kill(reason: KillReason, log: String) -> Option<Self> {
+        let hint = match reason {
+            KillReason::Asked | KillReason::Slow => return None,
+            KillReason::Silent => return Some(Self::new(reason.as_str(), log, false)),
+            KillReason::TooManyChunks => "it sent chunks beyond its credits, so check its package",
+            KillReason::Stuck => {
+                "raise cancel_grace_ms, or cancel_yield_ms for streams; or make the tool async"
+            }
+        };
+        Some(Self {
+            is_of_call: true,
+            ..Self::new(format!("{}; hint: {hint}", reason.as_str()), log, false)
+        })
     }
 
     /// A process that ended before it was ready.

@@ -1,15 +1,17 @@
 //! Selects the pool that runs a call.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::tools::ANY_TOOL;
+use tokio::sync::SemaphorePermit;
 
 use crate::call::ToolCall;
-use crate::error::CallError;
+use crate::catalog::StartingPool;
+use crate::error::{CallError, shorten};
 use crate::pool::Pool;
 use crate::pools::{EARLY_CALLS_MAX, Pools};
-use crate::status::tools;
 
 impl Pools {
     /// The pool with this name; empty: all pools.
@@ -48,8 +50,7 @@ impl Pools {
     /// A pool whose tools are unknown because it is still starting: the one that the call names if it exists, else any.
     /// If there is none, the error says why the call cannot run.
     fn starting_pool(&self, call: &ToolCall) -> Result<Arc<Pool>, CallError> {
-        let is_starting =
-            |pool: &Arc<Pool>| !pool.has_started() && pool.state().no_workers_error().is_none();
+        let is_starting = |pool: &Arc<Pool>| pool.state().is_starting();
         let mut pools = self.named(&call.pool);
         if pools.is_empty() {
             pools = self.named("");
@@ -58,16 +59,47 @@ impl Pools {
         starting.ok_or_else(|| self.no_tool_error(call))
     }
 
+    /// Count a call that waits for the tools of a starting pool, until the permit is dropped.
+    pub fn permit_to_wait(&self, pool: &str) -> Result<SemaphorePermit<'_>, CallError> {
+        self.inner.early_calls.try_acquire().map_err(|_| {
+            let (pool, queued) = (pool.to_owned(), EARLY_CALLS_MAX);
+            CallError::QueueFull { pool, queued }
+        })
+    }
+
+    /// The error for a call that has waited in vain for a starting pool, here or on another node.
+    pub fn start_error(
+        &self,
+        starting: &StartingPool,
+        waited: Duration,
+        deadline_passed: bool,
+    ) -> CallError {
+        match self.find(&starting.name) {
+            Some(pool) => pool.wait_error(waited, deadline_passed),
+            None => CallError::StillStarting {
+                pool: starting.name.clone(),
+                elapsed: waited,
+                deadline_passed,
+            },
+        }
+    }
+
+    /// Whether the pool that gets a call says that its tool cannot stream.
+    pub fn refuses_stream(&self, call: &ToolCall) -> bool {
+        self.find_pool(call).is_some_and(|pool| {
+            let state = pool.state();
+            let spec = state.spec(call.tool());
+            spec.is_some_and(|spec| !spec.supports_streaming)
+        })
+    }
+
     /// Wait until a starting pool offers the tool. A pool's first worker reports its tools.
     async fn wait_for_tool(
         &self,
         call: &ToolCall,
         mut starting: Arc<Pool>,
     ) -> Result<Arc<Pool>, CallError> {
-        let _permit = self.inner.early_calls.try_acquire().map_err(|_| {
-            let (pool, queued) = (starting.name.clone(), EARLY_CALLS_MAX);
-            CallError::QueueFull { pool, queued }
-        })?;
+        let _permit = self.permit_to_wait(&starting.name)?;
         let began_at = Instant::now();
         let mut changes = self.inner.shared.changed.subscribe();
         // The pool may have become ready before this subscription.
@@ -93,7 +125,11 @@ impl Pools {
 
     fn no_tool_error(&self, call: &ToolCall) -> CallError {
         let pools = self.named(&call.pool);
-        let tools: Vec<_> = tools(&pools).into_keys().collect();
+        let mut tools = BTreeSet::new();
+        for pool in &pools {
+            tools.extend(pool.state().specs().map(|spec| shorten(&spec.name)));
+        }
+        let tools: Vec<_> = tools.into_iter().collect();
         // Their tools are unknown, because none of their workers has ever started.
         let mut broken_pools = Vec::new();
         for pool in pools.iter().filter(|pool| !pool.has_started()) {

@@ -19,6 +19,7 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_OVERHEAD_BYTES: usize = 1024;
 /// Maximum of most durations.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const CANCEL_GRACE_MS_DEFAULT: u64 = 500;
 /// How many times as many heartbeats a busy worker may miss as an idle one. A tool may hold Python's global
 /// lock in foreign code for long; its deadline limits that.
 pub const BUSY_HEARTBEAT_FACTOR: u32 = 12;
@@ -135,6 +136,23 @@ word! {
     }
 }
 
+/// The value of `cancel_grace_ms`, which remembers whether it was set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct CancelGrace(Option<u64>);
+
+impl From<u64> for CancelGrace {
+    fn from(ms: u64) -> Self {
+        Self(Some(ms))
+    }
+}
+
+impl From<CancelGrace> for u64 {
+    fn from(grace: CancelGrace) -> Self {
+        grace.0.unwrap_or(CANCEL_GRACE_MS_DEFAULT)
+    }
+}
+
 /// Declares [`PoolSettings`]. If a setting in `workers` changes, all workers are replaced, because they received it when
 /// they started. Only the node uses the settings in `node`.
 macro_rules! pool_settings {
@@ -241,7 +259,9 @@ pool_settings! {
         call_timeout_ms: u64 = 300_000, 1..=DAY_MS;
         /// How long a tool may continue after its call was cancelled. Then its worker is replaced, and killed when its
         /// other calls have ended.
-        cancel_grace_ms: u64 = 500, 0..=DAY_MS;
+        cancel_grace_ms: CancelGrace = CancelGrace::default(), 0..=DAY_MS;
+        /// The same for a stream, which can only end at its next `yield`. Not used if `cancel_grace_ms` is set.
+        cancel_yield_ms: u64 = 30_000, 0..=DAY_MS;
         /// Maximum number of workers that start at the same time.
         start_batch: usize = 4, 1..=1_024;
         /// How long a start may take, including the import of the adapter. Only an import that hangs should reach
@@ -366,6 +386,19 @@ impl PoolSettings {
         self.message_bytes_max - MESSAGE_OVERHEAD_BYTES
     }
 
+    /// Whether a cancelled call gets time until its next `yield`.
+    pub(crate) fn waits_for_yield(&self, is_stream: bool) -> bool {
+        is_stream && self.cancel_grace_ms.0.is_none()
+    }
+
+    /// How long a tool may continue after its call was cancelled.
+    pub(crate) fn cancel_grace(&self, is_stream: bool) -> Duration {
+        Duration::from_millis(match self.waits_for_yield(is_stream) {
+            true => self.cancel_yield_ms,
+            false => self.cancel_grace_ms.into(),
+        })
+    }
+
     pub(crate) fn heartbeat_interval(&self) -> Duration {
         Duration::from_millis(self.heartbeat_interval_ms)
     }
@@ -426,6 +459,22 @@ mod tests {
         };
         assert!(!node_setting.needs_new_workers(&settings));
         assert!(worker_setting.needs_new_workers(&settings));
+    }
+
+    #[test]
+    fn streams_have_their_own_grace_unless_one_is_set_for_all_calls() {
+        for (text, call_ms, stream_ms) in [
+            ("", 500, 30_000),
+            ("cancel_yield_ms = 9", 500, 9),
+            ("cancel_grace_ms = 500", 500, 500),
+            ("cancel_grace_ms = 7\ncancel_yield_ms = 9", 7, 7),
+        ] {
+            let settings: PoolSettings = toml::from_str(text).unwrap();
+            let grace_ms = |is_stream| settings.cancel_grace(is_stream).as_millis();
+            assert_eq!((grace_ms(false), grace_ms(true)), (call_ms, stream_ms));
+        }
+        let shown = serde_json::to_value(PoolSettings::default()).unwrap();
+        assert_eq!(shown["cancel_grace_ms"], 500);
     }
 
     #[test]

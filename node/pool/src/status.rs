@@ -1,15 +1,14 @@
 //! Status, load and control of all pools.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::{cluster, peer};
 
 use crate::call::PoolReadiness;
 use crate::child::{Child, IdleState};
+use crate::error::CallError;
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::reasons::KillReason;
@@ -19,42 +18,14 @@ use crate::state::circuit::Circuit;
 
 impl Pools {
     /// The pool with this name, if it runs here.
-    fn find(&self, name: &str) -> Option<Arc<Pool>> {
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<Pool>> {
         let pools = self.all();
         pools.iter().find(|pool| pool.name == name).cloned()
     }
 
-    /// The tools of all pools that have a ready worker, sorted by name.
-    pub fn tools(&self) -> Vec<ToolSpec> {
-        let mut pools = self.all().to_vec();
-        pools.retain(|pool| pool.ready() > 0);
-        tools(&pools).into_values().collect()
-    }
-
-    /// The description of a tool, also while its pool has no ready worker.
-    pub fn spec(&self, tool: &str) -> Option<ToolSpec> {
-        let pools = self.all();
-        pools
-            .iter()
-            .find_map(|pool| pool.state().spec(tool).cloned())
-    }
-
-    /// The values of a key in a tool's metadata, in the pool called `name`; empty: in all pools.
-    fn tool_metadata(&self, tool: &str, name: &str, key: &str) -> Vec<String> {
-        let value = |pool: Arc<Pool>| pool.state().spec(tool)?.metadata.get(key).cloned();
-        self.named(name).into_iter().filter_map(value).collect()
-    }
-
-    /// Whether the tool's author marked it as idempotent, in any pool.
-    pub fn marked_idempotent(&self, tool: &str) -> bool {
-        let marks = self.tool_metadata(tool, "", "idempotent");
-        marks.iter().any(|mark| mark == "true")
-    }
-
-    /// The version in a tool's metadata, in the pool called `name`; empty: in any pool.
-    pub fn tool_version(&self, tool: &str, name: &str) -> Option<String> {
-        let versions = self.tool_metadata(tool, name, "version");
-        versions.into_iter().next()
+    /// The error for calls of a pool whose workers cannot start. None for other pools.
+    pub fn no_workers_error(&self, pool: &str) -> Option<CallError> {
+        self.find(pool)?.state().no_workers_error()
     }
 
     /// The settings of the pool that offers a tool: the one called `name`; empty: any.
@@ -149,14 +120,14 @@ impl Pools {
         affected
     }
 
-    /// The load of each pool that offers a tool, except pools whose workers cannot start.
+    /// The load of each pool that offers a tool.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         let now = Instant::now();
         let load = |pool: &Arc<Pool>| {
             let state = pool.state();
             let exact = state.offers(tool);
             let is_offered = exact || state.offers(ANY_TOOL);
-            (is_offered && state.no_workers_error().is_none()).then(|| Load {
+            is_offered.then(|| Load {
                 node: self.inner.shared.node_id,
                 pool: pool.name.clone(),
                 offer: pool.offer,
@@ -164,7 +135,8 @@ impl Pools {
                 slots: count(state.slots()),
                 free: count(state.free()),
                 waiting: count(state.queued()),
-                circuit_open: state.open_circuits(now).any(|name| name == tool),
+                circuit_open: state.no_workers_error().is_some()
+                    || state.open_circuits(now).any(|name| name == tool),
             })
         };
         self.all().iter().filter_map(load).collect()
@@ -192,10 +164,8 @@ impl Pools {
         };
         let capacity = |pool: &Arc<Pool>| {
             let state = pool.state();
-            let specs = state.specs().filter(|_| !state.workers.is_empty());
-            peer::PoolCapacity {
+            let mut report = peer::PoolCapacity {
                 name: pool.name.clone(),
-                tools: specs.cloned().collect(),
                 slots: count(state.slots()),
                 free: count(state.free()),
                 queued: count(state.queued()),
@@ -206,7 +176,9 @@ impl Pools {
                 offer: pool.offer,
                 journal: state.settings.journal.name().to_owned(),
                 ..Default::default()
-            }
+            };
+            state.report_tools(&mut report);
+            report
         };
         self.all().iter().map(capacity).collect()
     }
@@ -273,18 +245,8 @@ pub struct Load {
     pub free: u32,
     /// Number of waiting calls.
     pub waiting: u32,
-    /// Whether the tool's circuit is open.
+    /// Whether the pool cannot run the tool now: its circuit is open, or it lacks workers.
     pub circuit_open: bool,
-}
-
-/// The tools of several pools, by name.
-pub(crate) fn tools(pools: &[Arc<Pool>]) -> BTreeMap<String, ToolSpec> {
-    let mut tools = BTreeMap::new();
-    for pool in pools {
-        let state = pool.state();
-        tools.extend(state.specs().map(|spec| (spec.name.clone(), spec.clone())));
-    }
-    tools
 }
 
 fn count(number: usize) -> u32 {

@@ -285,11 +285,11 @@ impl Pool {
         let output = worker.process.recent_output();
         let (reason, problem) = match kill_reason {
             _ if child.stop.is_cancelled() => (ExitReason::Stopped, None),
-            Some(silent @ KillReason::Silent) => {
-                let problem = Problem::new(silent.as_str(), output, false);
-                (ExitReason::Silent, Some(problem))
-            }
-            Some(_) => (ExitReason::Killed, None),
+            Some(KillReason::Silent) => (
+                ExitReason::Silent,
+                Problem::kill(KillReason::Silent, output),
+            ),
+            Some(reason) => (ExitReason::Killed, Problem::kill(reason, output)),
             None if drained => (ExitReason::Drained, None),
             None => (ExitReason::Crashed, Some(Problem::crash(status, output))),
         };
@@ -334,6 +334,10 @@ impl Pool {
             () = self.wait_for_timeout(timeout) => Some(KillReason::Slow),
         };
         let (_, cause) = self.end_process(&mut worker, kill_reason).await;
+        if kill_reason == Some(KillReason::Stuck) {
+            let problem = Problem::kill(KillReason::Stuck, worker.process.recent_output());
+            child.status().problem = problem.map(Arc::new);
+        }
         self.remove_ended_worker(&worker, reason, &cause);
     }
 

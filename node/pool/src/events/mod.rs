@@ -24,8 +24,9 @@ pub const FORWARDED_TOTAL: &str = "snakepit_telemetry_forwarded_total";
 /// Counts dropped events, by `reason`.
 pub const DROPPED_TOTAL: &str = "snakepit_telemetry_dropped_total";
 
-/// Register the descriptions of this module's metrics.
+/// Register the descriptions of this crate's metrics.
 pub fn describe() {
+    crate::metrics::describe();
     describe_counter!(EVENTS_TOTAL, "Events of pools, workers and calls");
     describe_counter!(FORWARDED_TOTAL, "Events that workers sent");
     describe_counter!(DROPPED_TOTAL, "Events that were dropped");

@@ -12,6 +12,8 @@ const RESOURCE_TRACKER: &[u8] = b"multiprocessing.resource_tracker";
 /// A line of `/proc/…/stat`.
 struct Stat {
     pid: Pid,
+    /// Whether it sleeps or has ended.
+    is_idle: bool,
     parent: i32,
     group: i32,
 }
@@ -21,9 +23,10 @@ impl Stat {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The process name is in parentheses and may contain any character. The state, parent and group follow.
         let (_, fields) = stat.rsplit_once(')')?;
-        let mut fields = fields.split_whitespace().skip(1);
+        let mut fields = fields.split_whitespace();
         Some(Self {
             pid: Pid::from_raw(pid)?,
+            is_idle: matches!(fields.next()?, "S" | "Z"),
             parent: fields.next()?.parse().ok()?,
             group: fields.next()?.parse().ok()?,
         })
@@ -51,6 +54,11 @@ pub(crate) fn children(pid: Pid) -> Vec<Pid> {
     let pids = lists.iter().flat_map(|text| text.split_whitespace());
     pids.filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
         .collect()
+}
+
+/// Whether a process sleeps or has ended. One that only waits for a processor or a disk is not idle.
+pub(crate) fn is_idle(pid: Pid) -> bool {
+    Stat::read(pid.as_raw_pid()).is_none_or(|stat| stat.is_idle)
 }
 
 /// Whether this process started the given process, directly or indirectly. If a process in between has ended,

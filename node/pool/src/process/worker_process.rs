@@ -14,12 +14,14 @@ use rustix::process::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::process::descendants::{kill_group, kill_tree};
+use crate::process::descendants::{is_idle, kill_group, kill_tree};
 use crate::process::guard::Guard;
 use crate::process::output::Output;
 
 /// How long Python's resource trackers may take to remove the shared memory of a worker that has ended.
-const TRACKER_TIMEOUT: Duration = Duration::from_secs(1);
+const TRACKER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between two checks whether they are at work. One that sleeps waits for a process that has left the group.
+const TRACKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Owns a process. Dropping it kills the whole process group.
 ///
@@ -121,7 +123,7 @@ impl Process {
         }
         // Also end its children, however the process ended.
         let trackers = kill_group(self.pid);
-        let _ = tokio::time::timeout(TRACKER_TIMEOUT, wait_for_all(trackers)).await;
+        let _ = tokio::time::timeout(TRACKER_TIMEOUT, wait_for_trackers(&trackers)).await;
         let _ = kill_process_group(self.pid, Signal::KILL);
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         let status = waitid(WaitId::Pid(self.pid), options);
@@ -151,9 +153,19 @@ impl Process {
     }
 }
 
+/// Wait until resource trackers have ended, or have nothing to do.
+async fn wait_for_trackers(trackers: &[Pid]) {
+    loop {
+        let ended = tokio::time::timeout(TRACKER_CHECK_INTERVAL, wait_for_all(trackers)).await;
+        if ended.is_ok() || trackers.iter().all(|tracker| is_idle(*tracker)) {
+            return;
+        }
+    }
+}
+
 /// Wait until processes have ended.
-async fn wait_for_all(pids: Vec<Pid>) {
-    for pid in pids {
+async fn wait_for_all(pids: &[Pid]) {
+    for &pid in pids {
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from);
         if let Ok(exit_watch) = pidfd.and_then(|pidfd| watch(pidfd, Interest::READABLE)) {
             let _ = exit_watch.readable().await;

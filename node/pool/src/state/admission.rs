@@ -1,6 +1,6 @@
 //! Admits calls, queues them, assigns them to workers, and cancels them.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::error::CallError;
 use crate::events;
@@ -157,6 +157,7 @@ impl State {
             quick,
             cancelled: false,
             overdue: false,
+            blocks_worker: false,
             recalled: false,
             chunk_credits: worker.connection.settings.chunk_credits,
         };
@@ -250,10 +251,12 @@ impl State {
             return CancelResult::Unsent;
         }
         let tool = running.ticket.call.tool().to_owned();
+        // A generator is expected to end, and may need long for it. The other slots must not wait for that.
+        running.blocks_worker = !self.settings.waits_for_yield(running.ticket.is_stream());
         let reply = std::mem::replace(&mut running.ticket.reply, ResultSender::Discard);
         self.effects.answers.push((reply, Err(error(true))));
         running.cancelled = true;
-        worker.cancelled_calls += 1;
+        worker.blocking_calls += usize::from(running.blocks_worker);
         worker.cancel(vec![key], reason, false);
         // The worker may have to be killed, so its waiting calls should not stay there.
         worker.recall_calls(worker.slots);
@@ -266,13 +269,23 @@ impl State {
         CancelResult::Running
     }
 
-    /// A cancelled call has not ended within `cancel_grace_ms`. Its worker is killed when only such calls are left, and
-    /// is replaced until then.
+    /// How long a running call may continue if it is cancelled now.
+    pub(crate) fn cancel_grace(&self, key: CallKey) -> Duration {
+        let mut workers = self.workers.iter();
+        let running = workers.find_map(|worker| worker.running.get(&key));
+        let is_stream = running.is_some_and(|running| running.ticket.is_stream());
+        self.settings.cancel_grace(is_stream)
+    }
+
+    /// A cancelled call has not ended in time. Its worker is killed when only such calls are left, and is replaced until
+    /// then.
     pub(crate) fn give_up_cancelled(&mut self, key: CallKey) {
         let is_cancelled = |running: &&mut RunningCall| running.cancelled;
         for worker in &mut self.workers {
             if let Some(running) = worker.running.get_mut(&key).filter(is_cancelled) {
                 running.overdue = true;
+                worker.blocking_calls += usize::from(!running.blocks_worker);
+                running.blocks_worker = true;
                 if !worker.kill_if_stuck() {
                     worker.connection.retire(RetireReason::Stuck);
                     worker.recall_calls(0);

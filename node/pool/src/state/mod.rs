@@ -20,7 +20,7 @@ use snakepit_proto::bridge::ToolSpec;
 
 use self::circuit::{Circuit, Phase};
 pub(crate) use self::ticket::{Effects, ResultSender, Ticket, split_token};
-pub(crate) use self::worker::Worker;
+pub(crate) use self::worker::{ToolSet, Worker};
 use crate::settings::PoolSettings;
 
 /// The key of a call, unique on this node. Later calls have higher keys.

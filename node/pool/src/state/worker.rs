@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
@@ -25,21 +27,40 @@ pub(super) struct RunningCall {
     pub(super) quick: bool,
     /// The caller no longer waits.
     pub(super) cancelled: bool,
-    /// It has not ended within `cancel_grace_ms` after it was cancelled.
+    /// It has not ended in time after it was cancelled.
     pub(super) overdue: bool,
+    /// Its worker may have to be killed to end it, and so gets no new calls.
+    pub(super) blocks_worker: bool,
     /// The node asked for the call back, in case it has not begun.
     pub(super) recalled: bool,
     /// Number of chunks that the worker may still send.
     pub(super) chunk_credits: u32,
 }
 
+/// The tools of a worker. Workers of a pool with equal tools share them.
+pub(crate) struct ToolSet {
+    pub(crate) specs: Vec<ToolSpec>,
+    pub(super) names: BTreeSet<String>,
+    /// The size of `specs` in a message.
+    pub(crate) bytes: usize,
+}
+
+impl ToolSet {
+    fn new(specs: Vec<ToolSpec>) -> Self {
+        Self {
+            names: specs.iter().map(|spec| spec.name.clone()).collect(),
+            bytes: specs.iter().map(ToolSpec::encoded_len).sum(),
+            specs,
+        }
+    }
+}
+
 pub(crate) struct Worker {
     pub(crate) id: String,
     pub(crate) connection: Arc<Connection>,
-    /// What the worker reported when it connected for the first time.
+    /// What the worker reported when it connected for the first time, except its tools.
     pub(crate) hello: Hello,
-    /// The names of its tools.
-    pub(super) tools: BTreeSet<String>,
+    pub(crate) tools: Arc<ToolSet>,
     /// Maximum number of running calls.
     pub(crate) slots: usize,
     /// Maximum number of running and waiting calls.
@@ -52,8 +73,8 @@ pub(crate) struct Worker {
     pub(super) control: VecDeque<Message>,
     pub(super) calls_assigned: u64,
     pub(super) slow_calls: usize,
-    /// Cancelled calls that still run.
-    pub(super) cancelled_calls: usize,
+    /// Cancelled calls for which it may have to be killed.
+    pub(super) blocking_calls: usize,
     pub(crate) draining: bool,
     /// The stream broke, and the worker may connect again.
     pub(crate) reconnecting: bool,
@@ -76,7 +97,12 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// A worker that has sent its hello. The settings of the connection limit its slots and credits.
-    pub(crate) fn new(connection: Arc<Connection>, id: String, hello: Hello, now: Instant) -> Self {
+    pub(crate) fn new(
+        connection: Arc<Connection>,
+        id: String,
+        mut hello: Hello,
+        now: Instant,
+    ) -> Self {
         let settings = &connection.settings;
         let slots = hello.slots.clamp(1, settings.slots);
         let credits_max = match hello.revision {
@@ -87,7 +113,7 @@ impl Worker {
         Self {
             id,
             connection,
-            tools: hello.tools.iter().map(|tool| tool.name.clone()).collect(),
+            tools: Arc::new(ToolSet::new(std::mem::take(&mut hello.tools))),
             slots: slots as usize,
             credits: hello.credits.clamp(slots, credits_max) as usize,
             hello,
@@ -97,7 +123,7 @@ impl Worker {
             control: VecDeque::new(),
             calls_assigned: 0,
             slow_calls: 0,
-            cancelled_calls: 0,
+            blocking_calls: 0,
             draining: false,
             reconnecting: false,
             tainted_until: None,
@@ -118,13 +144,13 @@ impl Worker {
     }
 
     /// Whether the node did not start the process. Such a process is never killed.
-    fn is_external(&self) -> bool {
+    pub(super) fn is_external(&self) -> bool {
         !self.hello.offer.is_empty()
     }
 
     /// Whether the worker may get new calls. While a cancelled call runs, the worker may have to be killed.
     pub(super) fn accepts_calls(&self) -> bool {
-        let may_be_killed = self.cancelled_calls > 0 && !self.is_external();
+        let may_be_killed = self.blocking_calls > 0 && !self.is_external();
         !self.draining && !self.reconnecting && !may_be_killed
     }
 
@@ -169,7 +195,7 @@ impl Worker {
 
     /// Whether the worker has this tool or accepts any name.
     pub(super) fn offers(&self, tool: &str) -> bool {
-        self.tools.contains(tool) || self.tools.contains(ANY_TOOL)
+        self.tools.names.contains(tool) || self.tools.names.contains(ANY_TOOL)
     }
 
     pub(crate) fn tainted(&self, now: Instant) -> bool {
@@ -183,7 +209,7 @@ impl Worker {
     pub(super) fn remove(&mut self, key: CallKey) -> Option<RunningCall> {
         let running = self.running.remove(&key)?;
         self.slow_calls -= usize::from(!running.quick);
-        self.cancelled_calls -= usize::from(running.cancelled);
+        self.blocking_calls -= usize::from(running.blocks_worker);
         Some(running)
     }
 

@@ -9,7 +9,7 @@ use snakepit_proto::worker::to_worker::Message;
 
 use crate::call::CallResult;
 use crate::error::CallError;
-use crate::state::worker::{RunningCall, Worker};
+use crate::state::worker::{RunningCall, ToolSet, Worker};
 use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Tool};
 use crate::stream::connection::{Connection, WorkerKey};
 
@@ -52,12 +52,23 @@ impl State {
     }
 
     /// Add a worker that has sent its hello.
-    pub(crate) fn add_worker(&mut self, worker: Worker, now: Instant) {
+    pub(crate) fn add_worker(&mut self, mut worker: Worker, now: Instant) {
         self.started = true;
         self.start_failure = None;
+        let mut sets = self.workers.iter().map(|other| &other.tools);
+        if let Some(equal) = sets.find(|tools| tools.specs == worker.tools.specs) {
+            worker.tools = equal.clone();
+        }
         // All workers of a pool run the same adapter, and the newest worker has its latest version.
+        self.set_tools(&worker.tools);
+        self.workers.push(worker);
+        self.compare_workers();
+        self.dispatch_waiting(now);
+    }
+
+    fn set_tools(&mut self, tools: &ToolSet) {
         let previous = std::mem::take(&mut self.tools);
-        for spec in &worker.hello.tools {
+        for spec in &tools.specs {
             let average_us = previous.get(&spec.name).map(|tool| tool.average_us);
             let tool = Tool {
                 spec: spec.clone(),
@@ -65,9 +76,6 @@ impl State {
             };
             self.tools.insert(spec.name.clone(), tool);
         }
-        self.workers.push(worker);
-        self.compare_workers();
-        self.dispatch_waiting(now);
     }
 
     /// A worker's stream broke, but the worker may reconnect, or has already done so. Unsent calls move to
@@ -135,6 +143,13 @@ impl State {
             return;
         };
         let worker = self.workers.swap_remove(index);
+        // No successor replaces an external process, so its tools and their marks must leave with it.
+        let newest = self.workers.iter().max_by_key(|worker| worker.key());
+        if worker.is_external()
+            && let Some(tools) = newest.map(|newest| newest.tools.clone())
+        {
+            self.set_tools(&tools);
+        }
         self.compare_workers();
         self.refuse_bound_calls(&worker.id);
         for (key, running) in worker.running {
@@ -148,8 +163,9 @@ impl State {
     fn compare_workers(&mut self) {
         let size = |worker: &Worker| worker.connection.settings.message_bytes_max;
         let mut pairs = self.workers.windows(2);
-        self.workers_differ =
-            pairs.any(|pair| pair[0].tools != pair[1].tools || size(&pair[0]) != size(&pair[1]));
+        self.workers_differ = pairs.any(|pair| {
+            pair[0].tools.names != pair[1].tools.names || size(&pair[0]) != size(&pair[1])
+        });
     }
 
     /// Refuse the calls that are bound to a worker which accepts no more calls.

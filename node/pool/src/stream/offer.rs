@@ -5,17 +5,20 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use prost::Message as _;
 use snakepit_machine::ID_BYTES_MAX;
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::headers::{self, PRINCIPAL};
 use snakepit_proto::worker::worker_service_server::{WorkerService, WorkerServiceServer};
 use snakepit_proto::worker::{FromWorker, Hello};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::error::shorten;
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::{Concurrency, PoolSettings, SLOTS_MAX};
-use crate::state::Worker;
+use crate::state::{ToolSet, Worker};
 use crate::stream::connection::Connection;
 use crate::stream::messages::{read_hello, read_messages};
 use crate::stream::outgoing::Outgoing;
@@ -26,6 +29,12 @@ const OFFERS_MAX: usize = 256;
 const PROCESSES_MAX: usize = 256;
 /// Maximum number of tools of one process.
 const TOOLS_MAX: usize = 1_024;
+/// Maximum length of a tool's name, in bytes.
+const NAME_BYTES_MAX: usize = 4_096;
+/// Maximum size of the tools of all offers on one node, in bytes. The node sends them to the others in one message.
+const LISTED_BYTES_MAX: usize = 64 << 20;
+/// The same, but also with the different tools that other processes of an offer have, for example during a deployment.
+const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// The gRPC service for external processes that offer tools.
 #[derive(Clone)]
@@ -79,6 +88,38 @@ impl Pools {
         })
     }
 
+    /// Refuse a process whose tools do not fit beside those that are offered already.
+    fn check_room_for(&self, hello: &Hello) -> Result<(), Status> {
+        let bytes: usize = hello.tools.iter().map(ToolSpec::encoded_len).sum();
+        let (mut listed, mut held) = (bytes, bytes);
+        for pool in self.all().iter().filter(|pool| pool.offer) {
+            let mut sets: Vec<Arc<ToolSet>> = Vec::new();
+            for worker in &pool.state().workers {
+                if !sets.iter().any(|set| Arc::ptr_eq(set, &worker.tools)) {
+                    sets.push(worker.tools.clone());
+                }
+            }
+            // An offer lists the tools of one of its processes.
+            let largest = sets.iter().map(|set| set.bytes).max().unwrap_or(0);
+            if pool.name != hello.offer {
+                listed += largest;
+            } else if sets.iter().any(|set| set.specs == hello.tools) {
+                return Ok(());
+            } else {
+                listed += largest.saturating_sub(bytes);
+            }
+            held += sets.iter().map(|set| set.bytes).sum::<usize>();
+        }
+        for (total, limit) in [(listed, LISTED_BYTES_MAX), (held, HELD_BYTES_MAX)] {
+            if total > limit {
+                return Err(Status::resource_exhausted(format!(
+                    "the tools have {bytes} bytes, and {total} with the others that are offered on this node, the limit is {limit}; hint: shorten their descriptions and schemas, or use another node"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Remove offers without processes.
     fn remove_unused_offers(&self) {
         self.update(|pools| {
@@ -105,6 +146,9 @@ impl WorkerService for OfferEndpoint {
         let mut incoming = request.into_inner();
         let hello = read_hello(&mut incoming).await?;
         validate(&hello)?;
+        let hello = needed_part(hello);
+        let admission = self.pools.inner.offer_admission.lock();
+        self.pools.check_room_for(&hello)?;
         let pool = self.pools.offer_pool(&hello.offer)?;
         if pool.state().workers.len() >= PROCESSES_MAX {
             return Err(Status::resource_exhausted(format!(
@@ -120,6 +164,7 @@ impl WorkerService for OfferEndpoint {
         let mut worker = Worker::new(connection.clone(), id, hello, Instant::now());
         worker.principal = principal;
         pool.add_worker(worker);
+        drop(admission);
         // Another thread may have removed the pool just before, because its last process had disconnected.
         let is_listed = |listed: &Arc<Pool>| Arc::ptr_eq(listed, &pool);
         if !self.pools.all().iter().any(is_listed) {
@@ -169,5 +214,28 @@ fn validate(hello: &Hello) -> Result<(), Status> {
             hello.tools.len()
         ));
     }
+    let mut names = hello.tools.iter().map(|spec| &spec.name);
+    if let Some(name) = names.find(|name| name.len() > NAME_BYTES_MAX) {
+        return invalid(format!(
+            "the name of tool {:?} has {} bytes; hint: use at most {NAME_BYTES_MAX}",
+            shorten(name),
+            name.len()
+        ));
+    }
     Ok(())
+}
+
+/// What the node keeps of a hello. The other fields have no limit of size.
+fn needed_part(hello: Hello) -> Hello {
+    Hello {
+        python_version: shorten(&hello.python_version),
+        worker_id: hello.worker_id,
+        offer: hello.offer,
+        tools: hello.tools,
+        slots: hello.slots,
+        credits: hello.credits,
+        gil: hello.gil,
+        revision: hello.revision,
+        ..Hello::default()
+    }
 }

@@ -21,7 +21,8 @@ async fn calls_return_results_and_errors() {
     let error = node.call("ecko", &[]).await.unwrap_err();
     assert_eq!(error.kind(), CallErrorKind::NotFound);
     assert!(error.to_string().contains("echo"), "{error}");
-    let tools = node.pools.tools();
+    let mut tools = Vec::new();
+    node.pools.read_tools(|tool| tools.push(tool.spec.clone()));
     assert!(tools.iter().any(|tool| tool.name == "add") && tools.len() > 5);
     let worker = &node.pools.workers()[0];
     assert_eq!((worker.state.as_str(), worker.calls), ("ready", 2));
@@ -97,7 +98,7 @@ async fn a_call_that_timed_out_in_the_queue_never_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sync_tool_past_its_deadline_is_killed_and_an_async_one_cancelled() {
-    let node = TestNode::new(|settings| settings.cancel_grace_ms = 1_000).await;
+    let node = TestNode::new(|settings| settings.cancel_grace_ms = 1_000.into()).await;
     let before = node.pools.workers()[0].pid;
     let soon = || Some(Instant::now() + Duration::from_millis(200));
     let late = ToolCall {
@@ -132,7 +133,7 @@ async fn a_sync_tool_past_its_deadline_is_killed_and_an_async_one_cancelled() {
 async fn dropping_a_call_cancels_it() {
     let node = TestNode::new(|settings| {
         settings.adapter = "test_tools".into();
-        settings.cancel_grace_ms = 50;
+        settings.cancel_grace_ms = 50.into();
     })
     .await;
     let pid = node.pools.workers()[0].pid;

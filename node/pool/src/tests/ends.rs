@@ -1,6 +1,9 @@
 //! Crashes of workers, and the end of pools.
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::*;
+use crate::process::descendants::children;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_worker_is_reported_and_replaced() {
@@ -188,6 +191,17 @@ async fn the_shared_memory_of_a_worker_ends_with_it() {
     let crashed = share().await;
     node.call("leave", &[("code", "1")]).await.unwrap_err();
     wait_for("its removal", || (!crashed.exists()).then_some(())).await;
+    let delayed = share().await;
+    let worker = Pid::from_raw(node.pools.workers()[0].pid.cast_signed()).unwrap();
+    let [tracker] = children(worker)[..] else {
+        panic!("the worker has only its resource tracker");
+    };
+    // On an overloaded machine, the tracker gets no time to run.
+    kill_process(tracker, Signal::STOP).unwrap();
+    node.pools.control(Control::Kill, "", "");
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    kill_process(tracker, Signal::CONT).unwrap();
+    wait_for("its removal", || (!delayed.exists()).then_some(())).await;
     let stopped = share().await;
     node.stop().await;
     assert!(!stopped.exists());

@@ -1,0 +1,186 @@
+//! The tools of all nodes. Several pools can have a tool with the same name. Its description, its marks and its journal
+//! come from those that get the call, see `placement`. Otherwise an offer could change the tool of a pool.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
+use snakepit_proto::bridge::ToolSpec;
+
+use super::call_log::CallRecorder;
+use super::journal::outcome_of_failure;
+use crate::failure::Failure;
+use crate::router::Router;
+
+/// Time between two looks at pools that start.
+const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A tool of the cluster.
+#[derive(Debug)]
+pub(crate) struct ListedTool {
+    /// Its description, from a pool that gets its calls.
+    pub(crate) spec: ToolSpec,
+    /// Whether only external processes offer it.
+    pub(crate) offer: bool,
+    /// The nodes that have a worker for it, sorted.
+    pub(crate) nodes: Vec<u64>,
+}
+
+impl Router {
+    /// Reads the pools that can get a call, first those of this node. `pool` is the one that the call names, if any.
+    fn read_providers<T>(
+        &self,
+        tool: &str,
+        pool: &str,
+        read: impl Fn(Provider<'_>) -> T,
+    ) -> impl Iterator<Item = T> {
+        let read = |provider: Provider<'_>| (provider.priority(), read(provider));
+        let mut found = self.pools.providers(tool, pool, read);
+        found.extend(self.peers.providers(tool, pool, read));
+        let highest = found.iter().map(|(priority, _)| *priority).max();
+        let found = found.into_iter();
+        found.filter_map(move |(priority, value)| (Some(priority) == highest).then_some(value))
+    }
+
+    /// The description of a tool. `None` if no pool has this name, even if an adapter accepts any name.
+    pub(crate) fn tool_spec(&self, tool: &str, pool: &str) -> Option<ToolSpec> {
+        let mut specs = self.read_providers(tool, pool, |provider| provider.spec.cloned());
+        specs.next()?
+    }
+
+    /// Whether all pools that can get a call mark its tool as idempotent. `None` if no pool has the tool now.
+    pub(crate) fn is_marked_idempotent(&self, tool: &str, pool: &str) -> Option<bool> {
+        let is_marked = |provider: Provider<'_>| provider.mark("idempotent") == Some("true");
+        let marks = self.read_providers(tool, pool, is_marked);
+        marks.reduce(|one, other| one && other)
+    }
+
+    /// The version in the metadata of a call's tool.
+    pub(super) fn marked_version(&self, call: &ToolCall) -> Option<String> {
+        let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
+        let versions = self.read_providers(call.tool(), &call.pool, version);
+        versions.flatten().next()
+    }
+
+    /// What the log contains about a call.
+    pub(super) fn journal_of(&self, call: &ToolCall) -> Journal {
+        let journal = |provider: Provider<'_>| provider.journal;
+        let known = self.read_providers(call.tool(), &call.pool, journal).next();
+        known.unwrap_or_else(|| {
+            // Any of the pools that start may get the call.
+            let starting = self.starting_pools(&call.pool);
+            let journals = starting.iter().map(|pool| pool.journal);
+            let common = |one, other| match one == other {
+                true => one,
+                false => Journal::default(),
+            };
+            journals.reduce(common).unwrap_or_default()
+        })
+    }
+
+    /// All tools, sorted by name. `copy` copies what is needed of a description.
+    pub(crate) fn tools(&self, copy: impl Fn(&ToolSpec) -> ToolSpec) -> Vec<ListedTool> {
+        let mut tools: BTreeMap<String, ListedTool> = BTreeMap::new();
+        let mut add = |known: KnownTool<'_>| {
+            let tool = tools.entry(known.spec.name.clone());
+            let tool = tool.or_insert_with(|| ListedTool {
+                spec: copy(known.spec),
+                offer: known.offer,
+                nodes: Vec::new(),
+            });
+            if tool.offer && !known.offer {
+                (tool.spec, tool.offer) = (copy(known.spec), false);
+            }
+            if known.is_served
+                && let Err(index) = tool.nodes.binary_search(&known.node)
+            {
+                tool.nodes.insert(index, known.node);
+            }
+        };
+        self.pools.read_tools(&mut add);
+        self.peers.read_tools(&mut add);
+        tools.into_values().collect()
+    }
+
+    /// The pools whose tools are unknown because they start: the one called `pool`; empty: all. First those of this node.
+    pub(crate) fn starting_pools(&self, pool: &str) -> Vec<StartingPool> {
+        let mut starting = self.pools.starting();
+        starting.extend(self.peers.starting());
+        starting.retain(|starting| pool.is_empty() || starting.name == pool);
+        // If a node of a pool knows its tools, the others will have the same.
+        if !starting.is_empty() {
+            let started = [self.pools.with_tools(), self.peers.with_tools()].concat();
+            starting.retain(|pool| !started.contains(&pool.name));
+        }
+        starting
+    }
+
+    /// Waits until the tools of all pools are known, at most for `limit`. Returns the pools that are still starting.
+    pub(crate) async fn wait_for_pools(&self, limit: Duration) -> Vec<String> {
+        let began_at = Instant::now();
+        loop {
+            let has_reports = self.peers.are_polled();
+            let starting = self.starting_pools("");
+            if (has_reports && starting.is_empty()) || began_at.elapsed() >= limit {
+                let mut names: Vec<_> = starting.into_iter().map(|pool| pool.name).collect();
+                names.sort_unstable();
+                names.dedup();
+                return names;
+            }
+            tokio::time::sleep(START_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a pool has a tool, or until no pool starts that could have it. Fails if this takes longer than a call
+    /// may wait for a worker.
+    pub(crate) async fn wait_for_tool(
+        &self,
+        tool: &str,
+        pool: &str,
+        deadline: Option<Instant>,
+    ) -> Result<(), Failure> {
+        let began_at = Instant::now();
+        let mut permit = None;
+        while !self.has_tool(tool, pool) {
+            let has_reports = self.peers.are_polled();
+            let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
+            match self.starting_pools(pool).first() {
+                None if has_reports || !has_time => break,
+                None => {}
+                Some(starting) if !has_time || began_at.elapsed() >= starting.queue_timeout => {
+                    let waited = began_at.elapsed();
+                    return Err(self.pools.start_error(starting, waited, !has_time).into());
+                }
+                Some(starting) if permit.is_none() => {
+                    permit = Some(self.pools.permit_to_wait(&starting.name)?);
+                }
+                Some(_) => {}
+            }
+            tokio::time::sleep(START_CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn has_tool(&self, tool: &str, pool: &str) -> bool {
+        !self.pools.providers(tool, pool, |_| ()).is_empty()
+            || !self.peers.providers(tool, pool, |_| ()).is_empty()
+    }
+
+    /// Waits until the pool of a call is known, because this decides what the log records. A call with an idempotency key
+    /// waits later, because the log may have its response.
+    pub(super) async fn wait_for_pool_of(self: &Arc<Self>, call: &ToolCall) -> Result<(), Failure> {
+        if !call.idempotency_key.is_empty() || self.has_tool(call.tool(), &call.pool) {
+            return Ok(());
+        }
+        let is_recorded = self.journal_of(call) != Journal::Off;
+        let recorder = is_recorded.then(|| Box::new(CallRecorder::start(self, call)));
+        let waited = Box::pin(self.wait_for_tool(call.tool(), &call.pool, call.deadline)).await;
+        match (recorder, &waited) {
+            (Some(recorder), Ok(())) => recorder.discard(),
+            (Some(recorder), Err(failure)) => recorder.record_outcome(outcome_of_failure(failure)),
+            (None, _) => {}
+        }
+        waited
+    }
+}

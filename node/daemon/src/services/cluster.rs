@@ -1,16 +1,19 @@
 //! Requests of operators: status, sessions, tools, workers and pools.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_machine::{Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json};
+use snakepit_machine::{
+    Body, ID_BYTES_MAX, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json,
+};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 
-use super::rows::{self, PAGE_SIZE_MAX};
+use super::listings::{self, FRAME_BYTES, RESPONSE_BYTES_MAX, item_bytes};
+use super::rows::PAGE_SIZE_MAX;
 use super::serve::service;
 use super::{members, relay, users};
 use crate::convert;
@@ -181,29 +184,64 @@ pub(crate) async fn list_sessions(
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
     let user = scope.context.user.clone();
+    let pattern = short_pattern(&request.pattern);
     let read = replica.read_blocking(move |state| {
         state.with_view(|state| {
             let outage_end_ms = state.outage_end_ms().map_err(invalid_data)?;
-            let pattern = match request.pattern.as_str() {
-                "" => "*",
-                pattern => pattern,
+            let (mut page, mut bytes) = (ListSessionsResponse::default(), FRAME_BYTES);
+            let Some(pattern) = &pattern else {
+                return Ok(page);
             };
-            let rows = state.find_sessions(pattern, &request.page_token)?;
-            let (rows, next_page_token) = rows::page(rows, size, |row| {
+            for row in state.find_sessions(pattern, &request.page_token)? {
+                let row = row?;
                 let is_alive = barrier.time_ms < row.deadline_ms(outage_end_ms);
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
-                let is_wanted = is_allowed && is_selected(row, &request, barrier.time_ms);
-                (is_alive && is_wanted).then_some((&row.id, 0))
-            })?;
-            let sessions = rows.into_iter();
-            let sessions = sessions.map(|row| convert::session(row, state, barrier.time_ms));
-            Ok(ListSessionsResponse {
-                sessions: sessions.collect::<Result<_, _>>().map_err(invalid_data)?,
-                next_page_token,
-            })
+                if !(is_alive && is_allowed && is_selected(&row, &request, barrier.time_ms)) {
+                    continue;
+                }
+                let session = convert::session(row, state, barrier.time_ms);
+                let session = session.map_err(invalid_data)?;
+                bytes += item_bytes(&session);
+                if bytes + session.session_id.len() > RESPONSE_BYTES_MAX
+                    && !page.sessions.is_empty()
+                {
+                    return Ok(page);
+                }
+                page.next_page_token.clone_from(&session.session_id);
+                page.sessions.push(session);
+                if page.sessions.len() == size {
+                    return Ok(page);
+                }
+            }
+            page.next_page_token.clear();
+            Ok(page)
         })
     });
     Ok((barrier.index, read.await?))
+}
+
+/// A pattern that selects the same sessions, and is at most about twice as long as an id. `None` if no id can match.
+fn short_pattern(pattern: &str) -> Option<String> {
+    if pattern.len() > ID_BYTES_MAX {
+        static WARNING: Once = Once::new();
+        WARNING.call_once(|| {
+            let bytes = pattern.len();
+            tracing::warn!(bytes, "a pattern for sessions is longer than any id can be");
+        });
+    }
+    let (mut short, mut fixed_bytes) = (String::new(), 0);
+    for letter in pattern.chars() {
+        if letter != '*' {
+            fixed_bytes += letter.len_utf8();
+        } else if short.ends_with('*') {
+            continue;
+        }
+        if fixed_bytes > ID_BYTES_MAX {
+            return None;
+        }
+        short.push(letter);
+    }
+    Some(if short.is_empty() { "*".into() } else { short })
 }
 
 /// Whether a session matches a request, apart from its pattern.
@@ -215,33 +253,29 @@ fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64)
         && now_ms.saturating_sub(session.touched_ms) >= request.idle_ms_min
 }
 
-pub(crate) async fn list_tools(scope: Scope, _: ListToolsRequest) -> Reply<ListToolsResponse> {
-    let mut tools: Vec<_> = scope.node.tools_by_name().into_values().collect();
-    for spec in tools.iter_mut().filter_map(|tool| tool.spec.as_mut()) {
+pub(crate) async fn list_tools(
+    scope: Scope,
+    request: ListToolsRequest,
+) -> Reply<ListToolsResponse> {
+    let mut tools = scope.node.router.tools(ToolSpec::clone);
+    for spec in tools.iter_mut().map(|tool| &mut tool.spec) {
         spec.input_schema_json = spec.input_schema().0.into_owned();
         spec.set_session(spec.session_use());
     }
-    Ok((
-        0,
-        ListToolsResponse {
-            tools,
-            ..Default::default()
-        },
-    ))
+    let page = listings::page_of_tools(tools, &request.page_token, RESPONSE_BYTES_MAX);
+    Ok((0, page))
 }
 
 pub(crate) async fn list_workers(
     scope: Scope,
     _: ListWorkersRequest,
 ) -> Reply<ListWorkersResponse> {
-    let workers = scope.node.router.pools.workers();
-    Ok((
-        0,
-        ListWorkersResponse {
-            workers,
-            ..Default::default()
-        },
-    ))
+    let mut workers = scope.node.router.pools.workers();
+    // Only the node's own workers have the generation of their settings.
+    let left_out = listings::shorten(&mut workers, RESPONSE_BYTES_MAX, |worker| {
+        worker.generation == 0
+    });
+    Ok((0, ListWorkersResponse { workers, left_out }))
 }
 
 async fn list_samples(scope: Scope, _: ListSamplesRequest) -> Reply<ListSamplesResponse> {
@@ -281,13 +315,10 @@ pub(crate) async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListP
             pool.definition_json = without_env(&pool.definition_json);
         }
     }
-    Ok((
-        0,
-        ListPoolsResponse {
-            pools,
-            ..Default::default()
-        },
-    ))
+    let left_out = listings::shorten(&mut pools, RESPONSE_BYTES_MAX, |pool| {
+        pool.origin == "offer"
+    });
+    Ok((0, ListPoolsResponse { pools, left_out }))
 }
 
 /// The settings of a pool without its environment variables, which may be secret.
@@ -314,34 +345,20 @@ pub(crate) async fn remove_pool(
 }
 
 impl Node {
-    /// The tools of all pools of the cluster by name, with the nodes that run them.
-    fn tools_by_name(&self) -> BTreeMap<String, list_tools_response::Tool> {
-        let mut tools: BTreeMap<String, list_tools_response::Tool> = BTreeMap::new();
-        let own = self.router.pools.tools().into_iter();
-        let own = own.map(|spec| (self.replica.id(), spec));
-        for (id, spec) in own.chain(self.router.peers.tools()) {
-            let tool = tools.entry(spec.name.clone()).or_default();
-            tool.spec.get_or_insert(spec);
-            tool.nodes.push(id);
-        }
-        for tool in tools.values_mut() {
-            tool.nodes.sort_unstable();
-            tool.nodes.dedup();
-        }
-        tools
-    }
-
     /// The tools of all pools of the cluster, sorted by name. Each new session gets them, so they have no schemas.
     pub(super) fn cluster_tools(&self) -> Vec<ToolSpec> {
-        let specs = self
-            .tools_by_name()
-            .into_values()
-            .filter_map(|tool| tool.spec);
-        let without_schema = |spec| ToolSpec {
+        let without_schema = |spec: &ToolSpec| ToolSpec {
+            name: spec.name.clone(),
+            description: spec.description.clone(),
+            parameters: spec.parameters.clone(),
+            metadata: spec.metadata.clone(),
+            supports_streaming: spec.supports_streaming,
+            required_variables: spec.required_variables.clone(),
             input_schema_json: String::new(),
-            ..spec
+            session: spec.session,
         };
-        specs.map(without_schema).collect()
+        let tools = self.router.tools(without_schema);
+        tools.into_iter().map(|tool| tool.spec).collect()
     }
 
     /// The tools that are registered in a session, by name.
@@ -362,4 +379,22 @@ impl Node {
 
 fn count(numbers: impl Iterator<Item = usize>) -> u32 {
     u32::try_from(numbers.sum::<usize>()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_patterns_become_short() {
+        let (stars, longest) = ("*".repeat(100_000), "?".repeat(ID_BYTES_MAX));
+        for (pattern, short) in [
+            (String::new(), Some("*")),
+            (format!("a{stars}é{stars}"), Some("a*é*")),
+            (longest.clone(), Some(longest.as_str())),
+            (format!("{longest}*a"), None),
+        ] {
+            assert_eq!(short_pattern(&pattern).as_deref(), short);
+        }
+    }
 }

@@ -1,0 +1,146 @@
+//! Keeps the lists of tools, pools and workers within the size of a message. Other processes can make them long, so what
+//! these offer comes last.
+
+use prost::Message;
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::cluster::ListToolsResponse;
+use snakepit_proto::cluster::list_tools_response::Tool;
+
+use crate::router::ListedTool;
+
+/// The largest response that clients accept. `limits.message_bytes_max` does not apply to the requests of operators.
+pub(super) const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The metadata of a tool whose description did not fit into a response.
+const SHORTENED: &str = "shortened";
+/// Reserved for the fields of a response besides its list and its page token.
+pub(super) const FRAME_BYTES: usize = 32;
+
+/// The size of an item in a response.
+pub(super) fn item_bytes(item: &impl Message) -> usize {
+    prost::encoding::message::encoded_len(1, item)
+}
+
+/// Removes items until the rest fits, and returns their number. The largest items of offers go first.
+pub(super) fn shorten<T: Message>(
+    items: &mut Vec<T>,
+    bytes_max: usize,
+    is_offer: impl Fn(&T) -> bool,
+) -> u64 {
+    let mut bytes: usize = items.iter().map(item_bytes).sum();
+    let mut order: Vec<_> = (0..items.len()).collect();
+    order.sort_by_cached_key(|&index| (is_offer(&items[index]), item_bytes(&items[index])));
+    let mut is_kept = vec![true; items.len()];
+    while bytes + FRAME_BYTES > bytes_max
+        && let Some(index) = order.pop()
+    {
+        bytes -= item_bytes(&items[index]);
+        is_kept[index] = false;
+    }
+    let left_out = items.len() - order.len();
+    let mut is_kept = is_kept.into_iter();
+    items.retain(|_| is_kept.next() == Some(true));
+    left_out as u64
+}
+
+/// The page of tools after a token, sorted by name. The first pages have the tools of pools, the last ones those of offers.
+pub(super) fn page_of_tools(
+    tools: Vec<ListedTool>,
+    after: &str,
+    bytes_max: usize,
+) -> ListToolsResponse {
+    let keyed = |tool: ListedTool| {
+        let key = format!("{}{}", u8::from(tool.offer), tool.spec.name);
+        let (spec, nodes) = (Some(tool.spec), tool.nodes);
+        (key, Tool { spec, nodes })
+    };
+    let mut tools: Vec<_> = tools.into_iter().map(keyed).collect();
+    tools.retain(|(key, _)| key.as_str() > after);
+    tools.sort_by(|one, other| one.0.cmp(&other.0));
+    let mut tools = tools.into_iter().peekable();
+    let (mut page, mut bytes) = (ListToolsResponse::default(), FRAME_BYTES);
+    while let Some((key, mut tool)) = tools.next() {
+        let token = tools.peek().map_or_else(String::new, |_| key);
+        if bytes + item_bytes(&tool) + token.len() > bytes_max {
+            if !page.tools.is_empty() {
+                break;
+            }
+            tool.spec = tool.spec.map(only_name);
+        }
+        bytes += item_bytes(&tool);
+        page.tools.push(tool);
+        page.next_page_token = token;
+    }
+    let name = |tool: &Tool| tool.spec.as_ref().map(|spec| spec.name.clone());
+    page.tools.sort_by_cached_key(name);
+    page
+}
+
+fn only_name(spec: ToolSpec) -> ToolSpec {
+    ToolSpec {
+        name: spec.name,
+        description: "(The description of this tool does not fit into a response.)".into(),
+        metadata: [(SHORTENED.to_owned(), "true".to_owned())].into(),
+        supports_streaming: spec.supports_streaming,
+        session: spec.session,
+        ..ToolSpec::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_proto::cluster::Pool;
+
+    use super::*;
+
+    /// The names on each page, for tools with these names and sizes. Names that begin with `o` are of offers.
+    fn pages(tools: &[(&str, usize)], bytes_max: usize) -> Vec<String> {
+        let tool = |&(name, bytes): &(&str, usize)| ListedTool {
+            spec: ToolSpec {
+                name: name.into(),
+                description: "d".repeat(bytes),
+                ..ToolSpec::default()
+            },
+            offer: name.starts_with('o'),
+            nodes: vec![1],
+        };
+        let (mut pages, mut token) = (Vec::new(), String::new());
+        loop {
+            let page = page_of_tools(tools.iter().map(tool).collect(), &token, bytes_max);
+            assert!(page.encoded_len() <= bytes_max);
+            let specs = page.tools.into_iter().filter_map(|tool| tool.spec);
+            let name = |spec: ToolSpec| match spec.metadata.contains_key(SHORTENED) {
+                true => format!("({})", spec.name),
+                false => spec.name,
+            };
+            pages.push(specs.map(name).collect::<Vec<_>>().join(" "));
+            token = page.next_page_token;
+            if token.is_empty() {
+                return pages;
+            }
+        }
+    }
+
+    #[test]
+    fn pages_of_tools_begin_with_those_of_pools() {
+        let tools = [("a", 400), ("o1", 400), ("o2", 2_000), ("z", 400)];
+        assert_eq!(pages(&tools, 4_000), ["a o1 o2 z"]);
+        assert_eq!(pages(&tools, 1_000), ["a z", "o1", "(o2)"]);
+        assert_eq!(pages(&[], 1_000), [""]);
+    }
+
+    #[test]
+    fn the_largest_offers_are_left_out_first() {
+        let pool = |(name, bytes): (&str, usize)| Pool {
+            name: name.into(),
+            problem: "p".repeat(bytes),
+            ..Pool::default()
+        };
+        for (bytes_max, kept, left_out) in [(2_000, "o1 o2 p", 0), (1_000, "o2 p", 1), (9, "", 3)] {
+            let mut pools = Vec::from([("o1", 300), ("o2", 100), ("p", 600)].map(pool));
+            let is_offer = |pool: &Pool| pool.name.starts_with('o');
+            assert_eq!(shorten(&mut pools, bytes_max, is_offer), left_out);
+            let names: Vec<_> = pools.into_iter().map(|pool| pool.name).collect();
+            assert_eq!(names.join(" "), kept);
+        }
+    }
+}

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use snakepit_pool::{Affinity, Journal, Load};
+use snakepit_pool::{Affinity, Journal, KnownTool, Load, Provider, StartingPool};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
@@ -227,17 +227,48 @@ impl Peers {
         free_slots.into_iter().sum()
     }
 
-    /// The tools that the other nodes offer, each with its node.
-    pub fn tools(&self) -> Vec<(u64, ToolSpec)> {
+    /// Reads each tool of each pool on the other nodes, without copying it.
+    pub fn read_tools(&self, mut read: impl FnMut(KnownTool<'_>)) {
         self.read_pools(|node, _, pool| {
-            let specs = pool.tools.iter().cloned();
-            specs.map(|spec| (node, spec)).collect::<Vec<_>>()
+            for spec in &pool.tools {
+                read(KnownTool {
+                    node,
+                    spec,
+                    offer: pool.offer,
+                    is_served: pool.slots > 0,
+                });
+            }
+            None::<()>
+        });
+    }
+
+    /// Reads each pool on the other nodes that has a tool: the one called `name`; empty: all.
+    pub fn providers<T>(&self, tool: &str, name: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
+        self.read_pools(|_, _, pool| {
+            let is_selected = (name.is_empty() || pool.name == name) && offers(pool, tool);
+            is_selected.then(|| {
+                read(Provider {
+                    spec: pool.tools.iter().find(|spec| spec.name == tool),
+                    offer: pool.offer,
+                    journal: Journal::named(&pool.journal).unwrap_or_default(),
+                })
+            })
         })
     }
 
-    /// The description of a tool, from the first node that offers it.
-    pub fn spec(&self, tool: &str) -> Option<ToolSpec> {
-        self.find_pool(|_, _, pool| pool.tools.iter().find(|spec| spec.name == tool).cloned())
+    /// The pools whose first worker is starting on another node.
+    pub fn starting(&self) -> Vec<StartingPool> {
+        self.read_pools(|_, _, pool| StartingPool::of_report(pool))
+    }
+
+    /// The names of the pools whose tools another node knows.
+    pub fn with_tools(&self) -> Vec<String> {
+        self.read_pools(|_, _, pool| (!pool.tools.is_empty()).then(|| pool.name.clone()))
+    }
+
+    /// Whether each node was asked for its pools at least once.
+    pub fn are_polled(&self) -> bool {
+        self.all().values().all(|peer| peer.load().polls > 0)
     }
 
     /// The address of a node for MCP clients and browsers; `None` if the node does not respond.
@@ -272,34 +303,6 @@ impl Peers {
     /// A pool's affinity, from the first node that reports it.
     pub fn affinity(&self, name: &str) -> Option<Affinity> {
         self.find_pool(|_, _, pool| Affinity::named(&pool.affinity).filter(|_| pool.name == name))
-    }
-
-    /// The journal setting of the first pool that offers a tool: the one called `name`; empty: any.
-    pub fn journal(&self, tool: &str, name: &str) -> Option<Journal> {
-        self.find_pool(|_, _, pool| {
-            let is_selected = (name.is_empty() || pool.name == name) && offers(pool, tool);
-            Journal::named(&pool.journal).filter(|_| is_selected)
-        })
-    }
-
-    /// The version in a tool's metadata, in the pool called `name`; empty: in any pool.
-    pub fn tool_version(&self, tool: &str, name: &str) -> Option<String> {
-        self.find_pool(|_, _, pool| {
-            let mut specs = pool.tools.iter();
-            let spec = specs.find(|spec| spec.name == tool)?;
-            let version = spec.metadata.get("version").cloned();
-            version.filter(|_| name.is_empty() || pool.name == name)
-        })
-    }
-
-    /// Whether the tool's author marked it as idempotent, on any other node.
-    pub fn marked_idempotent(&self, tool: &str) -> bool {
-        let is_marked = |spec: &ToolSpec| {
-            let mark = spec.metadata.get("idempotent");
-            spec.name == tool && mark.is_some_and(|mark| mark == "true")
-        };
-        self.find_pool(|_, _, pool| pool.tools.iter().find(|spec| is_marked(spec)).map(drop))
-            .is_some()
     }
 
     /// The workers of a pool on the other nodes, each with its node.

@@ -79,6 +79,8 @@ impl Router {
         let (mut moves, mut rebinds) = (0, 0);
         loop {
             let target = self.select_target(call, &history).await?;
+            // If the call is lost, its pool may be gone too, and another one may have a tool with this name.
+            let was_marked = self.is_marked_idempotent(call.tool(), &call.pool);
             let failure = match run(target.node, with_target(call, &target)).await {
                 Ok(response) => {
                     if *attempts > 1 {
@@ -101,7 +103,10 @@ impl Router {
                 Retry::Elsewhere if moves < MOVES_MAX && self.is_offered_elsewhere(call, node) => {
                     moves += 1;
                 }
-                Retry::IfIdempotent if self.is_idempotent(call) => {
+                Retry::IfIdempotent
+                    if call.is_idempotent()
+                        || (was_marked != Some(false) && self.is_idempotent(call)) =>
+                {
                     if !self.pause_before_retry(call, &target, *attempts).await {
                         return Err(failure);
                     }
@@ -193,9 +198,7 @@ impl Router {
 
     /// Whether a call may run more than once: its caller or the tool's author says so.
     pub(super) fn is_idempotent(&self, call: &ToolCall) -> bool {
-        call.is_idempotent()
-            || self.pools.marked_idempotent(call.tool())
-            || self.peers.marked_idempotent(call.tool())
+        call.is_idempotent() || self.is_marked_idempotent(call.tool(), &call.pool) == Some(true)
     }
 
     fn settings_of(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {

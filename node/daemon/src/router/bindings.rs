@@ -62,6 +62,9 @@ impl Router {
         pool: &str,
     ) -> Result<(u64, String), Failure> {
         let Some((node, worker, _)) = preferred_worker(self, session_id, pool) else {
+            if let Some(error) = self.pools.no_workers_error(pool) {
+                return Err(error.into());
+            }
             return Err(Failure::Unavailable(format!(
                 "no worker of pool {pool} serves; hint: not done, retry; see snakepit pool stats"
             )));

@@ -27,6 +27,7 @@ impl Router {
         mut call: ToolCall,
         permit: Option<RequestPermit>,
     ) -> Result<ExecuteToolResponse, Failure> {
+        self.wait_for_pool_of(&call).await?;
         let journal = self.journal_of(&call);
         note_reads(&mut call, journal);
         call.atomic = self.can_commit(&call).await?;

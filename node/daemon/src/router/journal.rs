@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use snakepit_machine::{Answer, Body, EndCall, Principal, RejectionKind, StartCall};
-use snakepit_pool::{CallError, CallErrorKind, Journal, ToolCall};
+use snakepit_pool::{CallError, CallErrorKind, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_raft::ProposeError;
 use tonic::{Code, Status};
@@ -158,23 +158,8 @@ pub(super) fn unless_sealed(session_id: &str, digest: impl FnOnce() -> Vec<u8>) 
 }
 
 impl Router {
-    /// What the log contains about a call.
-    pub(super) fn journal_of(&self, call: &ToolCall) -> Journal {
-        let (tool, pool) = (call.tool(), &call.pool);
-        let journal = match self.pools.settings_for(tool, pool) {
-            Some(settings) => Some(settings.journal),
-            None => self.peers.journal(tool, pool),
-        };
-        journal.unwrap_or_default()
-    }
-
     pub(super) fn tool_version(&self, call: &ToolCall) -> String {
-        let (tool, pool) = (call.tool(), &call.pool);
-        let version = self
-            .pools
-            .tool_version(tool, pool)
-            .or_else(|| self.peers.tool_version(tool, pool));
-        clip(&version.unwrap_or_default())
+        clip(&self.marked_version(call).unwrap_or_default())
     }
 
     /// Logs that a call starts.

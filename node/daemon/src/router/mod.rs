@@ -3,6 +3,7 @@
 //! | Module | |
 //! |---|---|
 //! | `call` | accepts calls, and converts them for other nodes |
+//! | `catalog` | the tools of all nodes, and the pools that start |
 //! | `placement` | selects the node and the worker for a call |
 //! | `attempts` | runs a call, and retries it if that is safe |
 //! | `commit` | atomic tools: commits their changes, and runs them again after a conflict |
@@ -22,6 +23,7 @@ mod balance;
 mod bindings;
 mod call;
 mod call_log;
+mod catalog;
 mod chunk_log;
 mod cluster_pools;
 mod commit;
@@ -42,6 +44,7 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use self::call::from_peer;
 use self::call_log::CallLog;
+pub(crate) use self::catalog::ListedTool;
 pub use self::cluster_pools::wanted_pools;
 pub(crate) use self::reads::{send_reads, send_stream_reads};
 use crate::peers::Peers;

@@ -106,15 +106,19 @@ pub(super) fn place(
         .or_else(|| least_loaded(own, &loads, &history.failed_nodes))
         // All nodes have failed the call. Try them again.
         .or_else(|| least_loaded(own, &loads, &[]))
+        .or_else(|| node_of_unusable_pool(own, &loads))
         .or_else(|| node_of_unknown_pool(directory, &call.pool))
         .unwrap_or_default();
     Placement::Run(allow_return(target, &loads, history))
 }
 
-/// The pools that may run the call, sorted by name.
+/// The pools that may run the call, sorted by name. Those that lack workers are last.
 fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> Vec<Load> {
     let mut loads = directory.loads(call.tool());
-    loads.sort_by(|one, other| one.pool.cmp(&other.pool));
+    let lacks_workers = |load: &Load| load.slots == 0 && load.circuit_open;
+    loads.sort_by(|one, other| {
+        (lacks_workers(one), &one.pool).cmp(&(lacks_workers(other), &other.pool))
+    });
     loads.retain(|load| call.pool.is_empty() || load.pool == call.pool);
     if loads.iter().any(|load| load.exact) {
         loads.retain(|load| load.exact);
@@ -186,6 +190,14 @@ fn least_loaded(own: u64, loads: &[Load], failed_nodes: &[u64]) -> Option<Target
         (None, Some(there)) => Some(Target::node(there)),
         (Some(here), Some(there)) if compare_room(there, here).is_gt() => Some(Target::node(there)),
         (Some(_), _) => Some(Target::default()),
+    }
+}
+
+/// If no node can run the tool now, one of its nodes lets the call wait for a worker, or says why it cannot.
+fn node_of_unusable_pool(own: u64, loads: &[Load]) -> Option<Target> {
+    match loads.iter().any(|load| load.node == own) {
+        true => Some(Target::default()),
+        false => loads.first().map(Target::node),
     }
 }
 

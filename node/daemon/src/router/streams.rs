@@ -28,6 +28,7 @@ impl Router {
         if !call.request.resume_call_id.is_empty() {
             return self.resume(call).await;
         }
+        self.wait_for_pool_of(&call).await?;
         let journal = self.journal_of(&call);
         note_reads(&mut call, journal);
         match journal {
@@ -74,11 +75,7 @@ impl Router {
         mut call: ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let tool = call.tool();
-        if self
-            .pools
-            .spec(tool)
-            .is_some_and(|spec| !spec.supports_streaming)
-        {
+        if self.pools.refuses_stream(&call) {
             return Err(Failure::Remote(Status::unimplemented(format!(
                 "Streaming execution is not enabled for tool {tool}; hint: call it without a stream (ExecuteTool). In Python, generators and tools with @tool(supports_streaming=True) can stream"
             ))));

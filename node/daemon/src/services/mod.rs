@@ -10,6 +10,7 @@ mod calls;
 pub(crate) mod cluster;
 mod health;
 mod keys;
+mod listings;
 mod members;
 mod ready;
 mod relay;

@@ -73,8 +73,7 @@ pub(super) fn find(node: &Node, name: &str) -> Option<ToolSpec> {
             .into_iter()
             .find(|spec| spec.name == name);
     }
-    let spec = node.router.pools.spec(name);
-    let spec = spec.or_else(|| node.router.peers.spec(name))?;
+    let spec = node.router.tool_spec(name, "")?;
     (spec.mcp_problem().is_none() && name != ANY_TOOL).then_some(spec)
 }
 

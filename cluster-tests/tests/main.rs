@@ -39,6 +39,7 @@ mod members;
 mod mixed_releases;
 mod monitoring;
 mod newcomer;
+mod offers;
 mod once;
 mod optimizations;
 mod own_workers;

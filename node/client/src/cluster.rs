@@ -364,17 +364,20 @@ impl Client {
 
     /// List the tools of all nodes that the current node can reach.
     pub async fn list_tools(&self) -> Result<Indexed<Vec<Tool>>> {
-        let request = ListToolsRequest::default();
-        let answer = self.read(request, rpc!(Cluster::list_tools)).await?;
-        Ok(answer.map(|answer| {
-            let tools = answer.tools.into_iter();
-            tools
-                .map(|tool| Tool {
-                    spec: tool.spec.unwrap_or_default(),
-                    nodes: tool.nodes,
-                })
-                .collect()
-        }))
+        let (mut tools, mut page_token) = (Vec::new(), String::new());
+        loop {
+            let request = ListToolsRequest { page_token };
+            let mut answer = self.read(request, rpc!(Cluster::list_tools)).await?;
+            tools.extend(answer.value.tools.drain(..).map(|tool| Tool {
+                spec: tool.spec.unwrap_or_default(),
+                nodes: tool.nodes,
+            }));
+            page_token = std::mem::take(&mut answer.value.next_page_token);
+            if page_token.is_empty() {
+                tools.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+                return Ok(answer.map(|_| tools));
+            }
+        }
     }
 
     /// Send a request to all members concurrently, each with its own timeout. Returns a response or an error for each

@@ -236,6 +236,16 @@ fn kind_of(code: Code, maybe_done: bool) -> fn(String) -> ClientError {
     }
 }
 
+/// Fails if a node has left items out of a list.
+pub(crate) fn check_whole(left_out: u64, items: &str) -> Result<()> {
+    match left_out {
+        0 => Ok(()),
+        _ => Err(ClientError::Exhausted(format!(
+            "{left_out} {items} did not fit into the response; hint: end the processes that offer the most tools"
+        ))),
+    }
+}
+
 /// Check a response that states whether the request succeeded.
 pub(crate) fn check_success(success: bool, error_message: &str) -> Result<()> {
     if success {

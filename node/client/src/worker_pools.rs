@@ -6,7 +6,7 @@ use snakepit_proto::cluster::{
 };
 
 use crate::call::rpc;
-use crate::error::Result;
+use crate::error::{Result, check_whole};
 use crate::{Client, Indexed};
 
 /// The messages for the status of a pool on one node, and for the circuit breaker of a tool.
@@ -17,6 +17,7 @@ impl Client {
     pub async fn list_pools(&self) -> Result<Indexed<Vec<Pool>>> {
         let request = ListPoolsRequest {};
         let answer = self.read(request, rpc!(Cluster::list_pools)).await?;
+        check_whole(answer.value.left_out, "pools")?;
         Ok(answer.map(|answer| answer.pools))
     }
 

@@ -5,7 +5,7 @@ use snakepit_proto::cluster::{
 };
 
 use crate::call::{Retry, Timeout, rpc};
-use crate::error::Result;
+use crate::error::{Result, check_whole};
 use crate::{Client, Indexed};
 
 /// The messages for a worker and for a member of the cluster.
@@ -38,6 +38,7 @@ impl Client {
     pub async fn list_workers(&self) -> Result<Indexed<Vec<Worker>>> {
         let request = ListWorkersRequest {};
         let answer = self.read(request, rpc!(Cluster::list_workers)).await?;
+        check_whole(answer.value.left_out, "workers")?;
         Ok(answer.map(|answer| answer.workers))
     }
 

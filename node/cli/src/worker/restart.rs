@@ -68,7 +68,9 @@ impl Restart<'_> {
                 continue;
             }
             let age = Duration::from_millis(worker.problem_age_ms);
-            if !worker.problem.is_empty() && age < elapsed {
+            // Nodes kill only workers that were ready, so this is no failed start.
+            let was_killed = worker.problem.starts_with("killed by its node");
+            if !worker.problem.is_empty() && !was_killed && age < elapsed {
                 return Outcome::Failed(worker.problem.clone());
             }
             starting += 1;

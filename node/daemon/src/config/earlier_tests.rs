@@ -159,6 +159,19 @@ fn paths_may_begin_with_the_home_directory() {
 }
 
 #[test]
+fn a_cluster_id_with_a_line_break_has_a_warning() {
+    let set = [&IDENTITY[..], &[r#"node.cluster_id="a\nb""#]].concat();
+    let settings = load(None, &set).unwrap();
+    let [warning] = &settings.warnings[..] else {
+        panic!("{:?}", settings.warnings);
+    };
+    assert!(
+        warning.starts_with(r#"node.cluster_id is "a\nb""#),
+        "{warning}"
+    );
+}
+
+#[test]
 fn a_variable_with_one_underscore_has_a_warning() {
     let env = [
         "SNAKEPIT_LISTEN_CLIENT",

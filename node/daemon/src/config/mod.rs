@@ -104,6 +104,13 @@ impl Settings {
             ..sources.extract()?
         };
         settings.expand_home();
+        let cluster_id = &settings.node.cluster_id;
+        // A cluster cannot change its id, so such a node must still start.
+        if cluster_id.contains(char::is_control) {
+            settings.warnings.push(format!(
+                "node.cluster_id is {cluster_id:?}; hint: give new clusters an id without line breaks and other control characters"
+            ));
+        }
         let problems = settings.validate();
         if problems.is_empty() {
             Ok(settings)

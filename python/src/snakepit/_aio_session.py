@@ -44,15 +44,21 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
         codec: Codec | None = None,
         metadata: Metadata = (),
         timeout_s: float | None = None,
+        caller: str = "",
     ) -> None:
         self._id = session_id
-        self._scope = Scope(session_id, codec or Codec(), metadata)
+        self._scope = Scope(session_id, codec or Codec(), metadata, caller)
         self._sender = AsyncSender(transport, timeout_s)
 
     @property
     def id(self) -> str:
         """The session's id. Raises Invalid in a tool call that has no session."""
         return self._scope.id
+
+    @property
+    def caller(self) -> str:
+        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        return self._scope.caller
 
     @property
     def programs(self) -> AsyncPrograms:
@@ -77,6 +83,7 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
             codec=self._scope.codec,
             metadata=self._scope.with_metadata(options).metadata,
             timeout_s=self._sender.timeout_s if timeout_s is None else timeout_s,
+            caller=self.caller,
         )
 
     # --- one variable ---

@@ -65,6 +65,8 @@ class Scope:
     session_id: str = ""
     codec: Codec = DEFAULT
     metadata: Metadata = ()
+    # In a tool: who has called it.
+    caller: str = ""
 
     @property
     def id(self) -> str:

@@ -29,6 +29,11 @@ class _Base:
         """The session's id."""
         return self._draft.scope.id
 
+    @property
+    def caller(self) -> str:
+        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        return self._draft.scope.caller
+
     def __setitem__(self, name: str, value: Any) -> None:
         self._draft.set(name, value)
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Scope
+from snakepit._scope import Scope, Steps
 
 SessionUse = Literal["none", "optional", "required"]
 
@@ -36,11 +36,16 @@ class ToolInfo:
     nodes: Sequence[int]
 
 
-def list_tools() -> Call[list[ToolInfo]]:
+def list_tools() -> Steps[list[ToolInfo]]:
     """The tools of all pools, sorted by name."""
-    return Scope().call(
-        _methods.LIST_TOOLS, cluster.ListToolsRequest(), lambda response: list(map(_tool, response.tools))
-    )
+    tools: list[ToolInfo] = []
+    request = cluster.ListToolsRequest()
+    while True:
+        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda response: response)
+        tools += map(_tool, page.tools)
+        if not page.next_page_token:
+            return sorted(tools, key=lambda tool: tool.name)
+        request = cluster.ListToolsRequest(page_token=page.next_page_token)
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:

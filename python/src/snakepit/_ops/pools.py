@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2 as pb
@@ -13,6 +14,8 @@ from snakepit._scope import Call, Scope, to_json
 from snakepit.errors import Invalid, SnakepitError
 
 Action = Literal["restart", "drain", "kill"]
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,10 +93,18 @@ class WorkerInfo:
     problem_age_s: float = 0.0
 
 
+def _listed(items: Iterable[T], left_out: int, name: str) -> list[T]:
+    if left_out:
+        warnings.warn(f"{left_out} {name} did not fit into the response", stacklevel=1)
+    return list(items)
+
+
 def list_pools() -> Call[list[Pool]]:
     """All pools."""
     return Scope().call(
-        _methods.LIST_POOLS, pb.ListPoolsRequest(), lambda response: [_pool(pool) for pool in response.pools]
+        _methods.LIST_POOLS,
+        pb.ListPoolsRequest(),
+        lambda response: _listed(map(_pool, response.pools), response.left_out, "pools"),
     )
 
 
@@ -120,7 +131,7 @@ def workers() -> Call[list[WorkerInfo]]:
     return Scope().call(
         _methods.LIST_WORKERS,
         pb.ListWorkersRequest(),
-        lambda response: [_worker(worker) for worker in response.workers],
+        lambda response: _listed(map(_worker, response.workers), response.left_out, "workers"),
     )
 
 

@@ -79,11 +79,12 @@ class Node:
 
     def session(self, job: Job) -> Session:
         """The caller's session."""
-        return Session(self.transport(job), job.call.session_id)
+        return Session(self.transport(job), job.call.session_id, caller=self._callers[job.call.call_id])
 
     def async_session(self, job: Job) -> AsyncSession:
         """The caller's session for asyncio."""
-        return AsyncSession(AsyncMemoryEndpoints(self, job), job.call.session_id)
+        caller = self._callers[job.call.call_id]
+        return AsyncSession(AsyncMemoryEndpoints(self, job), job.call.session_id, caller=caller)
 
     def _accept(self, method: Method[Any, Any], request: pb.ExecuteToolRequest) -> str:
         if request.session_id:

@@ -1,4 +1,4 @@
-"""Tests that a tool does not run if its annotation says that its result cannot be sent."""
+"""Tests of the warning for a tool whose annotation says that its result cannot be sent."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 from pydantic import BaseModel, Field, HttpUrl, PastDate, SecretStr, field_serializer
 
+from snakepit import testing, tool
 from snakepit._returns import misfit_of
 from tests.fake_node import Link
 
@@ -100,7 +101,19 @@ def test_decorators_may_convert_results() -> None:
     assert misfit_of(convert) is None
 
 
-def test_tool_does_not_run(link: Link) -> None:
+def test_tool_runs_before_its_result_is_refused(link: Link) -> None:
     error = link.error(link.call("event"))
-    assert error.message.startswith("the tool did not run, because its result is of type threading.Event, ")
-    assert link.ask("ran") == []
+    assert error.message.startswith("result is of type threading.Event, ")
+    assert link.ask("ran") == ["event"]
+
+
+def test_wrong_annotation_is_only_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    class Tools:
+        @tool
+        def load(self) -> Report:
+            return {"weights": 3}  # type: ignore[return-value]
+
+    with testing.connect(Tools) as client:
+        [warning] = caplog.messages
+        assert warning.startswith("the tool load may run in vain: by its annotation, its result is of type ")
+        assert client.call("load").value == {"weights": 3}

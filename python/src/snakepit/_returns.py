@@ -1,4 +1,4 @@
-"""Finds results that cannot be sent in a tool's return annotation, so that the tool does not run in vain."""
+"""Finds results that cannot be sent in a tool's return annotation, so that its author can be warned."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class Callbacks:
 
     def session(self, job: Caller) -> Session:
         """The caller's session. Sends no request."""
-        return Session(self.transport(job), job.call.session_id)
+        return Session(self.transport(job), job.call.session_id, caller=job.call.principal)
 
     def async_session(self, job: Caller) -> AsyncSession:
         """The caller's session for asyncio. Sends no request."""
@@ -58,7 +58,8 @@ class Callbacks:
             self._async_endpoints = AsyncEndpoints(
                 (self._target,), self._tls, message_bytes_max=self._bytes_max
             )
-        return AsyncSession(_AsyncCallTransport(self._async_endpoints, job), job.call.session_id)
+        transport = _AsyncCallTransport(self._async_endpoints, job)
+        return AsyncSession(transport, job.call.session_id, caller=job.call.principal)
 
     def close(self) -> None:
         """Close the channels. Pending requests fail."""

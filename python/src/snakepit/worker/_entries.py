@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from types import MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from snakepit import _unserializable
 from snakepit._annotations import parameter_readers
 from snakepit._callables import is_async, is_stream, places_of
 from snakepit._checks import Reader
-from snakepit._misfit import MisfitError
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._returns import misfit_of
 from snakepit._tool import (
@@ -27,6 +29,8 @@ from snakepit._tool import (
 from snakepit._tool_spec import tool_spec
 from snakepit._transaction import TRANSACTIONS
 from snakepit.errors import Invalid
+
+logger: Final = logging.getLogger("snakepit.worker")
 
 # The tool of an adapter that dispatches calls itself. The metadata of its spec states that it accepts any
 # name.
@@ -51,8 +55,6 @@ class Entry:
     readers: Mapping[str, Reader]
     # Parameters that a decorator accepts by place only, with their defaults.
     places: Mapping[str, Any]
-    # The error that each result would cause, according to its annotation.
-    misfit: MisfitError | None = None
     # Receives tool_name, arguments and context instead of the arguments themselves.
     dispatches: bool = False
     # Gets None as its session if the caller gives none.
@@ -172,8 +174,17 @@ def _check_transaction(marked: _Marked) -> None:
         )
 
 
+def _warn_of_result(marked: _Marked) -> None:
+    """Warn if a tool's annotation says that its result cannot be sent. The annotation may be wrong."""
+    misfit = misfit_of(marked.function)
+    if misfit is not None and _unserializable.DETAIL not in os.environ:
+        problem = misfit.as_invalid("its result")
+        logger.warning("the tool %s may run in vain: by its annotation, %s", marked.attribute, problem)
+
+
 def _entry(marked: _Marked) -> Entry:
     _check_transaction(marked)
+    _warn_of_result(marked)
     function, metadata = marked.function, marked.metadata
     return Entry(
         function=function,
@@ -186,7 +197,6 @@ def _entry(marked: _Marked) -> Entry:
         list_arguments=list_parameters(function),
         readers=parameter_readers(function),
         places=places_of(function),
-        misfit=misfit_of(function),
         accepts_no_session=accepts_no_session(function),
     )
 

@@ -8,14 +8,13 @@ point of the group `snakepit.interface`. It is loaded only for such adapters.
 from __future__ import annotations
 
 import functools
-import os
 from collections.abc import Callable, Mapping
 from importlib.metadata import entry_points
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit import _argument_types, _chunks, _tool_values, _unserializable, _values
+from snakepit import _argument_types, _chunks, _tool_values, _values
 from snakepit._checks import Reader
 from snakepit._fields import FieldReader
 from snakepit._forms import MisfitError
@@ -56,11 +55,8 @@ class Interface:
     def arguments(self, call: Call, entry: Entry) -> dict[str, Any]:
         """The arguments of a call, converted to their annotated types.
 
-        Raises Invalid if an argument cannot be decoded or does not match its annotation, and if the result
-        cannot be sent anyway.
+        Raises Invalid if an argument cannot be decoded or does not match its annotation.
         """
-        if entry.misfit is not None and _unserializable.DETAIL not in os.environ:
-            raise entry.misfit.as_invalid("the tool did not run, because its result")
         arguments = _decode(call, entry)
         if not entry.readers:
             return arguments

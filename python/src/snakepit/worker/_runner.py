@@ -233,6 +233,11 @@ class Runner:
         number = 0
         try:
             async for item in items:
+                if job.stop_reason is not None and job.entry.is_async:
+                    # A generator that never awaits gives its cancellation no chance to arrive. It must arrive
+                    # now, and not during the generator's cleanup.
+                    await asyncio.sleep(0)
+                    raise asyncio.CancelledError
                 chunk = self._chunk(job.call, number, item)
                 # If a sync function returned an async generator, it waits for credits on a thread.
                 if isinstance(job.credits, AsyncCredits):

@@ -160,7 +160,7 @@ fn paths_may_begin_with_the_home_directory() {
 
 #[test]
 fn a_cluster_id_with_a_line_break_has_a_warning() {
-    let set = [&IDENTITY[..], &[r#"node.cluster_id="a\nb""#]].concat();
+    let set = [&IDENTITY[..], &["node.cluster_id=a\nb"]].concat();
     let settings = load(None, &set).unwrap();
     let [warning] = &settings.warnings[..] else {
         panic!("{:?}", settings.warnings);

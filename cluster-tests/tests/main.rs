@@ -41,6 +41,7 @@ mod members;
 mod mixed_releases;
 mod monitoring;
 mod newcomer;
+mod offers;
 mod once;
 mod optimizations;
 mod others_values;

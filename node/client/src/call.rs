@@ -1,25 +1,32 @@
 //! A single call, with its metadata, retries, failover and deadline.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
+use prost::Message;
 use snakepit_proto::headers;
-use snakepit_proto::transport::WholeRequests;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 use uuid::Uuid;
 
 use crate::absence::Absence;
 use crate::error::{FailedAttempt, Result, is_timeout, join, rounded};
+use crate::progress::{AttemptChannel, Progress};
 use crate::{Client, ClientError, Indexed, backoff};
 
 /// Maximum size of a response, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Minimum time for an attempt. With less time left, no retry is started.
 const ATTEMPT_MIN: Duration = Duration::from_millis(5);
+/// After an attempt without an answer, the next one has the time that its request needs at this rate.
+const SLOW_BYTES_PER_S: usize = 8 << 10;
+/// On a slow link, a ping waits too long behind a request of this size.
+const LARGE_BYTES: usize = 64 << 10;
+/// How often a request is repeated after a broken response. A server may also send nothing but such responses.
+const BROKEN_MAX: usize = 4;
 
 /// When a call may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +46,7 @@ pub(crate) enum Retry {
 /// Maximum duration of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// At most `attempt_timeout`.
+    /// `attempt_timeout` without progress. It grows if the link seems to be slow.
     Attempt,
     /// The remaining time until the deadline of the call.
     Remaining,
@@ -67,6 +74,14 @@ struct Attempts {
     started: Instant,
     count: usize,
     maybe_done: bool,
+    /// Time limit of the next attempt, if it has one of its own.
+    limit: Duration,
+    /// Whether an earlier attempt has reached this limit.
+    was_late: bool,
+    /// Whether to wait long for pings that are behind a large request.
+    is_patient: bool,
+    /// Number of broken responses.
+    broken: usize,
     absence: Absence,
     /// The last error of each node, by the index of the node.
     errors: BTreeMap<usize, String>,
@@ -81,64 +96,75 @@ impl Attempts {
             self.errors.insert(index, failure.error.message().into());
         }
     }
+
+    /// A slow link looks like a frozen node. So the first attempt is short, and later ones get the time that such a link
+    /// needs.
+    fn allow_for_slow_link(&mut self, request_bytes: usize) {
+        // Many small requests can fill a link too.
+        let factor = if self.was_late { 2 } else { 1 };
+        let transfer = Duration::from_secs((request_bytes / SLOW_BYTES_PER_S) as u64);
+        self.limit = self.limit.saturating_mul(factor).saturating_add(transfer);
+        self.was_late = true;
+        self.is_patient = true;
+    }
 }
 
 impl Client {
     /// Send a request that changes nothing.
-    pub(crate) async fn read<Q: Clone, A>(
+    pub(crate) async fn read<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<Indexed<A>> {
         self.call(Retry::Read, Timeout::Attempt, request, send)
             .await
     }
 
     /// Send a request that changes nothing, and may take long.
-    pub(crate) async fn long_read<Q: Clone, A>(
+    pub(crate) async fn long_read<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<Indexed<A>> {
         self.call(Retry::Read, Timeout::Remaining, request, send)
             .await
     }
 
     /// Send a request that takes effect only once, even if it is repeated.
-    pub(crate) async fn write<Q: Clone, A>(
+    pub(crate) async fn write<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<Indexed<A>> {
         self.call(Retry::Deduplicated, Timeout::Attempt, request, send)
             .await
     }
 
     /// Send a request that takes effect only once, and may take long.
-    pub(crate) async fn long_write<Q: Clone, A>(
+    pub(crate) async fn long_write<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<Indexed<A>> {
         self.call(Retry::Deduplicated, Timeout::Remaining, request, send)
             .await
     }
 
     /// Send a request that may take long, without a retry.
-    pub(crate) async fn call_once<Q: Clone, A>(
+    pub(crate) async fn call_once<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<A> {
         let answer = self.call(Retry::Never, Timeout::Remaining, request, send);
         Ok(answer.await?.value)
     }
 
     /// Send a request whose response is a stream without a time limit.
-    pub(crate) async fn open_stream<Q: Clone, A>(
+    pub(crate) async fn open_stream<Q: Message + Clone, A>(
         &self,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<Streaming<A>>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<Streaming<A>>, Status>,
     ) -> Result<Streaming<A>> {
         let answer = self
             .call(Retry::Read, Timeout::Stream, request, send)
@@ -147,47 +173,65 @@ impl Client {
     }
 
     /// Send a request until there is a response, a permanent error, or no time left.
-    pub(crate) async fn call<Q: Clone, A>(
+    pub(crate) async fn call<Q: Message + Clone, A>(
         &self,
         retry: Retry,
         timeout_kind: Timeout,
         request: Q,
-        send: impl AsyncFn(WholeRequests<Channel>, Request<Q>) -> Result<Response<A>, Status>,
+        send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
     ) -> Result<Indexed<A>> {
         let mut metadata = self.metadata(retry);
         let mut attempts = Attempts {
             started: Instant::now(),
             count: 0,
             maybe_done: false,
+            limit: self.options.attempt_timeout,
+            was_late: false,
+            // Without a second attempt, it gains nothing to give up early.
+            is_patient: matches!(retry, Retry::IfNotStarted | Retry::Never),
+            broken: 0,
             absence: Absence::new(),
             errors: BTreeMap::new(),
         };
         loop {
-            let (index, node) = self.node();
+            let (index, mut node) = self.node();
+            if attempts.is_patient && request.encoded_len() >= LARGE_BYTES {
+                node.channel = self.connections.patient_channel(&node.endpoint)?;
+            }
             let mut message = Request::new(request.clone());
             *message.metadata_mut() = metadata.clone();
             let histories = &self.connections.histories;
             if retry != Retry::Probe {
                 histories.tell(message.metadata_mut());
             }
-            let limit = self.attempt_limit(timeout_kind, attempts.started);
+            let limit = self.attempt_limit(timeout_kind, &attempts);
             if !matches!(timeout_kind, Timeout::Stream | Timeout::Pool) {
                 message.set_timeout(limit);
             }
-            let mut failure = match timeout(limit, send(WholeRequests(node.channel), message)).await
-            {
-                Ok(Ok(response)) => {
+            let progress = Progress::default();
+            let answer = pin!(send(progress.observe(node.channel), message));
+            let remaining = || self.remaining(&attempts);
+            let mut failure = match progress.wait(answer, limit, remaining).await {
+                Some(Ok(response)) => {
                     self.connections.record_contact();
                     histories.hear(response.metadata());
                     self.find_nodes(&node.endpoint, attempts.count > 0);
                     return Ok(Indexed::from_response(response));
                 }
-                Ok(Err(status)) if !is_timeout(&status) => {
+                Some(Err(status)) if !is_timeout(&status) => {
                     histories.hear(status.metadata());
                     FailedAttempt::from_status(&node.endpoint, &status)
                 }
                 _ => FailedAttempt::timeout(&node.endpoint, limit),
             };
+            if failure.is_timeout {
+                attempts.allow_for_slow_link(request.encoded_len());
+            } else if failure.is_broken {
+                attempts.broken += 1;
+                failure.transient |= attempts.broken <= BROKEN_MAX;
+            }
+            // These attempts have no short limit, so a ping may have ended this one.
+            attempts.is_patient |= timeout_kind != Timeout::Attempt && failure.maybe_done;
             if timeout_kind == Timeout::Pool {
                 // Another attempt would have the whole time of the pool again.
                 failure.transient &= !failure.is_late;
@@ -257,11 +301,16 @@ impl Client {
         })
     }
 
-    fn attempt_limit(&self, timeout_kind: Timeout, started: Instant) -> Duration {
-        let remaining = self.options.timeout.saturating_sub(started.elapsed());
+    fn remaining(&self, attempts: &Attempts) -> Duration {
+        let elapsed = attempts.started.elapsed();
+        self.options.timeout.saturating_sub(elapsed)
+    }
+
+    fn attempt_limit(&self, timeout_kind: Timeout, attempts: &Attempts) -> Duration {
+        let remaining = self.remaining(attempts);
         let limit = match timeout_kind {
             Timeout::Remaining => remaining,
-            Timeout::Attempt | Timeout::Stream => remaining.min(self.options.attempt_timeout),
+            Timeout::Attempt | Timeout::Stream => remaining.min(attempts.limit),
             Timeout::Pool => Duration::MAX,
         };
         limit.max(ATTEMPT_MIN)

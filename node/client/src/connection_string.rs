@@ -52,6 +52,11 @@ impl ConnectionString {
             return text.parse();
         }
         let content = fs::read(path).and_then(|bytes| Self::decode(&bytes));
+        // The text may be a connection string that has lost its beginning.
+        let path = match path.contains('@') || path.contains("sp_") {
+            true => "the file",
+            false => path,
+        };
         let content = content.map_err(|error| {
             ClientError::Invalid(format!(
                 "cannot read the connection string in {path}: {error}"

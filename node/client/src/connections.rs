@@ -1,5 +1,6 @@
 //! One channel for each known node, and the node that receives the next request.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,6 +18,8 @@ const ENDPOINTS_MAX: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// On a slow link, a ping waits until the requests before it have passed.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
@@ -29,6 +32,8 @@ pub(crate) struct Node {
 pub(crate) struct Connections {
     access: Access,
     nodes: Mutex<Vec<Node>>,
+    /// Second channels to some of these nodes.
+    patient: Mutex<BTreeMap<Endpoint, Channel>>,
     current: AtomicUsize,
     pub discovery: Discovery,
     pub histories: Histories,
@@ -60,6 +65,17 @@ impl Connections {
     /// The node at an index.
     pub fn node(&self, index: usize) -> Node {
         self.nodes()[index].clone()
+    }
+
+    /// A channel for large requests to a known node, which waits long for the answers to its pings.
+    pub fn patient_channel(&self, endpoint: &Endpoint) -> Result<Channel> {
+        let mut channels = self.patient.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(channel) = channels.get(endpoint) {
+            return Ok(channel.clone());
+        }
+        let node = connect(endpoint, &self.access, PATIENT_TIMEOUT)?;
+        channels.insert(node.endpoint, node.channel.clone());
+        Ok(node.channel)
     }
 
     pub fn len(&self) -> usize {
@@ -125,7 +141,7 @@ impl Connections {
             let message = format!("the client already has {ENDPOINTS_MAX} endpoints");
             return Err(ClientError::Exhausted(message));
         }
-        nodes.push(connect(endpoint, &self.access)?);
+        nodes.push(connect(endpoint, &self.access, KEEP_ALIVE_TIMEOUT)?);
         Ok(nodes.len() - 1)
     }
 
@@ -134,7 +150,7 @@ impl Connections {
     }
 }
 
-fn connect(endpoint: &Endpoint, access: &Access) -> Result<Node> {
+fn connect(endpoint: &Endpoint, access: &Access, ping_timeout: Duration) -> Result<Node> {
     let address = TonicEndpoint::from_shared(format!("http://{endpoint}"))
         .map_err(|error| {
             ClientError::Invalid(format!("{endpoint} is not a valid endpoint: {error}"))
@@ -142,7 +158,7 @@ fn connect(endpoint: &Endpoint, access: &Access) -> Result<Node> {
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(ping_timeout)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20);
     Ok(Node {

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use snakepit_proto::headers;
-use snakepit_proto::transport::{causes, is_untrusted, never_begun};
+use snakepit_proto::transport::{causes, is_refused_stream, is_untrusted, never_begun};
 use tonic::{Code, Status};
 
 use crate::Endpoint;
@@ -96,6 +96,8 @@ pub(crate) struct FailedAttempt {
     pub transient: bool,
     /// Whether the node did not answer in time.
     pub is_timeout: bool,
+    /// Whether the response is not valid gRPC. A proxy cuts it off if its node dies.
+    pub is_broken: bool,
     /// Whether the node reports that the time limit of the request has passed.
     pub is_late: bool,
     /// Whether nothing listens at the endpoint.
@@ -116,7 +118,8 @@ impl FailedAttempt {
         let maybe_done = match header(metadata, headers::DONE) {
             Some("no") => false,
             Some(_) => true,
-            None if never_begun(status) => false,
+            // HAProxy also refuses a stream if its node dies after it got the request.
+            None if never_begun(status) && !is_refused_stream(status) => false,
             None if is_local => true,
             None => matches!(
                 code,
@@ -145,6 +148,7 @@ impl FailedAttempt {
             maybe_done,
             transient: may_pass || (is_local && code == Code::Internal),
             is_timeout: false,
+            is_broken: code == Code::Internal && header(metadata, headers::DONE).is_none(),
             is_late: code == Code::DeadlineExceeded,
             is_refused: causes(status).any(is_refusal),
             is_untrusted: is_untrusted(status),
@@ -174,6 +178,7 @@ impl FailedAttempt {
             error,
             transient: true,
             is_timeout: false,
+            is_broken: false,
             is_late: false,
             is_refused: false,
             is_untrusted: false,

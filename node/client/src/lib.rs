@@ -32,6 +32,7 @@ mod json;
 mod optimization;
 mod options;
 mod program;
+mod progress;
 mod resumable;
 mod session;
 mod stream;

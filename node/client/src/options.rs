@@ -36,7 +36,8 @@ pub struct ClientOptions {
     pub principal: String,
     /// Timeout of a call, including all retries.
     pub timeout: Duration,
-    /// Timeout of one attempt of a call that may be retried. After that, the client tries a different node.
+    /// Timeout of one attempt of a call that may be retried. After that, the client tries a different node. An attempt
+    /// goes on while its response arrives, and later attempts of a large request get more time.
     pub attempt_timeout: Duration,
     /// Consistency of reads.
     pub consistency: Consistency,

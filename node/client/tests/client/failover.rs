@@ -103,6 +103,26 @@ async fn refused_requests_are_not_retried() {
 }
 
 #[tokio::test]
+async fn broken_responses_are_retried_a_few_times() {
+    let broken = |count| std::iter::repeat_n(Reaction::Fail(Code::Internal, &[]), count);
+    for (reactions, attempts, is_ok) in [
+        (broken(2), 3, true),
+        (broken(9), 5, false),
+        // The node itself reports this error.
+        (
+            std::iter::repeat_n(Reaction::Fail(Code::Internal, MAYBE), 1),
+            1,
+            false,
+        ),
+    ] {
+        let (fake, endpoint) = Fake::start(reactions).await;
+        let client = Client::new([endpoint], ClientOptions::default()).unwrap();
+        let result = client.delete_session("s").await;
+        assert_eq!((fake.ids().len(), result.is_ok()), (attempts, is_ok));
+    }
+}
+
+#[tokio::test]
 async fn a_tool_call_that_may_have_started_is_not_retried() {
     let reactions = [
         Reaction::Fail(Code::Unavailable, NO),

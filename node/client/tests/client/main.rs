@@ -1,5 +1,6 @@
 //! The client, with fake nodes.
 
+mod connection_strings;
 mod failover;
 mod fake;
 mod never_begun;

@@ -1,12 +1,18 @@
 //! Requests that a stopping node did not process are reported as not started.
 
+use std::net::SocketAddr;
+
+use snakepit_client::{CallRequest, Client, ClientError, ClientOptions};
 use snakepit_proto::cluster::StatusRequest;
 use snakepit_proto::cluster::cluster_client::ClusterClient;
 use snakepit_proto::transport::never_begun;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::transport::Endpoint;
+
+use crate::fake::Fake;
 
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -50,8 +56,8 @@ async fn read_request(connection: &mut TcpStream) {
     }
 }
 
-/// The status that a client gets from a server that responds with these frames and closes the connection.
-async fn status_for(frames: Vec<u8>) -> Status {
+/// A server that responds with these frames and closes the connection.
+async fn serve(frames: Vec<u8>) -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let server = tokio::spawn(async move {
@@ -62,6 +68,12 @@ async fn status_for(frames: Vec<u8>) -> Status {
         // Read the remaining data of the client, so that the connection is not reset.
         let _ = connection.read_to_end(&mut Vec::new()).await;
     });
+    (address, server)
+}
+
+/// The status that a client gets from such a server.
+async fn status_for(frames: Vec<u8>) -> Status {
+    let (address, server) = serve(frames).await;
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut client = ClusterClient::new(channel.connect_lazy());
     let status = client.status(StatusRequest::default()).await.unwrap_err();
@@ -78,6 +90,23 @@ async fn unprocessed_requests_are_reported_as_not_started() {
         let status = status_for(frames).await;
         assert!(never_begun(&status), "{status:?}");
     }
+}
+
+/// A proxy may refuse a stream after its node got the request.
+#[tokio::test]
+async fn a_tool_call_whose_stream_is_refused_is_sent_once() {
+    let (address, server) = serve(frame(RST_STREAM, 1, &REFUSED_STREAM.to_be_bytes())).await;
+    let (fake, other) = Fake::start([]).await;
+    let endpoints = [address.to_string().parse().unwrap(), other];
+    let client = Client::new(endpoints, ClientOptions::default()).unwrap();
+    let call = CallRequest {
+        tool: "t".into(),
+        ..Default::default()
+    };
+    let result = client.call_tool(call).await;
+    server.abort();
+    assert!(matches!(result, Err(ClientError::Unknown(_))), "{result:?}");
+    assert!(fake.ids().is_empty());
 }
 
 #[tokio::test]

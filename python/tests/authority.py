@@ -30,11 +30,12 @@ class Authority:
         self.key = base64.urlsafe_b64encode(self.public_key).decode().rstrip("=")
         self.name = server_name(self.public_key)
 
-    def certificate(self) -> bytes:
-        """The authority's own certificate, as a company has it for its proxies."""
+    def certificate(self, issuer: Authority | None = None) -> bytes:
+        """The authority's own certificate, as a company has it for its proxies. Without issuer, a root."""
+        issuer = issuer or self
         constraints = x509.BasicConstraints(ca=True, path_length=None)
-        builder = self._builder(self.name, self._key.public_key()).add_extension(constraints, critical=True)
-        return builder.sign(self._key, None).public_bytes(Encoding.PEM)
+        builder = issuer._builder(self.name, self._key.public_key()).add_extension(constraints, critical=True)
+        return builder.sign(issuer._key, None).public_bytes(Encoding.PEM)
 
     def credentials(self, *, address: IPv4Address | None = None) -> grpc.ServerCredentials:
         """A key and a certificate for the name that clients with the public key expect, or for an address."""

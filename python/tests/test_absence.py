@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import fcntl
 import socket
+import subprocess
+import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import grpc
 import pytest
 
-from snakepit import _absence, connect, errors
+from snakepit import LocalCluster, _absence, connect, connect_async, errors
 from snakepit._attempts import Attempts
+from tests.real_nodes import needs_nodes
 
 TARGETS = ("127.0.0.1:1", "localhost:2")
 
@@ -32,13 +36,13 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def try_until_error(*first: Refused) -> tuple[float, bool]:
+def try_until_error(*first: Refused, is_named: bool = False) -> tuple[float, bool]:
     """How long a request is tried if the first attempts fail like this, and nothing listens after that.
 
     Also returns whether the error says that no cluster runs.
     """
     now = [0.0]
-    absence = _absence.Absence(TARGETS, clock=lambda: now[0])
+    absence = _absence.Absence(TARGETS, clock=lambda: now[0], is_named=is_named)
     attempts = Attempts(TARGETS, 0, 30, deduplicated=True, absence=absence, clock=lambda: now[0])
     failures = list(first)
     while True:
@@ -52,6 +56,38 @@ def test_a_missing_cluster_is_noticed_soon() -> None:
     seconds, explains = try_until_error()
     assert seconds < 2
     assert explains
+
+
+@pytest.mark.parametrize("is_interactive", [False, True])
+def test_named_nodes_are_waited_for_unless_a_person_waits(
+    is_interactive: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_absence, "is_interactive", lambda: is_interactive)
+    seconds, explains = try_until_error(is_named=True)
+    assert seconds < 2 if is_interactive else seconds > 20
+    assert explains
+    assert ["cluster up" in message for message in caplog.messages] == ([] if is_interactive else [True])
+
+
+def test_only_the_default_cluster_is_not_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(folder))
+    monkeypatch.delenv("SNAKEPIT_ENDPOINTS", raising=False)
+    # These clients send no requests.
+    for create in (connect, connect_async):
+        assert not create()._endpoints._is_named
+        assert create("127.0.0.1:7001,7002,7003")._endpoints._is_named
+
+
+@needs_nodes
+def test_a_service_may_start_before_its_cluster(reserve_port: Callable[[], int]) -> None:
+    port = reserve_port()
+    program = f"import snakepit; print(snakepit.connect('127.0.0.1:{port}').create_session('late').id)"
+    command = [sys.executable, "-c", program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as service:
+        assert service.stderr is not None
+        assert "nothing listens" in service.stderr.readline()
+        with LocalCluster(base_port=port):
+            assert service.communicate()[0] == "late\n"
 
 
 def test_a_node_that_has_answered_is_waited_for() -> None:
@@ -79,6 +115,7 @@ def test_only_local_nodes_without_a_time_limit_are_given_up_early() -> None:
 
 def test_only_clients_without_a_time_limit_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_absence, "ABSENT_AFTER_S", 0.0)
+    monkeypatch.setattr(_absence, "is_interactive", lambda: True)
     with socket.socket() as reserved:
         # The port is bound, but nobody listens.
         reserved.bind(("127.0.0.1", 0))

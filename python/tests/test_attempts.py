@@ -12,6 +12,7 @@ import pytest
 from snakepit import _attempts, _methods, _status, errors
 from snakepit._attempts import Attempts
 from snakepit._patience import POOL_TIMEOUT_S
+from snakepit._proto.snakepit_bridge_pb2 import PingRequest
 
 CODE = grpc.StatusCode
 
@@ -88,7 +89,8 @@ def test_time_limit_covers_all_attempts() -> None:
         (CODE.DEADLINE_EXCEEDED, True, True),
         (CODE.DEADLINE_EXCEEDED, False, False),
         (CODE.ABORTED, True, False),
-        (CODE.INTERNAL, True, False),
+        (CODE.INTERNAL, True, True),
+        (CODE.INTERNAL, False, False),
     ],
 )
 def test_retryable_codes(code: grpc.StatusCode, deduplicated: bool, is_retried: bool) -> None:
@@ -98,6 +100,36 @@ def test_retryable_codes(code: grpc.StatusCode, deduplicated: bool, is_retried: 
     else:
         with pytest.raises(errors.SnakepitError):
             attempts.delay_after(Status(code))
+
+
+def test_internal_errors_of_nodes_are_final_and_others_are_retried_a_few_times() -> None:
+    with pytest.raises(errors.Unknown):
+        new_attempts([0.0]).delay_after(Status(CODE.INTERNAL, done="maybe"))
+    for attempts in (new_attempts([0.0]), new_call([0.0], 30, repeatable=True)):
+        for _ in range(_attempts.BROKEN_MAX):
+            attempts.delay_after(Status(CODE.INTERNAL))
+        with pytest.raises(errors.Unknown):
+            attempts.delay_after(Status(CODE.INTERNAL))
+
+
+@pytest.mark.parametrize(
+    ("size", "error", "limits_s"),
+    [
+        (10, Status(CODE.DEADLINE_EXCEEDED), [5, 5, 10, 20]),
+        (81_920, Status(CODE.DEADLINE_EXCEEDED), [5, 15, 40, 90]),
+        # These nodes have answered or are gone, so the link is not to blame.
+        (81_920, Status(CODE.DEADLINE_EXCEEDED, done="maybe"), [5, 5, 5, 5]),
+        (81_920, Status(CODE.UNAVAILABLE), [5, 5, 5, 5]),
+    ],
+)
+def test_attempts_get_more_time_if_the_link_may_be_slow(
+    size: int, error: Status, limits_s: list[int]
+) -> None:
+    attempts = Attempts(["a"], 0, 1000, deduplicated=True, request=PingRequest(message="x" * size))
+    for number, limit_s in enumerate(limits_s):
+        assert attempts.timeout_s() == pytest.approx(limit_s, abs=0.01)
+        assert attempts.is_patient == (number > 0 and limits_s[-1] > 5)
+        attempts.delay_after(error)
 
 
 @pytest.mark.parametrize(("repeatable", "is_retried"), [(False, False), (True, True)])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import struct
+from itertools import pairwise
 
 import pytest
 from hypothesis import given
@@ -12,7 +13,7 @@ from hypothesis import strategies as st
 
 from snakepit import _status, errors
 from snakepit._http2 import frames, headers
-from snakepit._http2.call import Call
+from snakepit._http2.call import Call, encode_message
 from snakepit._http2.connection import Connection
 from snakepit._http2.failure import Failure
 from snakepit._http2.frames import Frame, ProtocolError, encode
@@ -80,12 +81,50 @@ def test_goaway_refuses_only_later_streams() -> None:
 
 
 @pytest.mark.parametrize("code", range(14))
-def test_only_a_refused_stream_is_not_done(code: int) -> None:
-    peer = Peer()
-    call = peer.call()
+def test_only_a_refused_stream_without_its_end_is_not_done(code: int) -> None:
+    peer = Peer((WINDOW, 4))
+    whole, part = peer.call(b"body"), peer.call(b"longer body")
     peer.read()
-    peer.write(frames.RST_STREAM, 0, 1, code.to_bytes(4))
-    assert error_of(call).maybe_done == (code != 7)
+    for stream in (1, 3):
+        peer.write(frames.RST_STREAM, 0, stream, code.to_bytes(4))
+    assert (error_of(whole).maybe_done, error_of(part).maybe_done) == (True, code != 7)
+
+
+def test_errors_have_the_code_and_the_text_of_goaway() -> None:
+    peer = Peer()
+    calls = peer.call(), peer.call()
+    peer.read()
+    peer.write(frames.GOAWAY, 0, 0, struct.pack(">II", 1, 11) + b"too_many_pings\x1b" + bytes(5000))
+    peer.connection.fail("closed")
+    for call in calls:
+        message = error_of(call).message
+        assert "GOAWAY with HTTP/2 code 11: 'too_many_pings\\x1b" in message
+        assert message.isprintable()
+        assert len(message) < 1000
+
+
+def test_a_response_has_time_while_it_grows() -> None:
+    peer = Peer()
+    slow, stalled, silent = calls = [Call(b"", b"body", 5, 12) for _ in range(3)]
+    for call in calls:
+        peer.connection.add(call)
+    peer.read()
+    peer.write(frames.DATA, 0, stalled.stream, b"x")
+    for now, running in ((5, [slow, stalled]), (10, [slow]), (12, [])):
+        peer.write(frames.DATA, 0, slow.stream, b"x")
+        peer.connection.check_time(now)
+        assert [call for call in calls if not call.is_done] == running
+    assert "no answer within the time limit" in error_of(silent).message
+
+
+@pytest.mark.parametrize(
+    ("size", "is_patient", "end"), [(10**5, True, 70), (10**5, False, 15), (9, True, 15)]
+)
+def test_only_patient_large_requests_wait_long_for_a_ping(size: int, is_patient: bool, end: int) -> None:
+    peer = Peer()
+    peer.connection.add(Call(b"", bytes(size), math.inf, is_patient=is_patient))
+    peer.read()
+    assert peer.connection.check_time(10) == end
 
 
 @pytest.mark.parametrize("body", [b"", bytes(10), b"\0\0\0\0\2x", b"\1\0\0\0\0", b"\0\0\0\0\1\xff"])
@@ -203,3 +242,48 @@ def test_every_call_ends_once_whatever_arrives(sent: list[Frame]) -> None:
     for call in calls:
         with contextlib.suppress(Failure):
             call.response(PingResponse)
+
+
+NUMBERS = st.integers(0, 13).map(lambda number: number.to_bytes(4))
+STREAMS = st.sampled_from([1, 3, 5, 7])
+VALID_FRAMES = st.one_of(
+    st.tuples(st.sampled_from([frames.RST_STREAM, frames.WINDOW_UPDATE]), st.just(0), STREAMS, NUMBERS),
+    st.tuples(st.just(frames.GOAWAY), st.just(0), st.just(0), st.tuples(NUMBERS, NUMBERS).map(b"".join)),
+    st.tuples(st.just(frames.HEADERS), st.sampled_from([4, 5]), STREAMS, st.sampled_from([b"\x88", b"\x8e"])),
+    st.tuples(st.just(frames.DATA), st.integers(0, 1), STREAMS, st.binary(max_size=6)),
+)
+
+
+@given(st.lists(VALID_FRAMES, max_size=12))
+def test_a_whole_request_may_be_done_unless_goaway_excludes_it(sent: list[Frame]) -> None:
+    peer = Peer((STREAMS_MAX, 3), (WINDOW, 4))
+    calls = [peer.call(body) for body in (b"body", b"longer body", b"body", b"body")]
+    whole, last_stream = set(), frames.NUMBER_MAX
+    for frame in sent:
+        whole |= {stream for kind, flags, stream, _ in peer.read() if (kind, flags) == (frames.DATA, 1)}
+        peer.write(*frame)
+        if frame[0] == frames.GOAWAY:
+            last_stream = min(last_stream, int.from_bytes(frame[3][:4]))
+    peer.connection.fail("closed")
+    for call in calls:
+        assert error_of(call).maybe_done or call.stream not in whole or call.stream > last_stream
+
+
+@given(st.text(max_size=30), st.lists(st.integers(0, 130)), st.integers(0, 9), st.integers(1, 40))
+def test_a_response_does_not_depend_on_frames_and_packets(
+    text: str, cuts: list[int], padding: int, packet_bytes: int
+) -> None:
+    peer = Peer()
+    call = peer.call()
+    peer.read()
+    response = PingResponse(message=text)
+    body, trailers = encode_message(response, 1000), headers.encode(OK)
+    data = encode(frames.HEADERS, frames.END_HEADERS, 1, b"\x88")
+    for start, end in pairwise([0, *sorted(cuts), None]):
+        data += encode(frames.DATA, frames.PADDED, 1, bytes([padding]) + body[start:end] + bytes(padding))
+    data += encode(frames.HEADERS, frames.END_STREAM, 1, trailers[:padding])
+    data += encode(frames.CONTINUATION, frames.END_HEADERS, 1, trailers[padding:])
+    for start in range(0, len(data), packet_bytes):
+        assert not call.is_done
+        peer.connection.receive(data[start : start + packet_bytes], 0.0)
+    assert call.response(PingResponse) == response

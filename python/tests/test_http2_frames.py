@@ -101,6 +101,32 @@ def test_headers_agree_with_another_implementation(pairs: list[tuple[str, str]])
     assert list(headers.decode(encoder.encode(short, huffman=True))) == short
 
 
+WANTED = "x-snakepit-history"
+SOME_NAMES = st.sampled_from([WANTED, f"{WANTED}-bin", "date", ":status"]) | NAMES
+SOME_TEXTS = st.sampled_from([WANTED, "200", "x" * 200]) | st.text(max_size=9)
+
+
+@given(st.lists(st.tuples(SOME_NAMES, SOME_TEXTS, st.booleans(), st.booleans()), max_size=6))
+def test_a_header_is_found_as_if_all_were_decoded(fields: list[tuple[str, str, bool, bool]]) -> None:
+    encoder = hpack.Encoder()
+    encoder.header_table_size = 0
+    block = b"".join(
+        encoder.encode([(name, text, is_sensitive)], huffman=huffman)
+        for name, text, is_sensitive, huffman in fields
+    )
+    expected = [(name, text) for name, text, _, _ in fields if name == WANTED]
+    assert list(headers.find(block, WANTED)) == expected[:1]
+
+
+@given(st.binary(max_size=20), st.binary(max_size=20), st.integers(0, 255), st.integers(0, 30))
+def test_damaged_headers_raise_only_protocol_errors(before: bytes, after: bytes, byte: int, at: int) -> None:
+    valid = headers.encode(((WANTED, "ab.1"),))
+    block = before + valid[:at] + bytes([byte]) + valid[at + 1 :] + after
+    assert [name for name, _ in headers.find(block, WANTED)] in ([], [WANTED])
+    with contextlib.suppress(ProtocolError):
+        headers.decode(block)
+
+
 @given(st.binary())
 def test_binary_headers(value: bytes) -> None:
     [(_, text)] = headers.decode(headers.encode((("x-bin", value),)))

@@ -94,6 +94,7 @@ def test_hint_without_a_known_origin(client_only: Path, record: str | None) -> N
 @pytest.mark.usefixtures("client_only")
 def test_hint_if_no_cluster_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_absence, "ABSENT_AFTER_S", 0.0)
+    monkeypatch.setattr(_absence, "is_interactive", lambda: True)
 
     def hint() -> str:
         with socket.socket() as reserved:

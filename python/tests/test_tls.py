@@ -169,6 +169,37 @@ def test_public_authorities(proxy: FakeNode, authority: Authority, tmp_path: Pat
         client.ping()
 
 
+def test_intermediate_authority(proxy: FakeNode, authority: Authority, tmp_path: Path) -> None:
+    file = tmp_path / "ca.pem"
+    file.write_bytes(authority.certificate(issuer=Authority()))
+    with snakepit.connect(f"snakepit://{TOKEN}@127.0.0.1:{proxy.port}/?ca={file}") as client:
+        assert client.ping("x") == "x"
+
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
+def test_authorities_of_the_machine(
+    variable: str, proxy: FakeNode, authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, other = tmp_path / "ca.pem", tmp_path / "other.pem"
+    damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    file.write_bytes(damaged + authority.certificate())
+    other.write_bytes(Authority().certificate())
+    monkeypatch.delenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", raising=False)
+    monkeypatch.setenv(variable, str(file if variable == "SSL_CERT_FILE" else tmp_path))
+    string = f"snakepit://{TOKEN}@127.0.0.1:{proxy.port}"
+    for surface in ("sync", "async"):
+        for client in surfaces.connect(surface, string):
+            assert client.ping("x") == "x"
+    # Both ways to name authorities exclude those of the machine.
+    for query in (f"/?ca={other}", ""):
+        with (
+            snakepit.connect(string + query) as client,
+            pytest.raises(errors.Unavailable, match="; unable to get local issuer certificate; check"),
+        ):
+            client.ping()
+        monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(other))
+
+
 @pytest.mark.parametrize("surface", ["sync", "async"])
 @pytest.mark.parametrize("query", ["/?key={key}", "/?ca={ca}", ""])
 def test_token_is_not_sent_in_plain_text(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -9,6 +10,9 @@ from snakepit.errors import Invalid
 
 _UNIX: Final = "unix:"
 _PORT_MAX: Final = 65_535
+# `int` raises an exception for thousands of digits.
+_DIGITS_MAX: Final = 100
+_AUTHORITY: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):\d+", re.ASCII)
 
 
 def parse_addresses(parts: Iterable[str], *, shown: bool = True) -> list[str]:
@@ -40,9 +44,15 @@ def problem_of(address: str) -> str:
         return "an IPv6 address needs brackets, for example [::1]:7001"
     if not host or any(character in host for character in "/@ "):
         return "it has no host"
-    if not (port.isascii() and port.isdecimal() and 0 < int(port) <= _PORT_MAX):
+    if not (port.isascii() and port.isdecimal() and len(port) <= _DIGITS_MAX and 0 < int(port) <= _PORT_MAX):
         return f"its port is not 1 to {_PORT_MAX}"
     return ""
+
+
+def authority_of(address: str) -> str:
+    """The name by which proxies choose the service. HTTP has none for the path of a Unix socket."""
+    is_valid = _AUTHORITY.fullmatch(address) and not address.startswith(_UNIX)
+    return address if is_valid else "localhost"
 
 
 def quote(text: str) -> str:

@@ -12,9 +12,16 @@ import grpc
 import grpc.aio
 
 from snakepit import _attempts, _methods, _status
-from snakepit._absence import absence_of
+from snakepit._absence import DefaultTargets, absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, Attempts
-from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_async_channel, token_header, wants_grpcio
+from snakepit._channels import (
+    LARGE_BYTES,
+    MESSAGE_BYTES_MAX,
+    Tls,
+    open_async_channel,
+    token_header,
+    wants_grpcio,
+)
 from snakepit._endpoints import NO_ENDPOINTS, log_index
 from snakepit._histories import Histories
 from snakepit._http2.aio_channel import AsyncChannel
@@ -32,8 +39,8 @@ class _Channels:
 
     def __init__(self) -> None:
         self.http2: dict[str, AsyncChannel] = {}
-        self.opened: dict[str, grpc.aio.Channel] = {}
-        self.callables: dict[tuple[str, str], Callable[..., Any]] = {}
+        self.opened: dict[tuple[str, bool], grpc.aio.Channel] = {}
+        self.callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
 
 
 class AsyncEndpoints:
@@ -54,6 +61,7 @@ class AsyncEndpoints:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
         self._nodes = Nodes(targets, finds_nodes=finds_nodes and may_follow(targets, tls))
         self._targets = self._nodes.targets
+        self._is_named = not isinstance(targets, DefaultTargets)
         self._tls = tls
         self._metadata = (*token_header(tls), *metadata)
         self._histories = Histories()
@@ -88,13 +96,20 @@ class AsyncEndpoints:
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
             runs_tool=method.runs_tool,
-            absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s)),
+            absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s), is_named=self._is_named),
             add_targets=self._nodes.add_named,
+            request=request,
         )
         while True:
             try:
                 response = await self._send(
-                    attempts.target, method, request, attempts.timeout_s(), attempts.metadata(headers)
+                    attempts.target,
+                    method,
+                    request,
+                    attempts.timeout_s(),
+                    attempts.metadata(headers),
+                    last_deadline=attempts.deadline,
+                    is_patient=attempts.is_patient,
                 )
             except grpc.RpcError as error:
                 await asyncio.sleep(attempts.delay_after(error))
@@ -119,7 +134,9 @@ class AsyncEndpoints:
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
         headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
-        call = self._callable(self._targets[index], method, streamed=True)(
+        call = self._callable(
+            self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
+        )(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
             metadata=headers + self._histories.headers,
@@ -187,7 +204,15 @@ class AsyncEndpoints:
             self._first = (index + 1) % len(self._targets)
 
     async def _send(
-        self, target: str, method: Method[Q, A], request: Q, timeout_s: float | None, headers: Headers
+        self,
+        target: str,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        headers: Headers,
+        *,
+        last_deadline: float = 0.0,
+        is_patient: bool = False,
     ) -> A:
         """One attempt. Raises grpc.RpcError."""
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
@@ -198,8 +223,13 @@ class AsyncEndpoints:
         headers += self._histories.headers
         try:
             if channel is not None:
-                return await channel.call(method, request, timeout_s, headers)
-            call = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+                return await channel.call(
+                    method, request, timeout_s, headers, last_deadline=last_deadline, is_patient=is_patient
+                )
+            is_patient = is_patient and request.ByteSize() >= LARGE_BYTES
+            call = self._callable(target, method, is_patient=is_patient)(
+                request, timeout=timeout_s, metadata=headers
+            )
             response: A = await call
         except grpc.RpcError as error:
             self._histories.read_error(error)
@@ -207,22 +237,26 @@ class AsyncEndpoints:
         self._histories.read(await call.initial_metadata())
         return response
 
-    def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
+    def _callable(
+        self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
+    ) -> Callable[..., Any]:
         channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
-        cached = channels.callables.get((target, method.path))
+        cached = channels.callables.get((target, method.path, is_patient))
         if cached is not None:
             return cached
-        channel = channels.opened.get(target)
+        channel = channels.opened.get((target, is_patient))
         if channel is None:
-            channel = open_async_channel(target, self._tls, message_bytes_max=self._message_bytes_max)
-            channels.opened[target] = channel
+            channel = open_async_channel(
+                target, self._tls, message_bytes_max=self._message_bytes_max, is_patient=is_patient
+            )
+            channels.opened[target, is_patient] = channel
         factory: Any = channel.unary_stream if streamed else channel.unary_unary
         call: Callable[..., Any] = factory(
             method.path,
             request_serializer=method.request.SerializeToString,
             response_deserializer=method.response.FromString,
         )
-        channels.callables[target, method.path] = call
+        channels.callables[target, method.path, is_patient] = call
         return call
 
     def _add_loop(self) -> _Channels:

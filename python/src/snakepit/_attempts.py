@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import grpc
+from google.protobuf.message import Message
 
 from snakepit import _methods, _status
 from snakepit._absence import Absence
@@ -23,6 +24,12 @@ TIMEOUT_S: Final = 30.0
 # The time limit of one attempt of a state call. After it, the next node gets the request with the same
 # request id.
 ATTEMPT_TIMEOUT_S: Final = 5.0
+# After an attempt without an answer, the next one has the time that its request needs at this rate.
+_SLOW_BYTES_PER_S: Final = 8 * 1024
+# How often a request is repeated after a broken response. A server may also send nothing but such responses.
+BROKEN_MAX: Final = 4
+# A node reports the end of the time limit as CANCELLED if the request is not complete by then.
+_LATE_CODES: Final = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 _PAUSE_MIN_S: Final = 0.02
 _PAUSE_MAX_S: Final = 0.5
 
@@ -88,6 +95,10 @@ class Attempts:
     repeated once it may have been carried out. If it `runs_tool`, it is repeated while no worker is free.
     `absence` ends the attempts early if no cluster runs. `add_targets` may append to `targets` when
     none of them has answered.
+
+    A slow link looks like a frozen node. So the first attempt is short, and later ones get the time that
+    `request` needs on such a link. An attempt `is_patient` if its transport should also wait long for pings
+    that are behind a large request: after such a failure, or if there will be no other attempt.
     """
 
     __slots__ = (
@@ -96,14 +107,19 @@ class Attempts:
         "_at_most_once",
         "_attempt",
         "_attempt_timeout_s",
+        "_broken",
         "_clock",
-        "_deadline",
+        "_is_deduplicated",
         "_maybe_done",
         "_patience",
+        "_request",
         "_retryable_codes",
         "_targets",
         "_unreachable_since",
+        "_was_late",
+        "deadline",
         "index",
+        "is_patient",
     )
 
     def __init__(
@@ -115,20 +131,24 @@ class Attempts:
         deduplicated: bool,
         repeatable: bool = False,
         runs_tool: bool = False,
+        request: Message | None = None,
         absence: Absence | None = None,
         add_targets: Callable[[], None] | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._targets = targets
         self._clock = clock
-        self._deadline = clock() + budget_s
+        self.deadline = clock() + budget_s
         self._attempt_timeout_s = ATTEMPT_TIMEOUT_S if deduplicated else budget_s
         self._at_most_once = not deduplicated and not repeatable
         self._retryable_codes = (
             _status.RETRYABLE_CODES if self._at_most_once else _status.RETRYABLE_IF_DEDUPLICATED
         )
-        self._attempt = 0
-        self._maybe_done = False
+        self._is_deduplicated = deduplicated
+        self._request = request
+        self._attempt = self._broken = 0
+        self._maybe_done = self._was_late = False
+        self.is_patient = self._at_most_once
         self._patience = Patience(budget_s, clock) if runs_tool else None
         self._unreachable_since: float | None = None
         self._absence = absence
@@ -151,7 +171,7 @@ class Attempts:
 
     def timeout_s(self) -> float | None:
         """The time limit of this attempt; None if only the node limits it."""
-        limit_s = min(self._deadline - self._clock(), self._attempt_timeout_s)
+        limit_s = min(self.deadline - self._clock(), self._attempt_timeout_s)
         return None if math.isinf(limit_s) else limit_s
 
     def delay_after(self, error: grpc.RpcError) -> float:
@@ -174,26 +194,46 @@ class Attempts:
         depends_on_node = isinstance(exception, CircuitOpen) or _status.is_untrusted(exception)
         tried_all_nodes = depends_on_node and self._attempt >= len(self._targets)
         has_outcome = tried_all_nodes or isinstance(exception, _status.OUTCOMES)
-        is_final = (
-            has_outcome
-            or _status.status_code(error) not in self._retryable_codes
-            or (self._at_most_once and self._maybe_done)
-        )
-        if is_final or self._clock() + delay_s >= self._give_up_at(error):
+        code = _status.status_code(error)
+        is_unanswered = exception.maybe_done and _status.DONE not in _status.read_trailers(error)
+        # A proxy resets the stream if its node dies within the response.
+        is_broken = is_unanswered and code is grpc.StatusCode.INTERNAL
+        self._broken += is_broken
+        may_pass = code in self._retryable_codes or (is_broken and self._broken <= BROKEN_MAX)
+        is_final = has_outcome or not may_pass or (self._at_most_once and self._maybe_done)
+        is_last = is_final or self._clock() + delay_s >= self._give_up_at(error)
+        if self._absence is not None and not is_final:
+            self._absence.check(error, delay_s, is_last=is_last)
+        if is_last:
             exception.maybe_done = self._maybe_done
             if self._at_most_once and self._maybe_done and exception.hint == exception.default_hint:
                 _replace_hint(exception, _CHECK_FIRST)
             raise exception from error
-        if self._absence is not None:
-            self._absence.check(error, delay_s)
+        if is_unanswered:
+            self._allow_for_slow_link(error)
         if self._add_targets is not None and self._attempt >= len(self._targets):
             self._add_targets()
         self.index = self._next(_status.read_trailers(error).get(_status.LEADER, ""))
         return delay_s
 
+    def _allow_for_slow_link(self, error: grpc.RpcError) -> None:
+        if not self._is_deduplicated:
+            # These attempts have no limit of their own, so a ping may have ended this one.
+            self.is_patient = True
+        elif _status.status_code(error) in _LATE_CODES:
+            self.is_patient = True
+            if self._was_late:
+                # Many small requests can fill a link too.
+                self._attempt_timeout_s *= 2
+            self._was_late = True
+            if _status.has_begun_response(error):
+                self._attempt_timeout_s = math.inf
+            elif self._request is not None and (size := self._request.ByteSize()) >= _SLOW_BYTES_PER_S:
+                self._attempt_timeout_s += size / _SLOW_BYTES_PER_S
+
     def _give_up_at(self, error: grpc.RpcError) -> float:
-        if not math.isinf(self._deadline):
-            return self._deadline
+        if not math.isinf(self.deadline):
+            return self.deadline
         now = self._clock()
         if _status.status_code(error) is grpc.StatusCode.DEADLINE_EXCEEDED:
             # The pool's time limit has passed. Another attempt would have the whole time again.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import threading
 import time
@@ -11,10 +12,10 @@ from typing import Any, Final, Generic, Self
 
 import grpc
 
-from snakepit import _attempts, _methods, _status
-from snakepit._absence import absence_of
+from snakepit import _attempts, _gevent, _methods, _status
+from snakepit._absence import DefaultTargets, absence_of
 from snakepit._attempts import ATTEMPT_TIMEOUT_S, TIMEOUT_S, Attempts
-from snakepit._channels import MESSAGE_BYTES_MAX, Tls, open_channel, token_header, wants_grpcio
+from snakepit._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, open_channel, token_header, wants_grpcio
 from snakepit._histories import Histories
 from snakepit._http2.channel import Channel
 from snakepit._http2.dialer import can_dial
@@ -52,6 +53,7 @@ class Endpoints:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
         self._nodes = Nodes(targets, finds_nodes=finds_nodes and may_follow(targets, tls))
         self._targets = self._nodes.targets
+        self._is_named = not isinstance(targets, DefaultTargets)
         self._tls = tls
         self._metadata = (*token_header(tls), *metadata)
         self._histories = Histories()
@@ -61,8 +63,8 @@ class Endpoints:
         self._lock = threading.Lock()
         self._wants_grpcio = wants_grpcio()
         self._http2: dict[str, Channel] = {}
-        self._channels: dict[str, grpc.Channel] = {}
-        self._callables: dict[tuple[str, str], Callable[..., Any]] = {}
+        self._channels: dict[tuple[str, bool], grpc.Channel] = {}
+        self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
         self._first = 0
         self._closed = False
         # Whether a node has ever answered a request.
@@ -89,13 +91,20 @@ class Endpoints:
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
             runs_tool=method.runs_tool,
-            absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s)),
+            absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s), is_named=self._is_named),
             add_targets=self._nodes.add_named,
+            request=request,
         )
         while True:
             try:
                 response = self._send(
-                    attempts.target, method, request, attempts.timeout_s(), attempts.metadata(headers)
+                    attempts.target,
+                    method,
+                    request,
+                    attempts.timeout_s(),
+                    attempts.metadata(headers),
+                    last_deadline=attempts.deadline,
+                    is_patient=attempts.is_patient,
                 )
             except grpc.RpcError as error:
                 time.sleep(attempts.delay_after(error))
@@ -124,7 +133,9 @@ class Endpoints:
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
         headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
-        call = self._callable(self._targets[index], method, streamed=True)(
+        call = self._callable(
+            self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
+        )(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
             metadata=headers + self._histories.headers,
@@ -193,7 +204,15 @@ class Endpoints:
                 self._first = (index + 1) % len(self._targets)
 
     def _send(
-        self, target: str, method: Method[Q, A], request: Q, timeout_s: float | None, headers: Headers
+        self,
+        target: str,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        headers: Headers,
+        *,
+        last_deadline: float = 0.0,
+        is_patient: bool = False,
     ) -> A:
         """One attempt. Raises grpc.RpcError."""
         channel = self._http2.get(target) or self._open_http2(target)
@@ -202,8 +221,13 @@ class Endpoints:
         try:
             # grpcio can send the calls of any number of threads on one connection.
             if channel is not None and not channel.is_full:
-                return channel.call(method, request, timeout_s, headers)
-            response, call = self._callable(target, method)(request, timeout=timeout_s, metadata=headers)
+                return channel.call(
+                    method, request, timeout_s, headers, last_deadline=last_deadline, is_patient=is_patient
+                )
+            is_patient = is_patient and request.ByteSize() >= LARGE_BYTES
+            response, call = self._callable(target, method, is_patient=is_patient)(
+                request, timeout=timeout_s, metadata=headers
+            )
         except grpc.RpcError as error:
             self._histories.read_error(error)
             raise
@@ -219,25 +243,32 @@ class Endpoints:
             channel = Channel(target, self._tls, self._message_bytes_max, self._histories)
             return self._http2.setdefault(target, channel)
 
-    def _callable(self, target: str, method: Method[Q, A], *, streamed: bool = False) -> Callable[..., Any]:
-        cached = self._callables.get((target, method.path))
+    def _callable(
+        self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
+    ) -> Callable[..., Any]:
+        cached = self._callables.get((target, method.path, is_patient))
         if cached is not None:
             return cached
         with self._lock:
             if self._closed:
                 raise Invalid("the client is closed")
-            channel = self._channels.get(target)
+            is_gevent = _gevent.prepare_grpcio()
+            channel = self._channels.get((target, is_patient))
             if channel is None:
-                channel = open_channel(target, self._tls, message_bytes_max=self._message_bytes_max)
-                self._channels[target] = channel
+                channel = open_channel(
+                    target, self._tls, message_bytes_max=self._message_bytes_max, is_patient=is_patient
+                )
+                self._channels[target, is_patient] = channel
             factory: Any = channel.unary_stream if streamed else channel.unary_unary
             stub = factory(
                 method.path,
                 request_serializer=method.request.SerializeToString,
                 response_deserializer=method.response.FromString,
             )
-            call: Callable[..., Any] = stub if streamed else stub.with_call
-            self._callables[target, method.path] = call
+            call: Callable[..., Any] = stub
+            if not streamed:
+                call = functools.partial(_gevent.with_call, stub) if is_gevent else stub.with_call
+            self._callables[target, method.path, is_patient] = call
             return call
 
 
@@ -258,7 +289,7 @@ class Stream(Generic[A]):
 
     def __next__(self) -> A:
         try:
-            response: A = next(self._call)
+            response = self._read()
         except grpc.RpcError as error:
             if self._closed:
                 raise StopIteration from None
@@ -292,6 +323,17 @@ class Stream(Generic[A]):
         """Cancel the call."""
         self._closed = True
         self._call.cancel()
+
+    def _read(self) -> A:
+        response: A
+        try:
+            response = next(self._call)
+        except ValueError:
+            # Ctrl-C or a timeout of gevent has interrupted an earlier read, and grpcio allows no second one.
+            # This ends the stream like a broken connection, so that its reader can resume it.
+            self._call.cancel()
+            response = next(self._call)
+        return response
 
     def _read_headers(self) -> None:
         self._has_headers = True

@@ -81,6 +81,8 @@ _OTHER_CERTIFICATE: Final = re.compile(
     "CERTIFICATE_VERIFY_FAILED|certificate signature failure|Hostname Verification Check failed"
 )
 _UNTRUSTED: Final = "the node's certificate does not match the connection string"
+# OpenSSL's reason, in the texts of Python and of gRPC.
+_REASON: Final = re.compile(r"(?:certificate verify failed|CERTIFICATE_VERIFY_FAILED): ([\w ,-]*\w)")
 # How OpenSSL says that the time is outside a certificate's validity.
 _OTHER_TIME: Final = re.compile("certificate (is not yet valid|has expired)")
 _UNTIMELY: Final = "by the clock of this machine, the node's certificate"
@@ -156,6 +158,12 @@ def is_definitive(error: errors.SnakepitError) -> bool:
     return error_kind not in ("", "unavailable")
 
 
+def has_begun_response(error: grpc.RpcError) -> bool:
+    """Whether grpcio got the headers of a response. It does not tell whether the rest was still arriving."""
+    read_metadata: Any = getattr(error, "initial_metadata", None)
+    return callable(read_metadata) and bool(read_metadata())
+
+
 def read_trailers(error: grpc.RpcError) -> dict[str, str]:
     """The trailing metadata of an error; empty for errors that gRPC raised locally."""
     read_metadata: Any = getattr(error, "trailing_metadata", None)
@@ -213,9 +221,11 @@ def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
 
 
 def _untrusted(text: str) -> errors.Unavailable:
-    problem, hint = _UNTRUSTED, "check its addresses and its key"
+    problem, hint = _UNTRUSTED, "check its addresses and its key or its authorities"
     if match := _OTHER_TIME.search(text):
         problem, hint = f"{_UNTIMELY} {match[1]}", "set this clock, or renew the certificate"
+    elif match := _REASON.search(text):
+        problem = f"{problem}; {match[1]}"
     return errors.Unavailable(f"{problem}; {hint}", hint=hint, maybe_done=False)
 
 

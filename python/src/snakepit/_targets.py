@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from snakepit import _connection_string
+from snakepit._absence import DefaultTargets
 from snakepit._addresses import parse_addresses, quote
 from snakepit._channels import Tls
 from snakepit._connection_string import ConnectionString
@@ -36,8 +37,9 @@ def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]
     value = endpoints or os.environ.get("SNAKEPIT_ENDPOINTS", "")
     # An empty list is probably a mistake of the program, which must not reach some other cluster.
     if not value and isinstance(endpoints, str):
-        login = os.path.expanduser(_LOGIN)
-        value = login if os.path.exists(login) else _LOCAL_CLUSTER
+        value = os.path.expanduser(_LOGIN)
+        if not os.path.exists(value):
+            return DefaultTargets(parse_addresses(_LOCAL_CLUSTER.split(","))), None
     parts = value.split(",") if isinstance(value, str) else value
     parts = [part.removeprefix(_BYTE_ORDER_MARK) for part in parts]
     text = ",".join(parts).strip()
@@ -76,7 +78,9 @@ def _read_certificates(path: str) -> bytes:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
         return Path(path).read_bytes()
     except OSError as error:
-        raise Invalid(f"cannot read certificates from {quote(path)}: {error.strerror}") from error
+        raise Invalid(f"cannot read certificates from {quote(path)}: {error.strerror}") from None
+    except ValueError:
+        raise Invalid(f"cannot read certificates from {quote(path)}: it is not a path") from None
 
 
 def _read(path: str) -> str:
@@ -84,6 +88,8 @@ def _read(path: str) -> str:
         content = Path(path).read_bytes()
     except OSError as error:
         raise Invalid(f"cannot read {quote(path)}: {error.strerror}") from None
+    except ValueError:
+        raise Invalid(f"cannot read {quote(path)}: it is not a path") from None
     # PowerShell writes files in UTF-16.
     is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     # The error of a wrong encoding has the content of the file.

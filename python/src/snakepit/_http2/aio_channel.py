@@ -38,7 +38,16 @@ class AsyncChannel:
         # The loop refers to the connections, so they would outlive a client that nobody has closed.
         weakref.finalize(self, _close_later, self._loop, self._drivers).atexit = False
 
-    async def call(self, method: Method[Q, A], request: Q, timeout_s: float | None, metadata: Headers) -> A:
+    async def call(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        metadata: Headers,
+        *,
+        last_deadline: float,
+        is_patient: bool,
+    ) -> A:
         """Send a request and wait for its response. Raises Failure."""
         if timeout_s is not None and not timeout_s > 0:
             raise failure.too_late()
@@ -49,7 +58,7 @@ class AsyncChannel:
             driver = self._current
             if driver is None or not driver.connection.is_open:
                 driver = await self._connect(deadline)
-            call = Call(block, body, deadline)
+            call = Call(block, body, deadline, last_deadline, is_patient)
             call.waiter = self._loop.create_future()
             driver.add(call)
             try:

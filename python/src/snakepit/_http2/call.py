@@ -10,6 +10,7 @@ from urllib.parse import unquote
 from google.protobuf.message import DecodeError, Message
 from grpc import StatusCode
 
+from snakepit import _attempts
 from snakepit._http2 import headers
 from snakepit._http2.failure import Failure, too_late
 from snakepit._http2.frames import ProtocolError
@@ -44,15 +45,21 @@ def encode_message(request: Message, bytes_max: int) -> bytes:
 
 
 class Call:
-    """A request on one connection, and what has arrived of its response. `deadline` may be infinite."""
+    """A request on one connection, and what has arrived of its response. `deadline` may be infinite.
+
+    While the response arrives, `deadline` moves on, up to `last_deadline`.
+    """
 
     __slots__ = (
         "block",
         "body",
+        "checked_bytes",
         "deadline",
         "failure",
         "headers",
         "is_done",
+        "is_patient",
+        "last_deadline",
         "parts",
         "received_bytes",
         "sent_bytes",
@@ -64,17 +71,21 @@ class Call:
 
     waiter: asyncio.Future[None]
 
-    def __init__(self, block: bytes, body: bytes, deadline: float) -> None:
+    def __init__(
+        self, block: bytes, body: bytes, deadline: float, last_deadline: float = 0.0, is_patient: bool = False
+    ) -> None:
         self.block = block
         self.body = body
         self.deadline = deadline
+        self.last_deadline = last_deadline
+        self.is_patient = is_patient
         # 0 until the first byte of the request goes to the socket.
         self.stream = 0
         self.window = 0
         self.sent_bytes = 0
         self.headers = b""
         self.parts: list[bytes] = []
-        self.received_bytes = 0
+        self.received_bytes = self.checked_bytes = 0
         self.trailers = b""
         self.failure: Failure | None = None
         self.is_done = False
@@ -93,6 +104,13 @@ class Call:
             return kind.FromString(body[_PREFIX.size :])
         except (ProtocolError, DecodeError) as error:
             raise Failure(StatusCode.INTERNAL, f"the response is not valid: {error}") from None
+
+    def is_late(self, now: float) -> bool:
+        """Whether the time is over. A response that has grown since the last limit gets more time."""
+        if now >= self.deadline and self.received_bytes > self.checked_bytes:
+            self.checked_bytes = self.received_bytes
+            self.deadline = min(self.last_deadline, now + _attempts.ATTEMPT_TIMEOUT_S)
+        return now >= self.deadline
 
     def check_size(self, bytes_max: int) -> Failure | None:
         """The error if more than one message of the largest size has arrived."""

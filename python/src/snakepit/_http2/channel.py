@@ -51,13 +51,22 @@ class Channel:
         """Whether a further call would need too many connections."""
         return len(self._running) >= CONNECTIONS_MAX
 
-    def call(self, method: Method[Q, A], request: Q, timeout_s: float | None, metadata: Headers) -> A:
+    def call(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        metadata: Headers,
+        *,
+        last_deadline: float,
+        is_patient: bool,
+    ) -> A:
         """Send a request and wait for its response. Raises Failure."""
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         block = self._dialer.block(method.path, metadata)
         body = encode_message(request, self._dialer.message_bytes_max)
         for _ in range(SENDS_MAX):
-            call = Call(block, body, deadline)
+            call = Call(block, body, deadline, last_deadline, is_patient)
             try:
                 self._running[call] = None
                 self._run(call)

@@ -1,7 +1,7 @@
 """The state of one HTTP/2 connection: its streams, windows and time limits. No IO.
 
-A call fails with `NotBegun` only if `output` has returned nothing of it, or if the peer has refused its
-stream. After any other failure, the node may have carried it out.
+A call fails with `NotBegun` only if `output` has returned nothing of it, or if the peer has excluded it with
+GOAWAY, or has refused it before its end was sent. After any other failure, the node may have carried it out.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ _INITIAL_WINDOW_SIZE: Final = 4
 # Error codes.
 _REFUSED_STREAM: Final = 7
 _CANCEL: Final = 8
+_RESETS: Final = {_REFUSED_STREAM: StatusCode.UNAVAILABLE, _CANCEL: StatusCode.CANCELLED}
+_REASON_BYTES_MAX: Final = 200
 
 _DEFAULT_WINDOW: Final = 65_535
 # Large requests leave in portions, so that pings and other requests can pass them.
@@ -67,7 +69,10 @@ class Connection:
         self._window = self._stream_window = _DEFAULT_WINDOW
         self._consumed_bytes = 0
         self._heard_at = now
-        self._pinged_at: float | None = None
+        # When the answer to a ping must have arrived; None if the client does not wait for one.
+        self._answer_by: float | None = None
+        # What the peer has said in GOAWAY, for the end of error messages.
+        self._farewell = ""
         # Whether the peer has sent its settings, and whether it takes further calls.
         self.is_greeted = False
         self.is_open = True
@@ -99,35 +104,42 @@ class Connection:
         """End all calls, because the connection has ended."""
         self._refuse_above(NUMBER_MAX)
         for call in list(self._streams.values()):
-            self._finish(call, Failure(code, f"the connection to {self._target} has ended: {reason}"))
+            self._finish(
+                call, Failure(code, f"the connection to {self._target} has ended: {reason}{self._farewell}")
+            )
 
     # --- time ---
 
     def hear(self, now: float) -> None:
         """Note a sign of life of the peer."""
-        self._heard_at, self._pinged_at = now, None
+        self._heard_at, self._answer_by = now, None
 
     def keepalive_at(self) -> float:
         """When `check_time` will send a ping, or give up waiting for its answer."""
-        if self._pinged_at is None:
+        if self._answer_by is None:
             return self._heard_at + _channels.KEEPALIVE_MS / 1000
-        return self._pinged_at + _channels.KEEPALIVE_TIMEOUT_MS / 1000
+        return self._answer_by
 
     def check_time(self, now: float) -> float:
         """End calls that are late, and ping a silent peer. Returns when to check again."""
         if self.call_count and now >= self.keepalive_at():
-            if self._pinged_at is None:
-                self._pinged_at = now
+            if self._answer_by is None:
+                self._answer_by = now + self._ping_timeout_ms() / 1000
                 self._control.append(frames.encode(frames.PING, 0, 0, bytes(8)))
             else:
                 self.fail("the node does not answer pings")
         check_at = self.keepalive_at()
         for call in (*self._waiting, *self._streams.values()):
-            if now >= call.deadline:
+            if call.is_late(now):
                 self.cancel(call, too_late())
             else:
                 check_at = min(check_at, call.deadline)
         return check_at if self.call_count else math.inf
+
+    def _ping_timeout_ms(self) -> int:
+        calls = self._streams.values()
+        is_patient = any(call.is_patient and len(call.body) >= _channels.LARGE_BYTES for call in calls)
+        return _channels.PATIENT_TIMEOUT_MS if is_patient else _channels.KEEPALIVE_TIMEOUT_MS
 
     # --- output ---
 
@@ -181,7 +193,7 @@ class Connection:
 
     def receive(self, data: bytes, now: float) -> None:
         """Handle bytes from the socket. Raises ProtocolError."""
-        self._heard_at, self._pinged_at = now, None
+        self._heard_at, self._answer_by = now, None
         for kind, flags, stream, payload in self._parser.feed(data):
             call = self._streams.get(stream)
             if kind == frames.HEADERS:
@@ -220,6 +232,9 @@ class Connection:
         if kind == frames.WINDOW_UPDATE:
             self._window += int.from_bytes(payload) & NUMBER_MAX
         elif kind == frames.GOAWAY:
+            text = payload[8:][:_REASON_BYTES_MAX].decode(errors="replace")
+            reason = f": {text!r}" if text else ""
+            self._farewell = f" (GOAWAY with HTTP/2 code {int.from_bytes(payload[4:8])}{reason})"
             self._refuse_above(int.from_bytes(payload[:4]) & NUMBER_MAX)
         elif kind == frames.PING and not flags & frames.ACK:
             self._control.append(frames.encode(frames.PING, frames.ACK, 0, payload))
@@ -240,10 +255,11 @@ class Connection:
             self._stream_window = value
 
     def _on_reset(self, call: Call, code: int) -> None:
-        if code == _REFUSED_STREAM and not call.headers:
+        # HAProxy also refuses a stream if its node dies after it got the request. So the code proves nothing.
+        if code == _REFUSED_STREAM and not call.headers and call.sent_bytes < len(call.body):
             self._finish(call, self._not_begun())
         else:
-            status = StatusCode.CANCELLED if code == _CANCEL else StatusCode.INTERNAL
+            status = _RESETS.get(code, StatusCode.INTERNAL)
             self._finish(
                 call, Failure(status, f"{self._target} has ended the request with HTTP/2 error {code}")
             )
@@ -270,4 +286,4 @@ class Connection:
             self.on_done(call)
 
     def _not_begun(self) -> NotBegun:
-        return NotBegun(f"{self._target} has not accepted the request")
+        return NotBegun(f"{self._target} has not accepted the request{self._farewell}")

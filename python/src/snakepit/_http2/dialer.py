@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
-import os
 import select
 import socket
 import ssl
@@ -14,13 +13,11 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from pathlib import Path
 from typing import Any, Final
 
-import grpc
-
 from snakepit import _channels
-from snakepit._addresses import problem_of
+from snakepit._addresses import authority_of, problem_of
+from snakepit._authorities import public_roots
 from snakepit._channels import Tls
 from snakepit._http2 import headers
 from snakepit._http2.connection import Connection
@@ -76,8 +73,7 @@ class Dialer:
         self._target = target
         self._tls = tls
         self.message_bytes_max = message_bytes_max
-        # Proxies choose the service by this name. The path of a Unix socket is not a valid one.
-        self._authority = "localhost" if tls is None else tls.server_name or target
+        self._authority = authority_of(target) if tls is None else tls.server_name or target
         self._last_address: Any = None
         self._problem = ""
         self._retry_at = -math.inf
@@ -148,7 +144,7 @@ class Dialer:
             stream.settimeout(_remaining_s(deadline))
             stream.connect(address)
             if self._tls is not None:
-                context = _context(self._tls.roots or _public_roots())
+                context = _context(self._tls.roots or public_roots())
                 stream.settimeout(_remaining_s(deadline))
                 stream = context.wrap_socket(stream, server_hostname=self._tls.server_name or host)
                 cleanup.enter_context(stream)
@@ -179,19 +175,12 @@ def _remaining_s(deadline: float) -> float:
     return remaining_s
 
 
-def _public_roots() -> bytes:
-    """The authorities that grpcio trusts, so that calls and streams agree. Empty: those of the system."""
-    bundled = Path(grpc.__file__).parent / "_cython/_credentials/roots.pem"
-    for path in filter(None, (os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"), str(bundled))):
-        with contextlib.suppress(OSError):
-            return Path(path).read_bytes()
-    return b""
-
-
 @functools.lru_cache(maxsize=8)
 def _context(roots: bytes) -> ssl.SSLContext:
     # The strict checks of `create_default_context` would refuse the root certificate of a node key.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # As in the command and in grpcio, a trusted authority need not be a root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.set_alpn_protocols(["h2"])
     if roots:
         # Only comments can have other characters.

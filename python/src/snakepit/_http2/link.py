@@ -86,12 +86,15 @@ class Link:
             try:
                 size = self._socket.send(data, self._flags)
             except _NOT_NOW:
-                self._unsent = data
-                return
+                size = 0
             except OSError as error:
                 # The peer may have answered or refused requests before it closed the connection.
                 self.drain()
                 self._fail_with(error)
+                return
+            if not size:
+                # The TLS socket of gevent returns 0 instead of raising an exception.
+                self._unsent = data
                 return
             if self._unsent:
                 # On a slow network, a ping waits behind the request. Room in the socket shows progress too.

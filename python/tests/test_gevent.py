@@ -38,9 +38,13 @@ with session.watch("x") as updates:
     writer.get()
 """
 FULL = """
+import socket
 client.ping()
+# On the loopback address, a socket has room for more than the window of the node.
+for channel in client._endpoints._http2.values():
+    channel._idle[0]._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
 with gevent.Timeout(1, False):
-    client.ping("x" * 32_000_000)
+    client.ping("x" * 8_000_000)
     sys.exit("the link is not slow")
 """
 

@@ -33,6 +33,7 @@ mod lists;
 mod optimization;
 mod options;
 mod program;
+mod progress;
 mod resumable;
 mod session;
 mod stream;

@@ -2,12 +2,12 @@
 //! order.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use snakepit_evidence::checkpoint::SigningKey;
+use snakepit_evidence::terminal::{Keep, Stream};
 use snakepit_pool::Pools;
 use snakepit_raft::{
     Group, LocalNode, MovedCopy, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies,
@@ -63,7 +63,7 @@ async fn print_settings(settings: &Settings) -> anyhow::Result<()> {
     for (label, value) in hardware::labels(&settings.node).await {
         let _ = writeln!(text, "# {label} = {value:?}");
     }
-    io::stdout().write_all(text.as_bytes())?;
+    Stream::Output.write(&text, Keep::Lines)?;
     Ok(())
 }
 

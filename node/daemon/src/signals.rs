@@ -1,7 +1,6 @@
 //! The signals that a node handles.
 
-use std::io::{self, IsTerminal as _};
-
+use snakepit_evidence::terminal::Stream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +16,7 @@ pub(crate) async fn handle(stop: CancellationToken) {
         tracing::error!("cannot handle signals; the node stops only when it is killed");
         return;
     };
-    let has_terminal = io::stderr().is_terminal();
+    let has_terminal = Stream::Error.is_terminal();
     loop {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -2,10 +2,11 @@
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value as Json;
-use snakepit_machine::{Cause, Event, Payload, Principal, stored};
+use snakepit_machine::{Cause, Event, Payload, stored};
 
 use crate::format::{hex, time};
 use crate::payload;
+use crate::terminal::escape_name;
 
 /// Number of characters at the end of a request id that a table shows.
 const REQUEST_CHARS: usize = 8;
@@ -28,17 +29,17 @@ pub fn row_with(event: &Event, change: String) -> [String; 7] {
         event.session_id.clone(),
         event.payload.name().to_owned(),
         change,
-        who(&event.principal),
+        who(&event.principal.name, event.principal.verified),
         cause(&event.cause),
     ]
 }
 
-/// The name of a principal, with a check mark if it was authenticated.
-pub fn who(principal: &Principal) -> String {
-    match (principal.name.as_str(), principal.verified) {
+/// The name of a principal, with a check mark if a node has verified it. No name can have this mark by itself.
+pub fn who(name: &str, is_verified: bool) -> String {
+    match (name, is_verified) {
         ("", _) => "-".into(),
-        (name, false) => name.into(),
-        (name, true) => format!("{name} ✓"),
+        (name, false) => escape_name(name),
+        (name, true) => format!("{} ✓", escape_name(name)),
     }
 }
 
@@ -157,7 +158,7 @@ impl Serialize for CauseJson<'_> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use snakepit_machine::{Payload, Value, stored};
+    use snakepit_machine::{Payload, Principal, Value, stored};
 
     use super::*;
     use crate::payload::change;

@@ -1,6 +1,11 @@
 //! What the log says about a tool call. It has either the start and the end of a call, or a single record.
 
-use snakepit_machine::{CallRecord, Event, Payload};
+use serde_json::{Map, Value as Json};
+use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX};
+use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::values;
+
+use crate::value_json;
 
 /// The journal of one call.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +28,31 @@ pub struct Journal {
     pub chunks: u64,
 }
 
+/// The arguments of a recorded request, by name.
+pub fn arguments(request: &ExecuteToolRequest) -> Map<String, Json> {
+    let arguments = request.parameters.iter().map(|(name, any)| {
+        let payload = request.binary_parameters.get(name).cloned();
+        let value = values::decode(any, &payload.unwrap_or_default());
+        (name.clone(), value_json(&value.unwrap_or_default()))
+    });
+    arguments.collect()
+}
+
+/// Arguments as text, such as `mode="fast", rate=0.5`.
+pub fn arguments_text(arguments: &Map<String, Json>) -> String {
+    let pairs = arguments
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
+    pairs.collect::<Vec<_>>().join(", ")
+}
+
 impl Journal {
+    /// The encoded request, if the log has it and it is not encrypted.
+    pub fn request(&self) -> Option<&[u8]> {
+        let is_sealed = self.call.session_id.starts_with(SEALED_PREFIX);
+        (!self.arguments.is_empty() && !is_sealed).then_some(&self.arguments)
+    }
+
     /// Add the next event of the call with this id.
     pub fn add(&mut self, call_id: &str, event: Event) {
         let call = &mut self.call;

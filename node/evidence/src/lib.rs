@@ -7,6 +7,7 @@
 //! | `journal` | what the events say about a tool call |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
 //! | `format` | hashes, times and durations as text |
+//! | `terminal` | the only way to standard output and standard error |
 //!
 //! docs/evidence-format.md defines all formats that a verifier reads.
 
@@ -19,5 +20,6 @@ pub mod log;
 pub mod newest;
 mod payload;
 pub mod selection;
+pub mod terminal;
 
 pub use payload::{change_json, value_json};

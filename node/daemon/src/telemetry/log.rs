@@ -1,13 +1,14 @@
 //! Log records on standard error, each with the node's id.
 
-use std::fmt;
-use std::io::IsTerminal as _;
+use std::{fmt, io};
 
 use anyhow::Context as _;
+use snakepit_evidence::terminal::{Keep, Stream, escape};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::{Format, Json, JsonFields, Writer};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Format, Json, JsonFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::registry::LookupSpan;
@@ -25,8 +26,8 @@ const NETWORK_LIBRARIES: &str = "h2=info,hyper=info,hyper_util=info,tower=info,t
 ///
 /// The filter is invalid, or the log is already set up.
 pub fn init_log(settings: &LogSettings, node_id: u64) -> anyhow::Result<()> {
-    let colours = std::io::stderr().is_terminal();
-    subscriber(settings, node_id, std::io::stderr, colours)?
+    let colours = Stream::Error.is_terminal();
+    subscriber(settings, node_id, || StandardError, colours)?
         .try_init()
         .context("the log is already set up in this process")
 }
@@ -48,7 +49,7 @@ where
     Ok(match settings.format {
         LogFormat::Text => {
             let format = Format::default().with_timer(NodeClock { node_id });
-            Box::new(builder.event_format(format).finish())
+            Box::new(builder.fmt_fields(OneLine).event_format(format).finish())
         }
         LogFormat::Json => Box::new(
             builder
@@ -72,6 +73,35 @@ fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     match filter.max_level_hint() {
         Some(max_level) if max_level <= LevelFilter::INFO => Ok(filter),
         _ => parse(&format!("{NETWORK_LIBRARIES},{level}")),
+    }
+}
+
+/// Gets one whole record with each write.
+struct StandardError;
+
+impl io::Write for StandardError {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        Stream::Error.write(&String::from_utf8_lossy(record), Keep::Colours)?;
+        Ok(record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes the message and the fields of text records and their spans, so that they cannot forge another record.
+struct OneLine;
+
+impl<'writer> FormatFields<'writer> for OneLine {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape(&text, Keep::Nothing))
     }
 }
 

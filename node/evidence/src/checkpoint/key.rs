@@ -64,7 +64,8 @@ impl SigningKey {
 
     /// Read a key file.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        Self::parse(fs::read_to_string(path)?.trim())
+        let text = fs::read_to_string(path)?;
+        Self::parse(crate::format::without_byte_order_mark(&text).trim())
     }
 
     /// Write a new key file that only its owner may read (mode 0600); an existing one is never replaced.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import gc
 import json
+import re
 import sys
 from base64 import b64encode
 from collections.abc import Sequence
@@ -22,6 +23,8 @@ USAGE: Final = 2
 
 ABOUT: Final = "Verify an export of the log without trusting its author."
 CODES: Final = "exit codes: 0 verified, 1 does not verify, 2 wrong usage"
+# An export comes from others, and can have any text.
+_CONTROL: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 # The maximum size of a checkpoint, a manifest and a key.
 SMALL_BYTES_MAX: Final = 1024 * 1024
 
@@ -104,7 +107,7 @@ def _note(path: Path | None, label: str) -> str | None:
 
 def _text(path: Path, label: str) -> str:
     try:
-        return _small(path, label).decode()
+        return _small(path, label).decode("utf-8-sig")
     except UnicodeDecodeError:
         raise Fault(f"{label} is not UTF-8", "use the original file") from None
 
@@ -169,7 +172,7 @@ def _print_result(verified: Verified, is_json: bool) -> None:
         _write(sys.stdout, json.dumps(_report(verified), indent=2))
         return
     for name, value in _lines(verified):
-        _write(sys.stdout, f"{name:<11}{value}")
+        _write(sys.stdout, f"{name:<11}{_one_line(value)}")
 
 
 def _print_error(message: str, hint: str, position: int | None, is_json: bool) -> None:
@@ -178,10 +181,15 @@ def _print_error(message: str, hint: str, position: int | None, is_json: bool) -
         _write(sys.stdout, json.dumps(report, indent=2))
         return
     location = "" if position is None else f"event {position}: "
-    _write(sys.stderr, f"error: {location}{message}\nhint: {hint}")
+    _write(sys.stderr, f"error: {location}{_one_line(message)}\nhint: {hint}")
+
+
+def _one_line(text: str) -> str:
+    return text.replace("\n", "\\n")
 
 
 def _write(stream: TextIO, text: str) -> None:
-    """Write a line, with escapes for characters that the terminal cannot show."""
+    """Write a line, with escapes for characters that would control the terminal, or that it cannot show."""
+    text = _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
     encoding = stream.encoding or "utf-8"
     stream.write(text.encode(encoding, "backslashreplace").decode(encoding) + "\n")

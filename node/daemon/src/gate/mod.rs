@@ -5,12 +5,14 @@
 
 mod foreign_pages;
 mod history;
+mod odd_names;
 mod pages;
 mod permissions;
 mod receive_limit;
 mod refusals;
 #[cfg(test)]
 mod tests;
+mod token;
 mod token_end;
 mod users;
 mod web;
@@ -37,6 +39,8 @@ pub(crate) use self::permissions::{INVITATION, role_names};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;
 use self::refusals::Refusals;
+pub(crate) use self::token::is_wrong_form;
+use self::token::take_token;
 use self::token_end::until_end;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
@@ -53,9 +57,6 @@ const REQUEST_STREAMS: [&str; 3] = [
     "/snakepit.bridge.BridgeService/StreamTelemetry",
     "/snakepit.worker.v1.WorkerService/Connect",
 ];
-
-/// The beginning of all tokens of users.
-const TOKEN_PREFIX: &str = "sp_";
 
 /// Who uses the node key instead of a token. In the event log, the declared name follows after `node-key/`.
 static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
@@ -115,6 +116,24 @@ impl Gate {
             users: Some(users),
             ..self
         }
+    }
+
+    /// Take the token from a request, and [check](Self::check) the request.
+    fn admit<B>(
+        &self,
+        request: &mut Request<B>,
+    ) -> Result<(Option<TokenHash>, Permission), Status> {
+        let token = match take_token(request.headers_mut()) {
+            _ if self.users.is_none() => None,
+            // Health checks are open to all, also with a wrong token.
+            Err(_) if required_permission(request.uri().path()) == Some(Permission::Nothing) => {
+                None
+            }
+            token => token?,
+        };
+        let permission = self.check(request, token.is_some())?;
+        odd_names::warn_about_principal(request.headers());
+        Ok((token, permission))
     }
 
     /// Check whether a request is allowed, before its body is read. Returns the permission that it needs. The rights of
@@ -178,15 +197,6 @@ impl Gate {
     }
 }
 
-/// Take the token of a user from the headers of a request, so that no later code can log it.
-fn take_token(headers: &mut HeaderMap) -> Option<TokenHash> {
-    let value = headers.remove(headers::AUTHORIZATION)?;
-    let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
-    // Others are for a proxy in front of the node.
-    let is_ours = scheme.eq_ignore_ascii_case("bearer") && token.starts_with(TOKEN_PREFIX);
-    is_ours.then(|| TokenHash::of(token))
-}
-
 /// Whether a user may run any program on the nodes.
 pub(crate) fn may_run_programs(user: &VerifiedUser) -> bool {
     is_allowed(&user.roles, Permission::Run)
@@ -230,9 +240,8 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let gate = &self.gate;
-        let token = take_token(request.headers_mut()).filter(|_| gate.users.is_some());
-        let permission = match gate.check(&request, token.is_some()) {
-            Ok(permission) => permission,
+        let (token, permission) = match gate.admit(&mut request) {
+            Ok(admitted) => admitted,
             Err(status) => {
                 let response = gate.refuse(request.uri().path(), status);
                 return Either::Left(Either::Left(ready(Ok(response))));

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use super::permissions::Permission;
 use super::refusals::Refusals;
-use super::users::{TokenHash, Users};
+use super::users::Users;
 use super::{denied, take_token};
 use crate::error_kind::ErrorKind;
 use crate::failure::marked_status;
@@ -41,7 +41,7 @@ impl PageGate {
         caller: Caller,
         headers: &mut HeaderMap,
     ) -> Result<(), Status> {
-        let result = self.decide(caller, take_token(headers)).await;
+        let result = self.decide(caller, headers).await;
         if let Err(status) = &result {
             self.refusals.report(PLACE, status);
         }
@@ -49,7 +49,8 @@ impl PageGate {
     }
 
     /// Callers on this machine need no token. But a token decides, whoever sends it.
-    async fn decide(&self, caller: Caller, token: Option<TokenHash>) -> Result<(), Status> {
+    async fn decide(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
+        let token = take_token(headers)?;
         let stranger = match caller {
             Caller::Stranger(stranger) => Some(stranger),
             Caller::Node | Caller::LocalUser | Caller::Anybody => None,
@@ -95,6 +96,7 @@ mod tests {
             (Caller::Anybody, "Bearer sp_ann_1", starting),
             (unnamed, "Bearer sp_ann_1", starting),
             (plain, "Bearer sp_ann_1", refused),
+            (Caller::Anybody, "sp_ann_1", refused),
             // This is not for the node.
             (Caller::Anybody, "Basic YTpi", Ok(())),
             (unnamed, "Basic YTpi", refused),

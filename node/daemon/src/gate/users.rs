@@ -1,7 +1,7 @@
 //! The users of the cluster, by their tokens.
 //!
-//! A node keeps them in memory, and reads them again each second. Before it refuses a token, it waits for the latest
-//! writes and reads them once more, so that a new token works at once on all nodes.
+//! A node keeps them in memory. It reads them again each second, and before a request if its log has grown. Before it
+//! refuses a token, it waits for the latest writes and reads them once more, so that a new token works at once on all nodes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future;
@@ -24,6 +24,11 @@ use crate::replica::{Replica, VerifiedUser};
 
 /// Time between two reads of the users.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two reads that requests cause, so that a busy node does not read for each one.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
+/// A request runs at least this long before a change of its user's sessions ends it. It may have begun after the change,
+/// on a node that did not have the change yet, and may be allowed.
+const SESSIONS_GRACE: Duration = Duration::from_secs(1);
 /// Minimum time between two waits for the latest writes, so that wrong tokens do not keep the leader busy.
 const LATEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for the latest writes.
@@ -67,6 +72,8 @@ struct Reading {
     position: u64,
     /// When the last wait for the latest writes began, and whether it succeeded.
     latest: Option<(Instant, bool)>,
+    /// When a request last caused a read.
+    refreshed: Option<Instant>,
 }
 
 impl Users {
@@ -94,6 +101,7 @@ impl Users {
         token: TokenHash,
         permission: Permission,
     ) -> Result<Arc<VerifiedUser>, Status> {
+        self.refresh().await;
         let found = self.known.borrow().find(token, permission);
         if found.is_ok() {
             return found;
@@ -113,6 +121,20 @@ impl Users {
         self.known.borrow().find(token, permission)
     }
 
+    /// Read the users if they may have changed, so that a request just after a change has the new rights. This never waits
+    /// for another read.
+    async fn refresh(&self) {
+        if let Ok(mut reading) = self.reading.try_lock()
+            && reading
+                .refreshed
+                .is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL)
+            && reading.position != self.replica.state.head().position
+        {
+            reading.refreshed = Some(Instant::now());
+            self.read(&mut reading).await;
+        }
+    }
+
     /// Ends when a token no longer gives the permission, or not for all sessions of the user.
     pub(super) fn end(
         &self,
@@ -121,11 +143,16 @@ impl Users {
         user: Arc<VerifiedUser>,
     ) -> TokenEnd {
         let mut known = self.known.subscribe();
+        let grace_end = Instant::now() + SESSIONS_GRACE;
         Box::pin(async move {
             loop {
                 let found = known.borrow_and_update().find(token, permission);
                 match found {
                     Ok(now) if has_sessions_of(&now, &user) => {}
+                    Ok(_) if Instant::now() < grace_end => {
+                        tokio::time::sleep_until(grace_end.into()).await;
+                        continue;
+                    }
                     Err(status) if status.code() == Code::Unavailable => return unconfirmed(true),
                     _ => {
                         return marked_status(

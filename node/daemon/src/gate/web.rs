@@ -12,7 +12,7 @@ use super::receive_limit::ReceiveLimit;
 use super::refusals::Refusals;
 use super::token_end::TokenEnd;
 use super::users::{TokenHash, Users};
-use super::{NODE_KEY_USER, denied, foreign_pages, take_token};
+use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token};
 use crate::config::Settings;
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
@@ -71,7 +71,8 @@ impl WebGate {
     }
 
     async fn decide(&self, request: &mut Parts) -> Result<Visitor, Status> {
-        let token = take_token(&mut request.headers);
+        let token = take_token(&mut request.headers)?;
+        odd_names::warn_about_principal(&request.headers);
         let remote = request.extensions.get::<Remote>();
         let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
         let may_send_token = !matches!(caller, Caller::Stranger(who) if !who.may_send_token());

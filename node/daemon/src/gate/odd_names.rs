@@ -1,0 +1,32 @@
+//! Warns about principals with control characters. Programs may use any text as a name, so they are not refused.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hyper::HeaderMap;
+use snakepit_evidence::terminal::is_control;
+use snakepit_proto::headers;
+
+/// Minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(300);
+/// Text that is not printable ASCII can only come in this header.
+const BINARY_PRINCIPAL: &str = "x-snakepit-principal-bin";
+
+static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// Write a warning if a request declares such a name, unless there was one recently.
+pub(super) fn warn_about_principal(request: &HeaderMap) {
+    if request.contains_key(BINARY_PRINCIPAL)
+        && let Ok(Some(principal)) = headers::text(request, headers::PRINCIPAL)
+        && principal.contains(is_control)
+    {
+        let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(
+                principal = format!("{principal:.256}"),
+                "a caller's name has control characters, which the event log keeps; hint: remove them in the program that sends it"
+            );
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Finds the token of a user in the headers of a request.
+//!
+//! Callers on the node's machine may have all rights without a token. So a token in a wrong form is refused: if it were
+//! ignored, its sender would believe that it has only the rights of the token.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::HeaderMap;
+use hyper::header::{AUTHORIZATION, COOKIE, REFERER};
+use tonic::{Code, Status};
+
+use super::denied;
+use super::users::TokenHash;
+
+/// A token is this prefix, the name of its user, `_` and a secret.
+const PREFIX: &str = "sp_";
+const SECRET_CHARS: usize = 43;
+const WRONG_FORM: &str = "has a token of Snakepit in a wrong form; hint: send exactly `authorization: Bearer TOKEN`, where TOKEN is the part of the connection string between `snakepit://` and `@`";
+
+/// Take the token of a user from the headers of a request, so that no later code can log it. Other credentials are for a
+/// proxy in front of the node, and are ignored.
+///
+/// # Errors
+///
+/// A header has a token, but not as `authorization: Bearer TOKEN`.
+pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<TokenHash>, Status> {
+    let token = find(headers);
+    headers.remove(AUTHORIZATION);
+    token
+}
+
+/// Whether a request was refused because of the form of its token.
+pub(crate) fn is_wrong_form(status: &Status) -> bool {
+    status.message().ends_with(WRONG_FORM)
+}
+
+fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    if let Some(token) = values.find_map(|value| bearer(value.to_str().ok()?)) {
+        return Ok(Some(TokenHash::of(token)));
+    }
+    for (name, value) in headers {
+        let value = value.as_bytes();
+        let has_token = if name == AUTHORIZATION {
+            has_token(value, 1) || has_basic_token(value)
+        } else if name == COOKIE || name == REFERER {
+            // Browsers send these by themselves, also if another program on this host has set them.
+            false
+        } else {
+            // Names and ids may begin like a token.
+            value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS)
+        };
+        if has_token {
+            let reason = format!("the header {name} {WRONG_FORM}");
+            return Err(denied(Code::Unauthenticated, reason));
+        }
+    }
+    Ok(None)
+}
+
+fn bearer(value: &str) -> Option<&str> {
+    let (scheme, token) = value.split_once(' ')?;
+    (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(PREFIX)).then_some(token)
+}
+
+/// Programs send the token in this form if it is part of a URL, or a password.
+fn has_basic_token(value: &[u8]) -> bool {
+    let Some((scheme, encoded)) = value.split_at_checked("basic ".len()) else {
+        return false;
+    };
+    let decoded = || STANDARD.decode(encoded.trim_ascii()).unwrap_or_default();
+    scheme.eq_ignore_ascii_case(b"basic ") && has_token(&decoded(), SECRET_CHARS)
+}
+
+/// Whether a word of a value is a token whose secret has at least this length. Random credentials of others have the
+/// prefix by chance, but hardly ever at the beginning of a word.
+fn has_token(value: &[u8], secret_chars_min: usize) -> bool {
+    let value = String::from_utf8_lossy(value);
+    let is_in_secret = |letter: char| letter.is_ascii_alphanumeric() || "_-".contains(letter);
+    let is_in_name = |letter: char| matches!(letter, 'a'..='z' | '0'..='9' | '.' | '-');
+    value.match_indices(PREFIX).any(|(start, _)| {
+        let (before, rest) = (&value[..start], &value[start + PREFIX.len()..]);
+        let ends_with = |end: &str| {
+            let tail = before.get(before.len().saturating_sub(end.len())..);
+            tail.is_some_and(|tail| tail.eq_ignore_ascii_case(end))
+        };
+        let begins_word =
+            !before.ends_with(is_in_secret) || ["bearer", "%20", "%2f"].into_iter().any(ends_with);
+        let secret = rest.trim_start_matches(is_in_name).strip_prefix('_');
+        let length = |secret: &str| secret.len() - secret.trim_start_matches(is_in_secret).len();
+        begins_word && secret.is_some_and(|secret| length(secret) >= secret_chars_min)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::header::HeaderValue;
+
+    use super::*;
+
+    const TOKEN: &str = "sp_ann.b-1_0123456789-abcdefghij_ABCDEFGHIJ-0123456789";
+
+    fn take(headers: &[(&'static str, &str)]) -> Result<Option<TokenHash>, Status> {
+        let mut map = HeaderMap::new();
+        for (name, value) in headers {
+            let value = value.replace("TOKEN", TOKEN);
+            map.append(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+        }
+        let token = take_token(&mut map);
+        assert!(!map.contains_key(AUTHORIZATION), "nothing can log it");
+        token
+    }
+
+    #[test]
+    fn a_token_is_found_beside_other_credentials() {
+        let (ours, other) = (
+            ("authorization", "bearer TOKEN"),
+            ("authorization", "Basic YTpi"),
+        );
+        let copy = ("x-api-key", "TOKEN");
+        for headers in [&[ours][..], &[other, ours], &[ours, other], &[copy, ours]] {
+            assert_eq!(take(headers).unwrap(), Some(TokenHash::of(TOKEN)));
+        }
+    }
+
+    #[test]
+    fn wrong_forms_are_refused() {
+        let basic = |text: String| format!("Basic {}", STANDARD.encode(text));
+        let values = [
+            "TOKEN",
+            "sp_ann_cut",
+            "Bearer  TOKEN",
+            "Bearer\tTOKEN",
+            "Bearer\u{a0}TOKEN",
+            "Bearer TOKEN\u{a0}",
+            "BearerTOKEN",
+            "Bearer%20TOKEN",
+            "Bearer: TOKEN",
+            "Bearer \"TOKEN\"",
+            "Bearer Bearer TOKEN",
+            "Token TOKEN",
+            "Bearer snakepit://TOKEN",
+            "Bearer snakepit://TOKEN@localhost:7001/?key=k",
+            "Basic YTpi, Bearer TOKEN",
+            &basic(format!("{TOKEN}:")),
+            &basic(format!("ann:{TOKEN}")),
+        ];
+        let others = [("x-api-key", "TOKEN"), ("authorisation", "Bearer TOKEN")];
+        let headers = values.into_iter().map(|value| ("authorization", value));
+        for header in headers.chain(others) {
+            let status = take(&[header]).expect_err(header.1);
+            assert_eq!(status.code(), Code::Unauthenticated);
+            assert!(is_wrong_form(&status) && status.message().contains(header.0));
+            assert!(!status.message().contains("ann"), "{status}");
+        }
+    }
+
+    #[test]
+    fn credentials_of_others_are_ignored() {
+        for header in [
+            ("authorization", ""),
+            ("authorization", "Basic YTpi"),
+            ("authorization", "Bearer eyJhbGci.eyJzsp_ab_cd.c2ln"),
+            ("authorization", "Bearer wasp_nest_1"),
+            ("authorization", "Digest username=\"sp_admin\""),
+            ("x-snakepit-principal", "sp_team_ann"),
+            ("cookie", "other=TOKEN"),
+        ] {
+            assert_eq!(take(&[header]).unwrap(), None, "{header:?}");
+        }
+    }
+}

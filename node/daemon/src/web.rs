@@ -104,7 +104,7 @@ fn console(
         let (mut head, body) = request.into_parts();
         let problem = match gate.check(&mut head).await {
             Ok(visitor) if visitor.is_trusted() => return next.run(Request::from_parts(head, body)).await,
-            Err(status) if status.code() == tonic::Code::PermissionDenied => status.message().replace("; hint:", "\nhint:"),
+            Err(status) if status.code() == tonic::Code::PermissionDenied || crate::gate::is_wrong_form(&status) => status.message().replace("; hint:", "\nhint:"),
             _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`".into(),
         };
         (StatusCode::FORBIDDEN, problem + "\n").into_response()

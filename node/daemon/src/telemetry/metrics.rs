@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use metrics::{describe_counter, describe_gauge, gauge};
+use metrics::gauge;
 use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
 
-use super::process;
+use super::{help, process};
 
 /// Requests to the HTTP listener, by `path` and `status`.
 pub const HTTP_REQUESTS: &str = "snakepit_http_requests_total";
@@ -75,7 +75,7 @@ impl Metrics {
     /// All metrics in the Prometheus text format. Updates the metrics of the process first. A metric that cannot be read
     /// keeps its last value.
     pub fn render(&self) -> String {
-        for (name, _, value) in process::gauges() {
+        for (name, value) in process::gauges() {
             if let Some(value) = value {
                 gauge!(name).set(value);
             }
@@ -97,17 +97,8 @@ impl Metrics {
 
 /// Register the descriptions of metrics, and record the metrics that never change.
 pub(super) fn describe() {
-    describe_counter!(HTTP_REQUESTS, "Requests to the HTTP listener");
-    describe_counter!(CONNECTIONS, "Accepted connections");
-    describe_gauge!(
-        CERTIFICATE_DAYS,
-        "Days until the certificate in listen.certificate ends"
-    );
+    help::describe();
     snakepit_pool::events::describe();
-    describe_gauge!(BUILD_INFO, "Always 1; the labels describe the build");
-    for (name, help, _) in process::gauges() {
-        describe_gauge!(name, help);
-    }
     let profile = if cfg!(debug_assertions) {
         "debug"
     } else {

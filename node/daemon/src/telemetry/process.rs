@@ -13,9 +13,9 @@ pub(super) const CPU_SECONDS: &str = "process_cpu_seconds_total";
 /// The time of the first use, since 1970.
 static START: LazyLock<Duration> = LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default());
 
-/// Name, description and current value of each gauge. A value is `None` if it cannot be read. The names are the same as
+/// Name and current value of each gauge. A value is `None` if it cannot be read. The names are the same as
 /// in Prometheus's client libraries.
-pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
+pub(super) fn gauges() -> [(&'static str, Option<f64>); 5] {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Reading the directory opens one descriptor.
@@ -23,25 +23,12 @@ pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
     [
         (
             "process_resident_memory_bytes",
-            "Resident memory of the process, in bytes",
             status_field(&status, "VmRSS:").map(|kib| kib * 1024.0),
         ),
-        (
-            CPU_SECONDS,
-            "CPU time of the process, user and system, in seconds",
-            cpu_seconds(&stat),
-        ),
-        ("process_open_fds", "Open file descriptors", open_fds.ok()),
-        (
-            "process_threads",
-            "Threads",
-            status_field(&status, "Threads:"),
-        ),
-        (
-            "process_start_time_seconds",
-            "Start time of the process, in seconds since 1970",
-            Some(START.as_secs_f64()),
-        ),
+        (CPU_SECONDS, cpu_seconds(&stat)),
+        ("process_open_fds", open_fds.ok()),
+        ("process_threads", status_field(&status, "Threads:")),
+        ("process_start_time_seconds", Some(START.as_secs_f64())),
     ]
 }
 

@@ -60,6 +60,17 @@ fn text_records_begin_with_time_and_node() {
 }
 
 #[test]
+fn a_text_record_is_one_line_without_control_characters() {
+    let name = "x\r\x1b[31m\nINFO forged";
+    let lines = records("info", LogFormat::Text, || {
+        tracing::info_span!("request", %name).in_scope(|| tracing::info!(%name, "about {name}"));
+    });
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(!lines[0].contains(char::is_control), "{lines:?}");
+    assert_eq!(lines[0].matches("\\nINFO forged").count(), 3, "{lines:?}");
+}
+
+#[test]
 fn json_records_are_objects_with_the_node() {
     let lines = records("info", LogFormat::Json, || {
         tracing::warn!(text = "a \"b\"\n", "line\nbreak");
@@ -171,11 +182,34 @@ fn the_process_name_does_not_affect_cpu_time() {
 }
 
 #[test]
+fn all_metrics_of_the_interface_have_a_help_text() {
+    let recorded = include_str!("../../../../cluster-tests/interface/metrics.txt");
+    let names: Vec<_> = recorded
+        .lines()
+        .filter(|name| !name.contains('{'))
+        .collect();
+    let (recorder, handle) = Metrics::build().unwrap();
+    let page = metrics::with_local_recorder(&recorder, || {
+        describe();
+        names
+            .iter()
+            .for_each(|name| metrics::gauge!(*name).set(1.0));
+        handle.render()
+    });
+    for name in names {
+        assert!(page.contains(&format!("# HELP {name} ")), "{name}");
+    }
+    let help = "When the last backup was complete, in seconds since 1970; 0 if there is none\n";
+    assert!(page.contains(help), "{page}");
+}
+
+#[test]
 fn the_metrics_are_documented() {
-    let names = process::gauges()
-        .into_iter()
-        .map(|(name, _, _)| name)
-        .chain([HTTP_REQUESTS, CONNECTIONS, BUILD_INFO]);
+    let names = process::gauges().into_iter().map(|(name, _)| name).chain([
+        HTTP_REQUESTS,
+        CONNECTIONS,
+        BUILD_INFO,
+    ]);
     for name in names {
         assert!(
             DOC.contains(&format!("| `{name}` |")),

@@ -1,0 +1,30 @@
+//! The help texts of metrics. They come from the manual, so that each metric is described only once.
+
+use metrics::{describe_counter, describe_gauge, describe_histogram};
+
+const MANUAL: &str = include_str!("../../../../docs/metrics.md");
+
+/// Register a help text for each row in the tables of the manual.
+pub(super) fn describe() {
+    for row in MANUAL.lines().filter(|line| line.starts_with("| `")) {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let [_, name, kind, _, meaning, ..] = cells[..] else {
+            continue;
+        };
+        let (name, help) = (name.trim_matches('`'), plain(meaning));
+        match kind {
+            "counter" => describe_counter!(name, help),
+            "histogram" => describe_histogram!(name, help),
+            _ => describe_gauge!(name, help),
+        }
+    }
+}
+
+/// Markdown without the marks of code, and without the targets of links.
+fn plain(markdown: &str) -> String {
+    let mut parts = markdown.split("](");
+    let first = parts.next().unwrap_or_default();
+    let others = parts.map(|part| part.split_once(')').map_or(part, |(_, rest)| rest));
+    let text: String = [first].into_iter().chain(others).collect();
+    text.replace(['`', '['], "")
+}

@@ -43,6 +43,30 @@ def test_a_lost_update_has_both_authors_and_the_old_read(page, client, session):
     expect(page.locator("#arguments")).to_contain_text("snakepit pool set default journal=full")
 
 
+def test_a_read_that_was_repeated_is_not_old(page, client, session):
+    session["best"] = 0.0
+    with ThreadPoolExecutor() as threads:
+        slow = threads.submit(client.call, "improve", session, score=0.5, waits=True)
+        wait_until(lambda: "has_read" in session)
+        session["best"] = 0.25
+        session["go"] = True
+        slow.result()
+    page.goto(f"/variable?session={session.id}&name=best")
+    expect(cell(page, "3", "Had read")).to_contain_text("best v1 (read again)")
+    expect(cell(page, "3", "Had read")).not_to_contain_text("old")
+
+
+def test_versions_without_a_change_can_be_hidden(page, session):
+    for value in (1, 1, 2, 2):
+        session.with_options(principal="bob ✓")["x"] = value
+    page.goto(f"/variable?session={session.id}&name=x")
+    page.get_by_role("link", name="Only changes").click()
+    expect(column(page, "Version")).to_have_text(["3", "1"])
+    expect(column(page, "Who")).to_have_text(["bob \\u2713"] * 2)
+    page.get_by_role("link", name="All versions").click()
+    expect(column(page, "Version")).to_have_text(["4", "3", "2", "1"])
+
+
 def test_a_full_journal_has_arguments_and_results(page, client, session):
     pool = {"adapter": "tests.console.tools", "size": 1, "journal": "full", "python": sys.executable}
     client.put_pool("full", pool)
@@ -56,6 +80,8 @@ def test_a_full_journal_has_arguments_and_results(page, client, session):
     expect(page.locator("pre")).to_contain_text(['"rate": 0.25', '"loss": 0.375'])
     page.locator("#others").get_by_role("link", name="step").click()
     expect(page.locator("pre")).to_contain_text(['"rate": 0.5', '"loss": 0.5'])
+    page.goto(f"/variable?session={session.id}&name=loss")
+    expect(column(page, "Arguments")).to_have_text(["rate=0.25", "rate=0.5"])
 
 
 def test_keys_and_the_slider_move_through_the_past(page, client, session):

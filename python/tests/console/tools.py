@@ -41,3 +41,17 @@ def count(to: int) -> Iterator[int]:
 def fail() -> None:
     """Raise an exception."""
     raise ValueError("<b>wrong</b>")
+
+
+@tool
+def improve(session: Session, score: float, waits: bool = False) -> None:
+    """Keep the best score. With `waits`, somebody else can change it between the first read and the write."""
+
+    def better(best: float) -> float:
+        if waits and "go" not in session:
+            session["has_read"] = True
+            while "go" not in session:
+                time.sleep(0.02)
+        return max(best, score)
+
+    session.update("best", better, default=0.0)

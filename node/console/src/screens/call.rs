@@ -1,13 +1,11 @@
 //! A tool call: its caller, its arguments and its result, and what it read and wrote.
 
-use std::collections::BTreeMap;
-
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, any_to_json};
+use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::Event;
-use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolError};
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 
 use super::reads::Versions;
 use super::{ROWS, values};
@@ -143,20 +141,8 @@ async fn writes(
 
 fn arguments_and_result(journal: &Journal) -> Vec<Block> {
     let mut blocks = Vec::new();
-    match ExecuteToolRequest::decode(journal.arguments.as_slice()) {
-        Ok(request) if !journal.arguments.is_empty() => {
-            let arguments = request.parameters.iter().map(|(name, any)| {
-                let payload = request
-                    .binary_parameters
-                    .get(name)
-                    .cloned()
-                    .unwrap_or_default();
-                (name, any_to_json(Some(any), &payload).unwrap_or_default())
-            });
-            blocks.push(values::block(&serde_json::json!(
-                arguments.collect::<BTreeMap<_, _>>()
-            )));
-        }
+    match events::arguments(journal) {
+        Some(arguments) => blocks.push(values::block(&arguments.into())),
         _ if journal
             .call
             .session_id
@@ -218,7 +204,7 @@ pub(crate) fn outcome(outcome: &std::result::Result<Json, ToolError>) -> [Block;
 async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block> {
     let call = &journal.call;
     let shown = &call.reads[..call.reads.len().min(ROWS as usize)];
-    let versions = Versions::of(client, shown.iter()).await;
+    let versions = Versions::of(client, shown.iter().map(|read| (call, read))).await;
     let rows = shown.iter().map(|read| {
         let link = versions.link(call, read, last_write);
         let Some(seen) = versions.seen(read, journal.end_position) else {

@@ -19,10 +19,27 @@ fn key(read: &CallRead) -> Key<'_> {
     (&read.session_id, &read.name, read.version)
 }
 
+/// The next version of the same variable that the call has read, as after a conflict.
+fn next_read<'a>(call: &'a CallRecord, read: &CallRead) -> Option<&'a CallRead> {
+    let later = call.reads.iter().filter(|other| {
+        other.session_id == read.session_id
+            && other.name == read.name
+            && other.version > read.version
+    });
+    later.min_by_key(|other| other.version)
+}
+
 impl<'a> Versions<'a> {
     /// A version is missing if its variable was deleted, or if the user may not read it.
-    pub async fn of(client: &Client, reads: impl Iterator<Item = &'a CallRead>) -> Self {
-        let keys: BTreeSet<_> = reads.map(key).collect();
+    pub async fn of(
+        client: &Client,
+        reads: impl Iterator<Item = (&'a CallRecord, &'a CallRead)>,
+    ) -> Self {
+        let mut keys = BTreeSet::new();
+        for (call, read) in reads {
+            keys.insert(key(read));
+            keys.extend(next_read(call, read).map(key));
+        }
         let find = async |key @ (session, name, version): Key<'a>| {
             let history = client
                 .variable_history(session, name, 2, Some(version + 2))
@@ -54,14 +71,20 @@ impl<'a> Versions<'a> {
         self.get(read, read.version, end)
     }
 
-    /// A link to the version of a read. It says if somebody else had replaced it before the call wrote at this position.
-    pub fn link(&self, call: &CallRecord, read: &'a CallRead, written: u64) -> Text {
+    /// A link to the version of a read. It says if somebody else had replaced it before the call wrote at this position,
+    /// unless the call has noticed this.
+    pub fn link(&self, call: &'a CallRecord, read: &'a CallRead, written: u64) -> Text {
         let (session, name, version) = key(read);
         let link = Text::link(
             format!("{name} v{version}"),
             links::variable(session, name, version),
         );
+        // A read of the call's own write, or of a later one, came too late to help.
+        let again = next_read(call, read).and_then(|again| self.get(again, again.version, written));
         match self.get(read, version + 1, written) {
+            Some(_) if again.is_some_and(|again| again.cause.call_id != call.call_id) => {
+                link + " " + Text::dim("(read again)")
+            }
             Some(next) if next.cause.call_id != call.call_id => {
                 link + " " + Text::bad(format!("(old: v{} was there)", next.version))
             }

@@ -6,7 +6,8 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, HistoryEntry, VariableView};
-use snakepit_evidence::journal::Journal;
+use snakepit_evidence::format::cut;
+use snakepit_evidence::journal::{Journal, arguments_text};
 
 use super::reads::Versions;
 use super::values::{self, VALUE_CHARS};
@@ -20,17 +21,20 @@ use crate::request::Request;
 const ROWS: usize = 20;
 /// Maximum number of reads in a row. The page of the call has more.
 const READS_MAX: usize = 4;
-/// Maximum number of versions in the chart.
+/// Maximum number of versions in the chart, and in the search for changes.
 const CHART_VERSIONS: u32 = 500;
 /// The record of a call is written within this time after its last change, unless the call takes longer.
 const RECORD_DELAY_MS: i64 = 10_000;
 const COLUMNS: &[&str] = &[
     "Version", "Value", "When", "Who", "Through", "Had read", "Action",
 ];
+/// Where the table has the arguments of calls, if the log has any.
+const ARGUMENTS_COLUMN: usize = 5;
 
 pub(crate) async fn page(request: Request) -> Result {
     let (session, name) = (request.required("session")?, request.required("name")?);
     let last = request.number("version")?;
+    let only_changes = request.number("changes")? > 0;
     let mut live = live::start(&request, Subject::Session(session)).await?;
     let all_events = url("/log", &[("session", session), ("variable", name)]);
     let page = Page::new(name).above(
@@ -49,7 +53,7 @@ pub(crate) async fn page(request: Request) -> Result {
     };
     let client = request.quick_client();
     let is_number = matches!(variable.r#type.as_str(), "integer" | "float");
-    let limit = if is_number {
+    let limit = if is_number || only_changes {
         CHART_VERSIONS
     } else {
         ROWS as u32
@@ -60,11 +64,11 @@ pub(crate) async fn page(request: Request) -> Result {
         .await?
         .value
         .entries;
-    let shown = &history[..history.len().min(ROWS)];
-    let journals = journals(&client, shown).await;
+    let (shown, older) = select(&history, only_changes);
+    let journals = journals(&client, &shown).await;
     if journals
         .as_ref()
-        .is_ok_and(|journals| is_record_expected(shown, journals))
+        .is_ok_and(|journals| is_record_expected(&shown, journals))
     {
         // A record belongs to no session, so it gives this page no new version.
         live.version.clear();
@@ -76,25 +80,44 @@ pub(crate) async fn page(request: Request) -> Result {
         error => Block::problem(error),
     }));
     let journals = journals.unwrap_or_default();
-    let reads = journals
-        .values()
-        .flat_map(|journal| journal.call.reads.iter().take(READS_MAX));
-    let versions = Versions::of(&client, reads).await;
+    let mut reads = Vec::new();
+    for Journal { call, .. } in journals.values() {
+        reads.extend(call.reads.iter().take(READS_MAX).map(|read| (call, read)));
+    }
+    let versions = Versions::of(&client, reads.into_iter()).await;
+    let mut columns = COLUMNS.to_vec();
+    let has_arguments = journals.values().any(|journal| journal.request().is_some());
+    if has_arguments {
+        columns.insert(ARGUMENTS_COLUMN, "Arguments");
+    }
     let rows = shown.iter().map(|entry| {
         let journal = journals.get(entry.cause.call_id.as_str());
-        row(
+        let mut cells = row(
             session,
             &variable,
             entry,
             had_read(entry, journal, &versions),
-        )
+        );
+        if has_arguments {
+            cells.insert(ARGUMENTS_COLUMN, arguments(journal));
+        }
+        cells
     });
-    blocks.push(Table::new("Versions", COLUMNS, rows).into());
-    let oldest = shown.last().map_or(0, |entry| entry.version);
-    let step = |label, version| Text::link(label, links::variable(session, name, version));
+    let nothing = "These versions have not changed the value.";
+    blocks.push(Table::new("Versions", &columns, rows).or(nothing));
+    let step = |label, version, only_changes: bool| {
+        let changes = if only_changes { "&changes=1" } else { "" };
+        Text::link(label, links::variable(session, name, version) + changes)
+    };
+    let other_view = if only_changes {
+        "All versions"
+    } else {
+        "Only changes"
+    };
     let steps = [
-        before.map(|_| step("Newest versions", 0)),
-        (oldest > 1).then(|| step("Older versions →", oldest - 1)),
+        Some(step(other_view, last, !only_changes)),
+        before.map(|_| step("Newest versions", 0, only_changes)),
+        (older > 0).then(|| step("Older versions →", older, only_changes)),
     ];
     blocks.push(Block::Steps(steps.into_iter().flatten().collect()));
     Ok(page
@@ -102,6 +125,36 @@ pub(crate) async fn page(request: Request) -> Result {
         .part("facts", "", [facts(session, &variable, all_events)])
         .part("chart", "", chart(&history))
         .part("versions", "Versions", blocks))
+}
+
+/// The versions that a page shows, and the version with which the next page begins; 0 if there is none.
+fn select(history: &[HistoryEntry], only_changes: bool) -> (Vec<&HistoryEntry>, u64) {
+    let (mut shown, mut older) = (Vec::new(), 0);
+    for (index, entry) in history.iter().enumerate() {
+        let before = history.get(index + 1);
+        // The next page can compare this one with the version before it.
+        let is_open = only_changes && before.is_none() && entry.version > 1 && index > 0;
+        if shown.len() == ROWS || is_open {
+            return (shown, entry.version);
+        }
+        // Of a change of a list, the history has only the new items.
+        let is_whole = |entry: &HistoryEntry| entry.kind != "list_change";
+        let is_same = |before: &HistoryEntry| {
+            is_whole(before) && is_whole(entry) && before.value == entry.value
+        };
+        if !(only_changes && before.is_some_and(is_same)) {
+            shown.push(entry);
+        }
+        older = entry.version.saturating_sub(1);
+    }
+    (shown, older)
+}
+
+fn arguments(journal: Option<&Journal>) -> Text {
+    match journal.and_then(events::arguments) {
+        Some(all) => Text::plain(cut(&arguments_text(&all), VALUE_CHARS as usize)).code(),
+        None => Text::none(),
+    }
 }
 
 /// The whole value of a variable, as JSON.
@@ -174,7 +227,7 @@ fn chart(history: &[HistoryEntry]) -> Option<Block> {
 /// The journals of the calls that have written these versions, by id.
 async fn journals<'a>(
     client: &Client,
-    entries: &'a [HistoryEntry],
+    entries: &[&'a HistoryEntry],
 ) -> std::result::Result<BTreeMap<&'a str, Journal>, ClientError> {
     let ids = entries.iter().map(|entry| entry.cause.call_id.as_str());
     let ids: BTreeSet<_> = ids.filter(|id| !id.is_empty()).collect();
@@ -182,7 +235,7 @@ async fn journals<'a>(
     Ok(ids.into_iter().zip(journals).collect())
 }
 
-fn is_record_expected(entries: &[HistoryEntry], journals: &BTreeMap<&str, Journal>) -> bool {
+fn is_record_expected(entries: &[&HistoryEntry], journals: &BTreeMap<&str, Journal>) -> bool {
     let now_ms = jiff::Timestamp::now().as_millisecond();
     entries.iter().any(|entry| {
         let journal = journals.get(entry.cause.call_id.as_str());
@@ -246,4 +299,30 @@ fn row(session: &str, variable: &VariableView, entry: &HistoryEntry, had_read: T
             false => Text::link(format!("Roll back to v{version}"), rollback).unbroken(),
         },
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The shown versions and the next page, for the values of versions from `newest` down.
+    fn changes(newest: u64, values: impl IntoIterator<Item = u64>) -> (Vec<u64>, u64) {
+        let entries = (1..=newest).rev().zip(values);
+        let entries = entries.map(|(version, value)| HistoryEntry {
+            version,
+            value: value.into(),
+            ..HistoryEntry::default()
+        });
+        let history: Vec<_> = entries.collect();
+        let (shown, older) = select(&history, true);
+        (shown.iter().map(|entry| entry.version).collect(), older)
+    }
+
+    #[test]
+    fn pages_of_changes_miss_no_version() {
+        assert_eq!(changes(5, [7, 7, 3, 7, 7]), (vec![4, 3, 1], 0));
+        assert_eq!(changes(9, [7, 7, 7]), (vec![], 7));
+        assert_eq!(changes(9, [7]), (vec![9], 8));
+        assert_eq!(changes(30, 0..30), ((11..=30).rev().collect(), 10));
+    }
 }

@@ -7,12 +7,16 @@ use snakepit_proto::{bridge, headers};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-use super::workload::Workload;
+use super::workload::{self, Workload};
 use super::{Args, Op};
 use crate::load_generator::{Caller, Operation};
 
 const SET: &str = "/snakepit.bridge.BridgeService/SetVariable";
 const GET: &str = "/snakepit.bridge.BridgeService/GetVariable";
+const SET_MANY: &str = "/snakepit.bridge.BridgeService/SetVariables";
+const GET_MANY: &str = "/snakepit.bridge.BridgeService/GetVariables";
+const LIST: &str = "/snakepit.bridge.BridgeService/ListVariables";
+const HISTORY: &str = "/snakepit.bridge.BridgeService/GetVariableHistory";
 const CALL: &str = "/snakepit.bridge.BridgeService/ExecuteTool";
 
 /// A unique request id, as a metadata value.
@@ -26,6 +30,10 @@ pub(super) fn request_id() -> MetadataValue<Ascii> {
 pub(super) struct BenchClient {
     op: Op,
     caller: Caller,
+    /// Number of variables or versions that a response must have.
+    items: usize,
+    /// The session of `list`.
+    listed: String,
 }
 
 impl BenchClient {
@@ -33,9 +41,9 @@ impl BenchClient {
     pub fn new(op: Op, channel: Channel, workload: &Workload, number: usize, args: &Args) -> Self {
         let (session_id, variable_identifier) = workload.client_variable(number);
         let value = any_from_json(&workload.value.clone().into(), Some("string")).0;
-        let caller = match op {
-            // `failover` measures with `set`.
-            Op::Set | Op::Failover => {
+        let mut caller = match op {
+            // `failover` measures with `set`. `watch` has no such clients.
+            Op::Set | Op::Failover | Op::Watch => {
                 let message = bridge::SetVariableRequest {
                     session_id,
                     variable_identifier,
@@ -51,11 +59,35 @@ impl BenchClient {
                     bypass_cache: false,
                     ..Default::default()
                 };
-                let mut caller = Caller::new(channel, GET, &message);
-                let level = Consistency::from(args.consistency).name();
-                let level = MetadataValue::from_static(level);
-                caller.metadata.insert(headers::CONSISTENCY, level);
-                caller
+                Caller::new(channel, GET, &message)
+            }
+            Op::BatchSet => {
+                let names = Workload::names(op, args).into_iter();
+                let message = bridge::BatchSetVariablesRequest {
+                    session_id,
+                    updates: names.map(|name| (name, value.clone())).collect(),
+                    atomic: true,
+                    ..Default::default()
+                };
+                Caller::new(channel, SET_MANY, &message)
+            }
+            Op::BatchGet => {
+                let message = bridge::BatchGetVariablesRequest {
+                    session_id,
+                    variable_identifiers: Workload::names(op, args),
+                    ..Default::default()
+                };
+                Caller::new(channel, GET_MANY, &message)
+            }
+            Op::List => Caller::new(channel, LIST, &bridge::ListVariablesRequest::default()),
+            Op::History => {
+                let message = bridge::GetVariableHistoryRequest {
+                    session_id: workload.client_variable(0).0,
+                    variable_identifier: workload::HISTORY.to_owned(),
+                    limit: op.items(args) as i32,
+                    ..Default::default()
+                };
+                Caller::new(channel, HISTORY, &message)
             }
             Op::Call => {
                 let message = bridge::ExecuteToolRequest {
@@ -66,7 +98,18 @@ impl BenchClient {
                 Caller::new(channel, CALL, &message)
             }
         };
-        Self { op, caller }
+        if matches!(op, Op::Get | Op::BatchGet | Op::List | Op::History) {
+            let level = Consistency::from(args.consistency).name();
+            let level = MetadataValue::from_static(level);
+            caller.metadata.insert(headers::CONSISTENCY, level);
+        }
+        let (items, listed) = (op.items(args), workload.listed());
+        Self {
+            op,
+            caller,
+            items,
+            listed,
+        }
     }
 
     /// The same client, with the token of this access.
@@ -81,12 +124,46 @@ impl BenchClient {
         let response: bridge::SetVariableResponse = self.caller.call().await?;
         check(response.success, "refused")
     }
+
+    /// Read all pages of the variables.
+    async fn list(&self) -> Result<(), String> {
+        let mut request = bridge::ListVariablesRequest {
+            session_id: self.listed.clone(),
+            ..Default::default()
+        };
+        let mut found = 0;
+        loop {
+            let page: bridge::ListVariablesResponse =
+                self.caller.with_message(&request).call().await?;
+            found += page.variables.len();
+            if page.next_page_token.is_empty() {
+                return check(found == self.items, "incomplete");
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
 }
 
 impl Operation for BenchClient {
     async fn run(&mut self) -> Result<(), String> {
         match self.op {
-            Op::Set | Op::Failover => self.set(request_id()).await,
+            Op::Set | Op::Failover | Op::Watch => self.set(request_id()).await,
+            Op::BatchSet => {
+                self.caller
+                    .metadata
+                    .insert(headers::REQUEST_ID, request_id());
+                let response: bridge::BatchSetVariablesResponse = self.caller.call().await?;
+                check(response.success, "refused")
+            }
+            Op::BatchGet => {
+                let response: bridge::BatchGetVariablesResponse = self.caller.call().await?;
+                check(response.variables.len() == self.items, "incomplete")
+            }
+            Op::List => self.list().await,
+            Op::History => {
+                let response: bridge::GetVariableHistoryResponse = self.caller.call().await?;
+                check(response.entries.len() == self.items, "incomplete")
+            }
             Op::Get => {
                 let response: bridge::GetVariableResponse = self.caller.call().await?;
                 check(response.variable.is_some(), "not_found")

@@ -1,10 +1,11 @@
 //! Measures each operation with each number of clients.
 
+use clap::ValueEnum as _;
 use snakepit_client::Client;
 
 use super::client::BenchClient;
 use super::workload::Workload;
-use super::{Args, Target};
+use super::{Args, Op, Target, watch};
 use crate::cluster::monitor::{stop_requested, stop_signals};
 use crate::load_generator::{Connections, Plan, Row, run_load};
 use crate::output::{Cell, Column, Tone};
@@ -57,7 +58,11 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let connection_count = args.connections.map(|count| count as usize);
     let mut rows = Vec::new();
     'all: for op in &args.op {
-        for count in &args.clients {
+        let counts = match op {
+            Op::Watch => std::slice::from_ref(&args.watchers),
+            _ => &args.clients,
+        };
+        for count in counts {
             let count = *count as usize;
             let security = access.security();
             let connections = Connections::new(&addresses, count, connection_count, security);
@@ -66,10 +71,17 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
                 let channel = connections.for_client(number);
                 BenchClient::new(*op, channel, &workload, number, args).with_access(access)
             });
-            let tally = run_load(clients.collect(), plan, stop_requested(stop.clone(), 1)).await;
-            let name = format!("{op:?}").to_lowercase();
+            let stopped = stop_requested(stop.clone(), 1);
+            let tally = match op {
+                Op::Watch => {
+                    watch::run(&client, &connections, &workload, (args, plan), stopped).await?
+                }
+                _ => run_load(clients.collect(), plan, stopped).await,
+            };
+            let name = op.to_possible_value().unwrap_or_default();
             let bytes = workload.value.len();
-            rows.push(Row::new(&name, count, bytes, connections.count(), tally));
+            let row = Row::new(name.get_name(), count, bytes, connections.count(), tally);
+            rows.push(row.with_items(op.items(args)));
             if *stop.borrow() > 0 {
                 note!("stopped; the results are incomplete");
                 break 'all;

@@ -51,6 +51,19 @@ pub struct Tally {
     pub latency_ns: Histogram<u64>,
 }
 
+impl Default for Tally {
+    fn default() -> Self {
+        let latency_ns =
+            Histogram::new_with_bounds(LATENCY_MIN_NS, LATENCY_MAX_NS, SIGNIFICANT_DIGITS);
+        Self {
+            elapsed: Duration::ZERO,
+            operations: 0,
+            errors: BTreeMap::new(),
+            latency_ns: latency_ns.expect("the bounds are valid"),
+        }
+    }
+}
+
 /// What the clients share.
 struct Window {
     begin: Instant,
@@ -70,17 +83,11 @@ pub async fn run_load<O: Operation>(
     plan: Plan,
     stop: impl Future<Output = ()>,
 ) -> Tally {
-    let latency_ns = Histogram::new_with_bounds(LATENCY_MIN_NS, LATENCY_MAX_NS, SIGNIFICANT_DIGITS);
     let begin = Instant::now() + plan.warmup;
     let window = Arc::new(Window {
         begin,
         is_over: AtomicBool::new(false),
-        tally: Mutex::new(Tally {
-            elapsed: Duration::ZERO,
-            operations: 0,
-            errors: BTreeMap::new(),
-            latency_ns: latency_ns.expect("the bounds are valid"),
-        }),
+        tally: Mutex::default(),
     });
     let mut running = JoinSet::new();
     for client in clients {
@@ -141,6 +148,10 @@ pub struct Row {
     pub operations: u64,
     /// The same per second.
     pub operations_per_s: f64,
+    /// Number of variables or versions that one operation reads or writes.
+    pub items: usize,
+    /// Number of them per second.
+    pub items_per_s: f64,
     /// Number of failed operations by kind of error.
     pub errors: BTreeMap<String, u64>,
     /// Time from the start of an operation to its response, in microseconds: `mean`, `max` and percentiles.
@@ -167,6 +178,10 @@ impl Row {
             ("p99_9", percentile(0.999)),
             ("max", latency.max() as f64),
         ];
+        let operations_per_s = match tally.operations {
+            0 => 0.0,
+            operations => operations as f64 / elapsed_s,
+        };
         Self {
             op: op.to_owned(),
             clients,
@@ -174,12 +189,22 @@ impl Row {
             connections,
             elapsed_s,
             operations: tally.operations,
-            operations_per_s: match tally.operations {
-                0 => 0.0,
-                operations => operations as f64 / elapsed_s,
-            },
+            operations_per_s,
+            items: 1,
+            items_per_s: operations_per_s,
             latency_us: latency_ns.map(|(name, ns)| (name, ns / 1_000.0)).into(),
             errors: tally.errors,
+        }
+    }
+
+    /// The same for an operation with several items.
+    #[must_use]
+    pub fn with_items(self, items: usize) -> Self {
+        let items_per_s = self.operations_per_s * items as f64;
+        Self {
+            items,
+            items_per_s,
+            ..self
         }
     }
 }

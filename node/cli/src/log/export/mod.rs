@@ -1,6 +1,7 @@
 //! `snakepit log export`: write events as JSON lines. docs/evidence-format.md describes the format.
 
 mod form;
+mod format;
 mod parquet;
 mod raw;
 mod writer;
@@ -21,9 +22,6 @@ use super::printing;
 use super::source::{Selection, Source};
 use crate::output::hex;
 use crate::{CliError, Context, Result, failed, files};
-
-/// Format of the export and of its manifest.
-const FORMAT: &str = "snakepit-export/2";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -140,6 +138,7 @@ async fn write_file(
         }
     }
     let head = tree_head(source, end).await?;
+    let format = writer.format();
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
         parquet::pack(&lines, path)?;
@@ -149,7 +148,7 @@ async fn write_file(
     bar.finish_and_clear();
     let (count, is_signed) = (end + 1 - first, !head.note.is_empty());
     let mut manifest = json!({
-        "format": FORMAT,
+        "format": format.name(),
         "form": form.name(),
         "origin": head.origin,
         "first": first,

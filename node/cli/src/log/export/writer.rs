@@ -11,6 +11,7 @@ use snakepit_proto::events;
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
+use super::format::Format;
 use crate::log::source::decode;
 use crate::output::hex;
 use crate::{CliError, Result, failed};
@@ -30,6 +31,7 @@ pub(super) fn decode_whole(stored: &StoredEvent) -> Result<Event> {
 pub(super) struct ExportWriter {
     path: PathBuf,
     form: Form,
+    format: Format,
     /// Origin of the log.
     origin: String,
     out: BufWriter<File>,
@@ -67,6 +69,7 @@ impl ExportWriter {
         let mut writer = Self {
             path: path.to_owned(),
             form,
+            format: Format::of(form),
             origin: origin.to_owned(),
             out: BufWriter::new(file),
             sha256: Sha256::new(),
@@ -103,6 +106,11 @@ impl ExportWriter {
         self.last
     }
 
+    /// The oldest format whose verifiers accept all events in the file.
+    pub(super) fn format(&self) -> Format {
+        self.format
+    }
+
     /// Append the next event.
     ///
     /// # Errors
@@ -132,6 +140,7 @@ impl ExportWriter {
         self.sha256.update(line);
         self.bytes += line.len() as u64;
         self.last = stored.position;
+        self.format = self.format.with(&stored.event);
         self.chain_hash = stored.hash.to_vec();
         self.tree.push(leaf_hash(&stored.event), |_, _| {});
     }

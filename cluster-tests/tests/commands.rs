@@ -223,7 +223,8 @@ fn a_cluster_can_be_moved_and_copied() {
 }
 
 /// Fields whose keys are chosen by users, or depend on the value, the event or the tool.
-const FREE: [&str; 15] = [
+const FREE: [&str; 16] = [
+    "arguments",
     "metadata",
     "definition",
     "change",
@@ -435,6 +436,7 @@ async fn a_lost_majority_is_reported_and_the_rest_can_be_saved() {
     let (code, text) = run(&["cluster", "status"]);
     assert_eq!(code, Some(3), "{text}");
     assert!(text.contains("do not serve reads and writes"), "{text}");
+    assert!(text.contains("--heartbeat-ms"), "{text}");
     let (code, text) = run(&["session", "export", "precious", "--timeout", "3s"]);
     assert_eq!(code, Some(3), "{text}");
     assert!(text.contains("use --consistency stale"), "{text}");

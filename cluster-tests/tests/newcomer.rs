@@ -1,6 +1,6 @@
 //! What people meet in their first hours: messages that name the remedy, and calls that do what was meant.
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -49,16 +49,48 @@ fn write(sandbox: &Sandbox, name: &str, source: &str) {
     std::fs::write(sandbox.dir.path().join(name), source).unwrap();
 }
 
+/// Run a command in a terminal, in which nobody types. Returns its exit code and its output.
+fn in_terminal(sandbox: &Sandbox, line: &str) -> (Option<i32>, String) {
+    let mut script = Command::new("script");
+    let line = format!("{} {line}", programs::snakepit().display());
+    script.args(["-qec", &line, "/dev/null"]);
+    for (name, value) in sandbox.command(&[]).get_envs() {
+        value.map(|value| script.env(name, value));
+    }
+    let output = script.stdin(Stdio::null()).output().unwrap();
+    (output.status.code(), text(&output))
+}
+
+#[test]
+fn a_script_waits_for_its_cluster() {
+    let mut sandbox = Sandbox::new();
+    sandbox.nodes = 1;
+    let mut command = sandbox.command(&["session", "create", "late"]);
+    let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let (mut messages, mut first) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+    messages.read_line(&mut first).unwrap();
+    assert!(first.contains("this command waits"), "{first}");
+    let port = sandbox.base_port.to_string();
+    let up = [
+        "cluster",
+        "up",
+        "--detach",
+        "--nodes",
+        "1",
+        "--workers",
+        "0",
+    ];
+    sandbox.succeed(&[&up[..], &["--base-port", &port]].concat());
+    assert_eq!(text(&child.wait_with_output().unwrap()), "late\n");
+}
+
 #[test]
 fn a_missing_cluster_is_reported_at_once() {
     let sandbox = Sandbox::new();
-    for line in [
-        &["session", "ls"][..],
-        &["call", "show", "text=a"],
-        &["tool", "ls"],
-    ] {
+    for line in ["session ls", "call show text=a", "tool ls"] {
         let began = Instant::now();
-        let (code, error) = sandbox.fail(line);
+        let (code, error) = in_terminal(&sandbox, line);
         assert_eq!(code, Some(3), "{error}");
         assert!(error.contains("no cluster runs here"), "{error}");
         assert!(error.contains("`snakepit cluster up`"), "{error}");
@@ -149,7 +181,7 @@ fn the_first_tools_of_a_newcomer_work() {
 
     long_values_show_their_changes(&sandbox);
     other_pools_with_the_same_tools_are_reported(&sandbox, &python);
-    people_are_asked_before_secrets_are_sent(&sandbox);
+    secrets_get_a_warning(&sandbox);
     restarts_report_whether_the_new_code_works(&sandbox);
     sandbox.succeed(&["cluster", "down"]);
 }
@@ -212,34 +244,13 @@ fn other_pools_with_the_same_tools_are_reported(sandbox: &Sandbox, python: &Path
     sandbox.succeed(&["pool", "rm", "second"]);
 }
 
-fn people_are_asked_before_secrets_are_sent(sandbox: &Sandbox) {
+fn secrets_get_a_warning(sandbox: &Sandbox) {
     let add = "pool add secret --adapter other --size 0 --env API_KEY=1";
-    let answer = |answer: &str| {
-        // `script` gives the command a terminal.
-        let mut script = Command::new("script");
-        let line = format!("{} {add}", programs::snakepit().display());
-        script
-            .args(["-qec", &line, "/dev/null"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        for (name, value) in sandbox.command(&[]).get_envs() {
-            value.map(|value| script.env(name, value));
-        }
-        let mut child = script.spawn().unwrap();
-        child
-            .stdin
-            .take()
-            .unwrap()
-            .write_all(answer.as_bytes())
-            .unwrap();
-        text(&child.wait_with_output().unwrap())
-    };
-    let refused = answer("n\n");
-    assert!(refused.contains("send it anyway?"), "{refused}");
-    assert!(refused.contains("nothing was sent"), "{refused}");
-    assert!(answer("y\n").contains("added secret"));
+    // A script that runs in a terminal cannot answer a question.
+    let (code, output) = in_terminal(sandbox, add);
+    assert_eq!(code, Some(0), "{output}");
+    assert!(output.contains("warning: the event log keeps"), "{output}");
     sandbox.succeed(&["pool", "rm", "secret"]);
-    // Scripts cannot answer.
     let words: Vec<_> = add.split(' ').collect();
     assert!(say(sandbox, &words).contains("warning: the event log keeps the value of API_KEY"));
     sandbox.succeed(&["pool", "rm", "secret"]);

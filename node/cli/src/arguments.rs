@@ -7,6 +7,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use jiff::{Span, SpanRelativeTo};
 use serde_json::Value as Json;
 use snakepit_client::bytes_to_json;
+use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::json;
 use snakepit_node::config::expand_home;
 
@@ -56,11 +57,12 @@ pub(crate) fn json_or_text(text: &str) -> Json {
 
 /// Parse the value of a variable or program. For the types `string`, `choice` and `module`, it is the text itself. For
 /// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
-/// else bytes.
+/// else bytes. Only bytes keep a byte order mark.
 pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return bytes_to_json(bytes);
     };
+    let text = without_byte_order_mark(text);
     match type_name {
         Some("string" | "choice" | "module") => Json::String(text.to_owned()),
         Some("bytes") => match json_or_text(text) {
@@ -96,6 +98,9 @@ mod tests {
         assert!(pair("=1").is_err() && pair("a").is_err());
         assert_eq!(value(b"1.5", None), json!(1.5));
         assert_eq!(value(b"[1]", None), json!([1]));
+        let marked = "\u{feff}[1]".as_bytes();
+        assert_eq!(value(marked, None), json!([1]));
+        assert_eq!(value(marked, Some("bytes")), bytes_to_json(marked));
         assert_eq!(value(b"[1]", Some("string")), json!("[1]"));
         assert_eq!(value(b"1", Some("choice")), json!("1"));
         assert_eq!(value(b"\"x\"", None), json!("x"));

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use snakepit_client::ClientError;
 
-use crate::note;
+use crate::output::print_note;
 
 /// Exit code: the request was refused or failed.
 pub(crate) const FAILED: u8 = 1;
@@ -84,15 +84,27 @@ impl CliError {
         self
     }
 
+    /// The error as it is printed. Others can choose parts of it, so its further lines are indented. Then they cannot pass
+    /// for lines of this command.
+    fn printed(&self) -> String {
+        let indented = |text: &String| text.replace('\n', "\n  ");
+        let error = Self {
+            message: indented(&self.message),
+            hint: self.hint.as_ref().map(indented),
+            code: self.code,
+        };
+        error.to_string()
+    }
+
     /// Print the error as a warning.
     pub fn warn(&self) {
-        note!("{}", self.to_string().replacen("error", "warning", 1));
+        print_note(&self.printed().replacen("error", "warning", 1));
     }
 
     /// Print the error and return its exit code.
     pub fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            note!("{self}");
+            print_note(&self.printed());
         }
         ExitCode::from(self.code)
     }

@@ -5,9 +5,12 @@ use std::io::ErrorKind::{PermissionDenied, ResourceBusy};
 use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, fstat};
+use rustix::fs::{FileType, fstat, tell};
+use serde_json::Value as Json;
+use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_machine::json;
 
-use crate::{CliError, Result};
+use crate::{CliError, Result, arguments, note};
 
 /// The value of a command that creates or changes something.
 #[derive(Debug, clap::Args)]
@@ -25,22 +28,50 @@ pub(crate) struct ValueArg {
 }
 
 impl ValueArg {
-    /// The bytes of the value.
-    pub fn read(&self) -> Result<Vec<u8>> {
-        match &self.file {
-            Some(path) => read(path),
-            None => argument(self.value.as_deref().unwrap_or_default()),
+    /// The value, for a variable of this type.
+    pub fn read(&self, type_name: Option<&str>) -> Result<Json> {
+        let given = self.value.as_deref().unwrap_or_default();
+        let bytes = match &self.file {
+            Some(path) => read(path)?,
+            None => argument(given)?,
+        };
+        let value = arguments::value(&bytes, type_name);
+        if (self.file.is_some() || given == "-")
+            && matches!(type_name, None | Some("any"))
+            && value.is_string()
+            && let Some((text, error)) = json_error(&bytes)
+            && text.trim_start().starts_with(['{', '['])
+        {
+            note!(
+                "warning: the value begins like JSON, but is stored as text: {error}\nhint: correct the file; JSON has no NaN, comments or single quotes"
+            );
         }
+        Ok(value)
     }
+}
+
+/// The text of a file and its first error, if it is text but not JSON.
+fn json_error(bytes: &[u8]) -> Option<(&str, String)> {
+    let text = without_byte_order_mark(std::str::from_utf8(bytes).ok()?);
+    Some((text, json::read(text).err()?.to_string()))
 }
 
 /// The bytes of a value on the command line. A dash stands for standard input.
 pub(crate) fn argument(text: &str) -> Result<Vec<u8>> {
-    match text {
-        // Without a file or a pipe, there is nothing to read. Earlier releases always stored the dash.
-        "-" if has_input() => read(Path::new("-")),
-        text => Ok(text.into()),
+    // Without a file or a pipe, there is nothing to read. Earlier releases always stored the dash.
+    if text != "-" || !has_input() {
+        return Ok(text.into());
     }
+    // In `while read name value; do … done < rows`, a dash gets the other rows. In a pipe, this looks like any other text.
+    let is_rest = tell(io::stdin()).ok().map(|offset| offset > 0);
+    let bytes = read(Path::new("-"))?;
+    if is_rest.unwrap_or_else(|| json_error(&bytes).is_some()) {
+        note!(
+            "warning: the value - stands for standard input, from which {} bytes were read\nhint: to store a dash, write '\"-\"'; `var set` and `program put` read `--file -` without this warning",
+            bytes.len()
+        );
+    }
+    Ok(bytes)
 }
 
 /// Whether standard input is a file or a pipe.

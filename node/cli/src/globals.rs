@@ -1,18 +1,19 @@
 //! Options of all commands: endpoints, principal, timeout and output format.
 
-use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Consistency, Endpoint};
+use snakepit_evidence::terminal::{Stream, is_control};
 use snakepit_node::user;
 use snakepit_proto::transport::{NodeKeys, PublicKey};
 
 use crate::arguments::duration;
 use crate::cluster::record;
 use crate::output::Format;
-use crate::{CliError, Result, login};
+use crate::{CliError, Result, login, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,7002,7003";
@@ -102,7 +103,7 @@ impl Context {
         let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self {
             globals,
-            is_styled: io::stdout().is_terminal() && !is_plain,
+            is_styled: Stream::Output.is_terminal() && !is_plain,
         }
     }
 
@@ -144,7 +145,13 @@ impl Context {
             Some(keys) => Access::node(keys),
             None => string.access()?,
         };
-        self.client_with(string.endpoints, access)
+        let mut options = self.options(access);
+        // A script with its own endpoints may start together with its cluster.
+        let has_endpoints = self.names_endpoints() || login::read()?.is_some();
+        if has_endpoints && !Stream::Error.is_terminal() && options.is_starting.is_some() {
+            options.is_starting = Some(keep_waiting);
+        }
+        Ok(Client::new(string.endpoints, options)?)
     }
 
     /// A client for a cluster with nodes on this machine. They know the user, unless the cluster has a node key.
@@ -155,6 +162,10 @@ impl Context {
     }
 
     pub fn client_with(&self, endpoints: Vec<Endpoint>, access: Access) -> Result<Client> {
+        Ok(Client::new(endpoints, self.options(access))?)
+    }
+
+    fn options(&self, access: Access) -> ClientOptions {
         let variable = || {
             Some(
                 std::env::var_os("SNAKEPIT_PRINCIPAL")?
@@ -163,12 +174,21 @@ impl Context {
             )
         };
         let principal = self.globals.principal.clone().or_else(variable);
+        if principal
+            .as_ref()
+            .is_some_and(|name| name.contains(is_control))
+        {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| {
+                note!("warning: the principal has control characters, which the event log keeps\nhint: check --principal and SNAKEPIT_PRINCIPAL");
+            });
+        }
         // The token names the user already.
         let default = || match access.has_token() {
             true => String::new(),
             false => user::name(),
         };
-        let options = ClientOptions {
+        ClientOptions {
             principal: principal.unwrap_or_else(default),
             access,
             timeout: self.globals.timeout,
@@ -176,7 +196,15 @@ impl Context {
             finds_nodes: true,
             is_starting: (!self.globals.is_timeout_given).then_some(record::is_starting),
             ..ClientOptions::default()
-        };
-        Ok(Client::new(endpoints, options)?)
+        }
     }
+}
+
+/// Say once that nothing listens at the endpoints, and wait for a cluster all the same.
+fn keep_waiting() -> bool {
+    static SAID: Once = Once::new();
+    SAID.call_once(|| {
+        note!("no cluster runs here yet, so this command waits for one\nhint: start one with `snakepit cluster up`");
+    });
+    true
 }

@@ -35,6 +35,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use snakepit_evidence::terminal::is_control;
 
 use self::error::{CliError, Result, failed};
 use self::globals::{Context, Globals};
@@ -124,7 +125,13 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns --help and --version as errors too, but prints them to standard output.
-            let _ = error.print();
+            // It also repeats arguments, and adds colours to them.
+            let mut words = std::env::args_os();
+            if error.use_stderr() && words.any(|word| word.to_string_lossy().contains(is_control)) {
+                output::print_note(error.to_string().trim_end());
+            } else {
+                let _ = error.print();
+            }
             return ExitCode::from(if error.use_stderr() { error::USAGE } else { 0 });
         }
     };

@@ -1,12 +1,13 @@
 //! Output of commands: tables and JSON go to standard output, all other text to standard error.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
+use snakepit_evidence::event;
+use snakepit_evidence::terminal::{Keep, Stream, escape};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,16 +17,19 @@ pub(crate) use snakepit_evidence::format::{cut, hex, human_ms, time};
 use crate::table::{self, Style};
 use crate::{CliError, Context, Result};
 
-/// Print a message to standard error. The arguments are those of `format!`.
+/// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
 macro_rules! note {
-    ($($message:tt)*) => {
-        $crate::output::print_note(&format!($($message)*))
+    ($format:literal $($arguments:tt)*) => {
+        $crate::output::print_formatted($format, &format!($format $($arguments)*))
     };
 }
 pub(crate) use note;
 
 /// Explains the mark in the columns with the names of callers.
 pub(crate) const VERIFIED: &str = "✓ after a name: the node has verified who it is";
+
+/// The file descriptor of standard output.
+const OUTPUT_DESCRIPTOR: RawFd = 1;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -78,13 +82,24 @@ impl Cell {
         if text.is_empty() {
             return Self::none().with_json(json);
         }
-        let may_have_lines = tone == Tone::Long;
-        let is_unwanted = |letter: char| letter.is_control() && !(may_have_lines && letter == '\n');
+        let keep = match tone {
+            Tone::Long => Keep::Lines,
+            _ => Keep::Nothing,
+        };
         Self {
-            text: printable(text, is_unwanted),
+            // A tab would move the next columns.
+            text: escape(&text, keep).replace('\t', "\\t"),
             short: None,
             tone,
             json,
+        }
+    }
+
+    /// The name of a caller, with a mark if a node has verified it.
+    pub fn who(name: &str, is_verified: bool) -> Self {
+        match name {
+            "" => Self::text(name),
+            name => Self::text(event::who(name, is_verified)).with_json(name),
         }
     }
 
@@ -137,7 +152,7 @@ impl Cell {
 
     /// Use a shorter text in tables that are not wide.
     pub fn with_short(self, text: String) -> Self {
-        let short = Some(text).filter(|text| !text.is_empty());
+        let short = Some(escape(&text, Keep::Nothing).into_owned()).filter(|text| !text.is_empty());
         Self { short, ..self }
     }
 
@@ -185,7 +200,7 @@ impl Context {
             cells.collect()
         });
         let (text, has_mark) = table::render(&titles, rows.collect(), self.style());
-        line(&text)?;
+        print_table(&text)?;
         if has_mark {
             note!("{VERIFIED}");
         }
@@ -216,12 +231,12 @@ impl Context {
             cell.short = None;
             vec![Cell::toned(name, Tone::Dim), cell]
         });
-        line(&table::render(&[], rows.collect(), self.style()).0)
+        print_table(&table::render(&[], rows.collect(), self.style()).0)
     }
 
     /// Print indented JSON.
     pub fn json(&self, value: &impl Serialize) -> Result {
-        line(&serde_json::to_string_pretty(value).map_err(CliError::failed)?)
+        lines(&serde_json::to_string_pretty(value).map_err(CliError::failed)?)
     }
 
     /// Print JSON on one line.
@@ -234,8 +249,19 @@ impl Context {
         if self.is_json() {
             return self.json(json);
         }
-        let is_unwanted = |letter: char| letter.is_control() && letter != '\n';
-        line(&printable(sentence.to_owned(), is_unwanted))
+        line(sentence)
+    }
+
+    /// Like [`Self::done`], with several lines.
+    pub fn done_in_lines(
+        &self,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+        json: &impl Serialize,
+    ) -> Result {
+        if self.is_json() {
+            return self.json(json);
+        }
+        lines.into_iter().try_for_each(|text| line(text.as_ref()))
     }
 }
 
@@ -264,29 +290,24 @@ pub(crate) fn objects<'a, T: 'a>(
     items.map(|item| object(columns, item)).collect()
 }
 
-/// Escape unwanted characters. Names and values come from other users. With control characters, they could clear the
-/// terminal or forge its content.
-fn printable(text: String, is_unwanted: impl Fn(char) -> bool) -> String {
-    if !text.contains(&is_unwanted) {
-        return text;
-    }
-    let escape = |letter: char| match is_unwanted(letter) {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
-    };
-    text.chars().map(escape).collect()
-}
-
-/// Print text and a newline to standard output.
+/// Print text as one line to standard output.
 pub(crate) fn line(text: &str) -> Result {
-    print(format!("{text}\n").as_bytes())
+    lines(&escape(text, Keep::Nothing))
 }
 
-/// Print bytes to standard output.
-pub(crate) fn print(bytes: &[u8]) -> Result {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    Ok(out.flush()?)
+/// Print text with its line breaks, and a newline, to standard output.
+pub(crate) fn lines(text: &str) -> Result {
+    print(&format!("{text}\n"))
+}
+
+/// Print text with its line breaks to standard output.
+pub(crate) fn print(text: &str) -> Result {
+    Ok(Stream::Output.write(text, Keep::Lines)?)
+}
+
+/// Its cells are escaped already, so all colours are those of the table.
+fn print_table(table: &str) -> Result {
+    Ok(Stream::Output.write(&format!("{table}\n"), Keep::Colours)?)
 }
 
 /// Wait until the user or a program such as `timeout` stops the command, or until nobody reads standard output any more,
@@ -314,14 +335,14 @@ pub(crate) async fn interrupted() {
 
 /// Wait until nobody reads standard output any more.
 pub(crate) async fn unread() {
-    closed(io::stdout()).await;
+    closed(OUTPUT_DESCRIPTOR).await;
 }
 
 /// Wait until the reader of a pipe has closed it. For a file, this waits forever.
 async fn closed(out: impl AsRawFd) {
     #[expect(
         deprecated,
-        reason = "its successor is unsafe; `out` owns its descriptor"
+        reason = "its successor is unsafe; the descriptor stays open"
     )]
     let out = AsyncFd::with_interest(out, Interest::WRITABLE);
     if let Ok(out) = out {
@@ -335,9 +356,17 @@ async fn closed(out: impl AsRawFd) {
     std::future::pending().await
 }
 
-/// Print a message to standard error.
+/// Print a message with its line breaks to standard error.
 pub(crate) fn print_note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = Stream::Error.write(&format!("{text}\n"), Keep::Lines);
+}
+
+/// Print the text of [`note`]. If it has more lines than its format, the arguments have line breaks.
+pub(crate) fn print_formatted(format: &str, text: &str) {
+    match text.matches('\n').count() > format.matches('\n').count() {
+        true => print_note(&escape(text, Keep::Nothing)),
+        false => print_note(text),
+    }
 }
 
 /// A time in seconds.
@@ -370,7 +399,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_pipe_is_noticed_without_writing() {
-        let (reader, writer) = io::pipe().unwrap();
+        let (reader, writer) = std::io::pipe().unwrap();
         let mut closed = std::pin::pin!(closed(writer));
         let is_waiting = tokio::time::timeout(Duration::from_millis(50), &mut closed).await;
         assert!(is_waiting.is_err());

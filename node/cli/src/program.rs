@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_client::{Client, Program, PutProgram};
 
-use crate::arguments::{duration, pair, value};
+use crate::arguments::{duration, pair};
 use crate::bulk::{DELETIONS_MAX, Targets};
 use crate::files::ValueArg;
 use crate::output::{Cell, Column, line, object};
@@ -118,7 +118,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
 
 async fn put(context: &Context, client: &Client, args: Put) -> Result {
     let put = PutProgram {
-        value: value(&args.value.read()?, None),
+        value: args.value.read(None)?,
         metadata: args.meta.into_iter().collect(),
         expected_version: args.if_version,
         ttl: args.ttl,

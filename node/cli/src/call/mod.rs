@@ -1,6 +1,7 @@
 //! `snakepit call`: call a tool.
 
 mod replay;
+mod runs;
 mod selection;
 mod stream;
 pub(crate) mod tool;
@@ -11,11 +12,13 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition, ToolError};
+use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::json;
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::arguments::{duration, pair};
 use crate::error::FAILED;
+use crate::output::print_note;
 use crate::{CliError, Context, Result, files, note};
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +99,7 @@ fn parameters(json: Option<&str>, file: Option<&Path>) -> Result<BTreeMap<String
     let invalid =
         |problem: &str| CliError::usage(format!("the parameters are not a JSON object: {problem}"));
     let text = std::str::from_utf8(&bytes).map_err(|error| invalid(&error.to_string()))?;
-    match json::read(text) {
+    match json::read(without_byte_order_mark(text)) {
         Ok(Json::Object(object)) => Ok(object.into_iter().collect()),
         Ok(_) => Err(invalid("write {\"name\": value}")),
         Err(error) => Err(invalid(&error.to_string())),
@@ -198,7 +201,7 @@ fn print_output(answer: &CallAnswer) {
     for output in [&answer.stdout, &answer.stderr] {
         let output = output.trim_end_matches('\n');
         if !output.is_empty() {
-            note!("{output}");
+            print_note(output);
         }
     }
 }

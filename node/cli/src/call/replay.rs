@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use prost::Message as _;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, Client, EventQuery, Moment, bytes_to_json};
-use snakepit_machine::{Payload, SEALED_PREFIX, stored};
+use snakepit_client::{CallAnswer, Client, Moment, bytes_to_json};
+use snakepit_evidence::journal::Journal;
+use snakepit_machine::SEALED_PREFIX;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use tokio::time::sleep;
 
+use super::runs;
 use super::selection::Selection;
 use crate::arguments::duration;
 use crate::difference::{self, is_short};
 use crate::error::FAILED;
-use crate::log::source::{self, decode};
+use crate::log::blame::journal;
 use crate::output::{Cell, cut};
 use crate::{CliError, Context, Result, failed, note};
 
@@ -58,8 +59,7 @@ pub(crate) struct Args {
 
 /// A recorded call.
 struct Recorded {
-    /// Position of the event that started the call.
-    position: u64,
+    journal: Journal,
     request: ExecuteToolRequest,
     response: ExecuteToolResponse,
 }
@@ -68,21 +68,28 @@ struct Recorded {
 struct Replayed {
     is_equal: bool,
     /// For people.
-    text: String,
+    lines: Vec<String>,
     json: Json,
 }
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let client = context.client()?;
     if let ([id], false) = (&args.calls[..], args.dry_run) {
-        let replayed = replay(&client, id, args).await?;
-        context.done(&replayed.text, &replayed.json)?;
+        let replayed = replay(context, &client, id, args).await?;
+        context.done_in_lines(&replayed.lines, &replayed.json)?;
         return exit_code(replayed.is_equal);
     }
     let calls = match args.calls.is_empty() {
         true => args.selection.find(&client).await?,
         false => args.calls.clone(),
     };
+    if args.dry_run && context.is_json() {
+        let mut plans = Vec::new();
+        for id in &calls {
+            plans.push(plan(&client, id).await?);
+        }
+        return context.json(&plans);
+    }
     if args.dry_run {
         return context.table(&[("call", "call", |id: &String| Cell::text(id))], &calls);
     }
@@ -93,12 +100,24 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     let (mut results, mut are_equal, mut stopped) = (Vec::new(), true, None);
     for id in &calls {
-        let replayed = match replay(&client, id, args).await {
-            Err(error) if error.code == FAILED => Replayed {
-                is_equal: false,
-                json: json!({ "call": id, "equal": false, "error": error.message, "hint": error.hint }),
-                text: error.message,
-            },
+        let replayed = match replay(context, &client, id, args).await {
+            Err(error) if error.code == FAILED => {
+                // The results so far are printed, also if the log cannot be read any more.
+                let json = plan(&client, id).await.unwrap_or_default();
+                let more = json!({
+                    "call": id,
+                    "equal": false,
+                    "same": false,
+                    "error": error.message,
+                    "not_run": error.message,
+                    "hint": error.hint,
+                });
+                Replayed {
+                    is_equal: false,
+                    json: merged(json, more),
+                    lines: vec![error.message],
+                }
+            }
             // The results so far are printed, because the tools have run.
             Err(error) => {
                 stopped = Some(error);
@@ -108,7 +127,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         };
         are_equal &= replayed.is_equal;
         if !context.is_json() {
-            context.done(&format!("{id}: {}", replayed.text), &())?;
+            let lines = replayed.lines.iter().map(|line| format!("{id}: {line}"));
+            context.done_in_lines(lines, &())?;
         }
         results.push(replayed.json);
     }
@@ -125,9 +145,34 @@ fn exit_code(are_equal: bool) -> Result {
     }
 }
 
+/// An object with the fields of two.
+fn merged(mut object: Json, more: Json) -> Json {
+    for (name, value) in more.as_object().into_iter().flatten() {
+        object[name] = value.clone();
+    }
+    object
+}
+
+/// What the log says about a call, and why it cannot run again.
+async fn plan(client: &Client, id: &str) -> Result<Json> {
+    let journal = journal(client, id).await?;
+    let mut more = json!({ "call": id });
+    let answer = match decode(id, journal.clone()) {
+        Ok(recorded) => Some(recorded.response.try_into()?),
+        Err(error) => {
+            more["not_run"] = error.message.into();
+            None
+        }
+    };
+    Ok(merged(
+        runs::recorded(client, &journal, answer.as_ref()).await?,
+        more,
+    ))
+}
+
 /// Call a tool again, and compare the results.
-async fn replay(client: &Client, id: &str, args: &Args) -> Result<Replayed> {
-    let recorded = read(client, id).await?;
+async fn replay(context: &Context, reader: &Client, id: &str, args: &Args) -> Result<Replayed> {
+    let recorded = read(reader, id).await?;
     let mut request = recorded.request;
     for key in IDENTIFYING {
         request.metadata.remove(key);
@@ -135,41 +180,49 @@ async fn replay(client: &Client, id: &str, args: &Args) -> Result<Replayed> {
     if let Some(pool) = &args.pool {
         request.metadata.insert("pool".into(), pool.clone());
     }
-    let mut client = client.clone();
+    let mut client = reader.clone();
     if let Some(deadline) = args.deadline {
         request.metadata.remove("timeout_ms");
         client = client.with_timeout(deadline);
     }
-    let answer = if request.session_id.is_empty() {
-        client.call_recorded(request).await
-    } else {
-        request.session_id = fork(&client, &request.session_id, recorded.position - 1).await?;
-        let session = request.session_id.clone();
-        let answer = client.call_recorded(request).await;
-        if let Err(error) = client.end_session(&session, true).await {
-            note!("session {session} was not deleted and will expire: {error}");
-        }
-        answer
-    };
-    let recorded = outcome(recorded.response.try_into()?);
-    let replayed = outcome(answer?.value);
+    if !request.session_id.is_empty() {
+        let before = recorded.journal.start_position - 1;
+        request.session_id = fork(&client, &request.session_id, before).await?;
+    }
+    let session = request.session_id.clone();
+    let answer = client.call_recorded(request).await;
+    if !session.is_empty()
+        && let Err(error) = client.end_session(&session, true).await
+    {
+        note!("session {session} was not deleted and will expire: {error}");
+    }
+    let (then, now): (CallAnswer, _) = (recorded.response.try_into()?, answer?.value);
+    let mut details = Json::Null;
+    if context.is_json() {
+        details = runs::recorded(reader, &recorded.journal, Some(&then)).await?;
+        let mut journal = journal(reader, &now.call_id).await?;
+        runs::complete(&mut journal, &session, &now);
+        details["now"] = runs::run(reader, &journal, Some(&now)).await?;
+    }
+    let (recorded, replayed) = (outcome(then), outcome(now));
     let mut differences = Vec::new();
     compare("", Some(&recorded), Some(&replayed), &mut differences);
     let is_equal = differences.is_empty();
-    let lines: Vec<_> = differences.iter().map(Difference::text).collect();
+    let json = json!({
+        "call": id,
+        "equal": is_equal,
+        "same": is_equal && details["then"]["written"] == details["now"]["written"],
+        "recorded": recorded,
+        "replayed": replayed,
+        "differences": differences,
+    });
     Ok(Replayed {
         is_equal,
-        text: match is_equal {
-            true => "the results are equal".to_owned(),
-            false => lines.join("\n"),
+        lines: match is_equal {
+            true => vec!["the results are equal".to_owned()],
+            false => differences.iter().map(Difference::text).collect(),
         },
-        json: json!({
-            "call": id,
-            "equal": is_equal,
-            "recorded": recorded,
-            "replayed": replayed,
-            "differences": differences,
-        }),
+        json: merged(details, json),
     })
 }
 
@@ -178,37 +231,18 @@ async fn read(client: &Client, call_id: &str) -> Result<Recorded> {
     let mut attempts = JOURNAL_ATTEMPTS;
     loop {
         attempts -= 1;
-        match read_once(client, call_id).await {
+        match decode(call_id, journal(client, call_id).await?) {
             Err(error) if error.code == FAILED && attempts > 0 => sleep(JOURNAL_DELAY).await,
             recorded => return recorded,
         }
     }
 }
 
-async fn read_once(client: &Client, call_id: &str) -> Result<Recorded> {
-    let query = EventQuery {
-        journal_of: call_id.to_owned(),
-        ..Default::default()
-    };
-    let mut events = source::online(client.read_events(query));
-    let (mut position, mut session) = (0, String::new());
-    let (mut arguments, mut result) = (Vec::new(), Vec::new());
-    while let Some(stored) = events.next().await {
-        let event = decode(&stored?)?;
-        match event.payload {
-            Payload::CallStarted(stored::CallStarted {
-                of_session,
-                arguments: recorded,
-                ..
-            }) => (position, session, arguments) = (event.position, of_session, recorded),
-            Payload::CallEnded(stored::CallEnded {
-                result: recorded, ..
-            }) => result = recorded,
-            _ => {}
-        }
-    }
+/// The request and the response in the journal of a call.
+fn decode(call_id: &str, journal: Journal) -> Result<Recorded> {
+    let (arguments, result) = (&journal.arguments, &journal.result);
     let refused = |reason: &str| failed!("call {call_id} cannot be replayed: {reason}");
-    if session.starts_with(SEALED_PREFIX) {
+    if journal.call.session_id.starts_with(SEALED_PREFIX) {
         return Err(refused(
             "its session is sealed; hint: replay calls of other sessions",
         ));
@@ -232,7 +266,7 @@ async fn read_once(client: &Client, call_id: &str) -> Result<Recorded> {
     }
     let response = ExecuteToolResponse::decode(result.as_slice()).map_err(damaged)?;
     Ok(Recorded {
-        position,
+        journal,
         request,
         response,
     })

@@ -1,11 +1,11 @@
 //! `snakepit call --stream`: print the chunks of a stream as they arrive.
 
-use std::io::IsTerminal as _;
 use std::pin::pin;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallRequest, Chunk, bytes_to_json, parse_json};
+use snakepit_evidence::terminal::Stream;
 
 use crate::error::FAILED;
 use crate::{CliError, Context, Result, note, output};
@@ -56,7 +56,7 @@ pub(super) fn print(context: &Context, chunk: &Chunk) -> Result {
             "metadata": chunk.metadata,
         }));
     }
-    match std::io::stdout().is_terminal() {
+    match Stream::Output.is_terminal() {
         true => context.json(&value(chunk)),
         false => context.json_line(&value(chunk)),
     }

@@ -35,8 +35,8 @@ pub(super) fn create(context: &Context, args: &Args) -> Result {
         ),
         false => format!("created {path}; copy it to all nodes, and set node.key to its path"),
     };
-    let sentence = format!("{sentence}\nconnection strings end with /?key={key}");
-    context.done(&sentence, &json!({ "file": args.file, "public_key": key }))
+    let lines = [sentence, format!("connection strings end with /?key={key}")];
+    context.done_in_lines(lines, &json!({ "file": args.file, "public_key": key }))
 }
 
 /// Print the root certificate for other programs, such as curl and Prometheus.
@@ -52,8 +52,8 @@ pub(super) fn print_certificate(context: &Context) -> Result {
     if !context.is_json() {
         note!("nodes have this name in TLS, whatever their address is: {name}");
     }
-    context.done(
-        &certificate,
+    context.done_in_lines(
+        certificate.lines(),
         &json!({ "certificate": certificate, "server_name": name }),
     )
 }

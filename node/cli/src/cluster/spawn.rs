@@ -24,6 +24,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 /// Number of log lines to print if a node fails to start.
 const LOG_LINES: usize = 12;
+/// What helps if all nodes run, but have no leader.
+pub(super) const BUSY_HINT: &str =
+    "a busy machine may need longer time limits, such as `snakepit cluster up --heartbeat-ms 500`";
 const WEB_VARIABLE: &str = "SNAKEPIT_LISTEN__WEB";
 
 /// A node that this process started.
@@ -209,7 +212,7 @@ impl Unready {
                 let log = layout.log(*id);
                 CliError::unavailable(format!("node {id} is not ready after {s} s: {failed}"))
                     .hint(format!(
-                        "a majority of nodes must run; the node continues to start: check `snakepit cluster status` and {}",
+                        "a majority of nodes must run; {BUSY_HINT}; the node continues to start: check `snakepit cluster status` and {}",
                         log.display()
                     ))
             }

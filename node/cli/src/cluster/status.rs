@@ -289,7 +289,7 @@ pub(crate) async fn check_service(client: &Client) -> Result {
     }
     let message = format!("the nodes do not serve reads and writes: {problem}");
     Err(CliError::unavailable(message)
-        .hint("start nodes until a majority is up, and check that they can reach each other; if too many are lost for ever, see `snakepit restore --help`"))
+        .hint(format!("start nodes until a majority is up, and check that they can reach each other; {}; if too many are lost for ever, see `snakepit restore --help`", super::spawn::BUSY_HINT)))
 }
 
 /// Get the status of all members and of all other endpoints of the client. Nodes are compared by their ids, because a

@@ -169,7 +169,9 @@ async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
     };
     let hint = match existing {
         Some(_) => "stop the program that uses this port",
-        None => "choose different ports with --base-port, or stop the program that uses this port",
+        None => {
+            "choose different ports with --base-port, or stop the program that uses this port; another cluster also uses the ports 100, 200 and 300 above its base port, the last ones only if SNAKEPIT_LISTEN__WEB is not set"
+        }
     };
     let mut nodes = record.nodes.iter();
     nodes

@@ -54,7 +54,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     context.table_of(&LISTED, COLUMNS, &checks)?;
     let problems = checks.iter().filter(|check| !check.remedy.is_empty());
     for Check { name, remedy, .. } in problems.filter(|_| !context.is_json()) {
-        line(&format!("\n{name}: {remedy}"))?;
+        line("")?;
+        line(&format!("{name}: {remedy}"))?;
     }
     let count = |verdict| checks.iter().filter(|c| c.verdict == verdict).count();
     let (failed, warnings) = (count(Verdict::Fail), count(Verdict::Warn));

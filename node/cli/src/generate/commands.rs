@@ -2,15 +2,14 @@
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use crate::output::line;
-use crate::{Cli, Result};
+use crate::{Cli, Result, output};
 
 pub(super) fn run() -> Result {
     let mut command = Cli::command();
     command.build();
     let mut lines = Vec::new();
     add(&command, "snakepit", &mut lines);
-    line(&lines.join("\n"))
+    output::lines(&lines.join("\n"))
 }
 
 fn add(command: &Command, path: &str, lines: &mut Vec<String>) {

@@ -34,8 +34,9 @@ pub(crate) fn run(context: &Context, verb: Verb) -> Result {
         Verb::Adapter(args) => adapter::run(context, &args),
         Verb::Completions { shell } => {
             let command = &mut Cli::command();
-            clap_complete::generate(shell, command, "snakepit", &mut std::io::stdout());
-            Ok(())
+            let mut script = Vec::new();
+            clap_complete::generate(shell, command, "snakepit", &mut script);
+            crate::output::print(&String::from_utf8_lossy(&script))
         }
         Verb::Commands => commands::run(),
         Verb::Man { dir } => std::fs::create_dir_all(&dir)

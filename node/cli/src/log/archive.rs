@@ -28,14 +28,17 @@ const COLUMNS: &[Column<Segment>] = &[
 
 pub(super) async fn archive(context: &Context, through: MomentArg) -> Result {
     let segments = context.client()?.archive_events(through.0).await?;
-    let sentence = match (segments.first(), segments.last()) {
-        (Some(first), Some(last)) => format!(
-            "events {} to {} are archived; each node now moves them out of its store\n{}",
-            first.first, last.last, first.file,
-        ),
-        _ => format!("events up to {through} were already archived"),
+    let lines = match (segments.first(), segments.last()) {
+        (Some(first), Some(last)) => vec![
+            format!(
+                "events {} to {} are archived; each node now moves them out of its store",
+                first.first, last.last,
+            ),
+            first.file.clone(),
+        ],
+        _ => vec![format!("events up to {through} were already archived")],
     };
-    context.done(&sentence, &objects(COLUMNS, &segments))
+    context.done_in_lines(lines, &objects(COLUMNS, &segments))
 }
 
 pub(super) async fn list(context: &Context) -> Result {

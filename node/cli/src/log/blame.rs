@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use serde_json::{Value as Json, json};
+use prost::Message as _;
+use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, EventFilter, EventQuery};
-use snakepit_evidence::event;
-use snakepit_evidence::journal::Journal;
-use snakepit_machine::{CallRecord, Event, Payload, Value, json, stored};
+use snakepit_evidence::journal::{Journal, arguments, arguments_text};
+use snakepit_machine::{CallRecord, Event, ListItems, Payload, Value, json, stored};
+use snakepit_proto::bridge::ExecuteToolRequest;
 
 use super::reads;
 use super::source::{decode, online};
 use crate::output::{Cell, Column, Tone};
-use crate::{Context, Result, failed};
+use crate::{Context, Result, failed, note};
 
 /// Events that create a version of a variable, or delete the variable.
 const WRITES: [&str; 5] = [
@@ -29,6 +30,8 @@ struct Write {
     event: Event,
     /// Journal data of the call that wrote it. Empty if the call was not journaled.
     call: CallRecord,
+    /// The arguments of the call, if the log has them.
+    arguments: Option<Map<String, Json>>,
     /// What the call read. Empty unless the output is JSON.
     reads: Vec<Json>,
 }
@@ -41,8 +44,7 @@ const COLUMNS: &[Column<Write>] = &[
         None => match &w.event.payload {
             // As in the history of the variable, the value has only the new items.
             Payload::ListChanged(change) => {
-                let items = format!("[{}]", change.items_json.join(","));
-                let items = json::read(&items).unwrap_or_default();
+                let items = Json::from(added_items(change));
                 Cell::toned(format!("added {items}"), Tone::Value).with_json(items)
             }
             _ => Cell::text("(deleted)").with_json(Json::Null),
@@ -54,7 +56,7 @@ const COLUMNS: &[Column<Write>] = &[
         let principal = &w.event.principal;
         let (name, verified) = (&principal.name, principal.verified);
         let json = json!({ "name": name, "verified": verified });
-        Cell::text(event::who(principal)).with_json(json)
+        Cell::who(name, verified).with_json(json)
     }),
     ("time", "time", |w| Cell::time(w.event.time_ms)),
     ("", "time_ms", |w| Cell::json(w.event.time_ms)),
@@ -70,7 +72,11 @@ const COLUMNS: &[Column<Write>] = &[
     ("", "request", |w| Cell::text(&w.event.cause.request_id)),
     ("call", "call", |w| Cell::text(&w.event.cause.call_id)),
     ("", "pool", |w| Cell::text(&w.call.pool)),
-    ("arguments", "arguments_digest", |w| {
+    ("arguments", "arguments", |w| match &w.arguments {
+        Some(all) => Cell::toned(arguments_text(all), Tone::Long).with_json(all.clone()),
+        None => Cell::hash(&w.call.arguments_digest).with_json(Json::Null),
+    }),
+    ("", "arguments_digest", |w| {
         Cell::hash(&w.call.arguments_digest)
     }),
     ("read", "reads", |w| {
@@ -85,6 +91,24 @@ const LISTED: [&str; 7] = [
     "variable", "version", "value", "who", "time", "tool", "node",
 ];
 
+/// The same if the log has arguments.
+const LISTED_WITH_ARGUMENTS: [&str; 7] = [
+    "variable",
+    "version",
+    "value",
+    "who",
+    "time",
+    "tool",
+    "arguments",
+];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Leave out versions that have the same value as the version before them
+    #[arg(long)]
+    changes: bool,
+}
+
 impl Write {
     fn variable(&self) -> (&str, u64, Option<&Value>) {
         variable(&self.event.payload)
@@ -92,7 +116,7 @@ impl Write {
 }
 
 /// Name, version and value of the variable that an event wrote. A deletion and a change of a list have no value.
-pub(super) fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
+pub(crate) fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
     match payload {
         Payload::VariableRegistered(stored::VariableRegistered {
             name,
@@ -118,6 +142,32 @@ pub(super) fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
     }
 }
 
+/// The items that were added to a list, unless they are encrypted.
+pub(crate) fn added_items(change: &stored::ListChanged) -> Vec<Json> {
+    let items = change.items_json.iter();
+    items
+        .map(|item| json::read(item).unwrap_or_default())
+        .collect()
+}
+
+/// Whether a write has left the value as the write before it had made it.
+fn is_unchanged(before: &Payload, write: &Payload) -> bool {
+    match (variable(before).2, write) {
+        (value, Payload::ListChanged(change)) => {
+            let length = match (value, before) {
+                (Some(Value::List(text)), _) => Some(ListItems::of_text(text).len() as u64),
+                (_, Payload::ListChanged(before)) => Some(before.length),
+                _ => None,
+            };
+            let has_items = !change.items_json.is_empty() || !change.items_sealed.is_empty();
+            !has_items && length == Some(change.length)
+        }
+        // After a deletion or an expiry, the variable is a new one.
+        (_, Payload::VariableRegistered(_)) => false,
+        (value, write) => value.is_some() && value == variable(write).2,
+    }
+}
+
 /// Print all writes of a variable, newest first, or only the given version. Without a variable, print the last write of
 /// each variable that exists.
 pub(crate) async fn blame(
@@ -125,11 +175,12 @@ pub(crate) async fn blame(
     session: &str,
     variable: Option<&str>,
     version: Option<u64>,
+    options: &Options,
 ) -> Result {
     let client = context.client()?;
     let events = match variable {
-        Some(variable) => versions(&client, session, variable, version).await?,
-        None => latest(&client, session).await?,
+        Some(variable) => versions(&client, session, variable, version, options).await?,
+        None => latest(&client, session, options).await?,
     };
     if events.is_empty() {
         let variable = variable.unwrap_or("any variable");
@@ -141,14 +192,32 @@ pub(crate) async fn blame(
     let mut writes = Vec::new();
     for event in events {
         let journal = journal(&client, &event.cause.call_id).await?;
+        let request = journal
+            .request()
+            .and_then(|bytes| ExecuteToolRequest::decode(bytes).ok());
         let (call, journaled) = (journal.call, journal.end_position);
         let reads = match context.is_json() {
             true => reads::with_values(&client, &call, event.position, journaled).await?,
             false => Vec::new(),
         };
-        writes.push(Write { event, call, reads });
+        writes.push(Write {
+            event,
+            call,
+            arguments: request.as_ref().map(arguments),
+            reads,
+        });
     }
-    context.table_of(&LISTED, COLUMNS, &writes)
+    if writes.iter().any(|write| write.arguments.is_some()) {
+        return context.table_of(&LISTED_WITH_ARGUMENTS, COLUMNS, &writes);
+    }
+    context.table_of(&LISTED, COLUMNS, &writes)?;
+    let has_calls = writes.iter().any(|write| !write.call.call_id.is_empty());
+    if has_calls && (options.changes || context.globals.wide) && !context.is_json() {
+        note!(
+            "the log has arguments of calls only after `snakepit pool set POOL journal=full`, and not in sealed sessions"
+        );
+    }
+    Ok(())
 }
 
 /// The events that wrote a variable, newest first.
@@ -157,20 +226,27 @@ async fn versions(
     session: &str,
     name: &str,
     version: Option<u64>,
+    options: &Options,
 ) -> Result<Vec<Event>> {
     let mut events: Vec<_> = writes(client, session, name).try_collect().await?;
+    if options.changes {
+        events.dedup_by(|write, before| is_unchanged(&before.payload, &write.payload));
+    }
     events.retain(|event| version.is_none_or(|version| version == variable(&event.payload).1));
     events.reverse();
     Ok(events)
 }
 
 /// The last write of each variable that exists, sorted by name.
-async fn latest(client: &Client, session: &str) -> Result<Vec<Event>> {
-    let mut latest = BTreeMap::new();
+async fn latest(client: &Client, session: &str, options: &Options) -> Result<Vec<Event>> {
+    let mut latest = BTreeMap::<String, Event>::new();
     let mut events = writes(client, session, "");
     while let Some(event) = events.try_next().await? {
         let (name, ..) = variable(&event.payload);
-        latest.insert(name.to_owned(), event);
+        let before = latest.get(name).filter(|_| options.changes);
+        if !before.is_some_and(|before| is_unchanged(&before.payload, &event.payload)) {
+            latest.insert(name.to_owned(), event);
+        }
     }
     let exists = |event: &Event| !matches!(event.payload, Payload::VariableDeleted(_));
     Ok(latest.into_values().filter(exists).collect())
@@ -196,7 +272,7 @@ fn writes(
 }
 
 /// Read the journal of a call. It is empty if there was no call, or if it was not journaled.
-async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
+pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
     let mut journal = Journal::default();
     if call_id.is_empty() {
         return Ok(journal);

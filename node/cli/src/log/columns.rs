@@ -9,6 +9,7 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
 use snakepit_evidence::format::cut_middle;
+use snakepit_evidence::terminal::{Keep, escape};
 
 use crate::output::{VERIFIED, print};
 use crate::table::{LONG_MIN, WIDTH, is_marked};
@@ -34,6 +35,7 @@ impl Rows {
     /// Add a row.
     pub fn push(&mut self, row: impl IntoIterator<Item = String>) {
         for cell in row {
+            let cell = escape(&cell, Keep::Nothing);
             self.text += &cell;
             self.cells.push((self.text.len(), cell.chars().count()));
         }
@@ -78,7 +80,7 @@ impl Columns {
 
     /// Print the buffered rows, and stop buffering.
     pub fn flush(&mut self) -> Result {
-        print(self.render().as_bytes())
+        print(&self.render())
     }
 
     /// Print the buffered rows, and explain the mark of verified callers if there is one.

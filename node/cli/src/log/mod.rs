@@ -70,6 +70,8 @@ pub(crate) enum Verb {
         /// Only this version of the variable
         #[arg(long, hide = true, value_name = "N", requires = "variable")]
         at_version: Option<u64>,
+        #[command(flatten)]
+        options: blame::Options,
     },
     /// Print a signed checkpoint: the size of the log, and the root of its Merkle tree
     Checkpoint(tree::Checkpoint),
@@ -105,7 +107,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             session,
             variable,
             at_version,
-        } => blame::blame(context, &session, variable.as_deref(), at_version).await,
+            options,
+        } => blame::blame(context, &session, variable.as_deref(), at_version, &options).await,
         Verb::Checkpoint(args) => tree::checkpoint(context, &args).await,
         Verb::Prove(args) => tree::prove(context, &args).await,
         Verb::Archive { through } => archive::archive(context, through).await,

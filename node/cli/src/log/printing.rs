@@ -39,7 +39,7 @@ pub(super) async fn json_lines(
 ) -> Result {
     let mut chunks = format_chunks(events, add);
     while let Some((lines, result)) = chunks.next().await {
-        print(&lines.0)?;
+        print(&String::from_utf8_lossy(&lines.0))?;
         result?;
     }
     Ok(())

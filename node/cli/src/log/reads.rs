@@ -1,9 +1,10 @@
 //! The variables that a tool call read, with the values that they had at that time.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use serde_json::{Value as Json, json};
-use snakepit_client::{Client, ClientError, Moment, SessionExport, any_to_json};
+use snakepit_client::{Client, ClientError, HistoryEntry, Moment, SessionExport, any_to_json};
 use snakepit_machine::{CallRead, CallRecord};
 
 use crate::Result;
@@ -24,21 +25,35 @@ pub(super) async fn with_values(
     written: u64,
     journaled: u64,
 ) -> Result<Vec<Json>> {
-    let before = Moment::Position(written.saturating_sub(1).max(1));
-    // The sessions as they were just before the write.
-    let mut exports: BTreeMap<&str, Lookup<SessionExport>> = BTreeMap::new();
+    // Sessions after the events at some positions.
+    let mut exports: BTreeMap<(&str, u64), Lookup<SessionExport>> = BTreeMap::new();
     let mut objects = Vec::with_capacity(call.reads.len());
     for read in &call.reads {
         let session = read.session_id.as_str();
-        let mut value = find_in_history(client, read, journaled).await?;
-        if value.is_err() {
-            // The variable or the session may have been deleted since.
-            if !exports.contains_key(session) {
-                let export = lookup(client.export_session_at(session, before).await)?;
-                exports.insert(session, export.map(|export| export.value));
+        let (mut value, position) = match find_in_history(client, read, journaled).await? {
+            // The history has only the new items.
+            Ok(entry) if entry.kind == "list_change" => {
+                (Err("the list cannot be read".to_owned()), entry.position)
             }
-            let export = exports[session].as_ref().ok();
-            if let Some(old) = export.and_then(|export| find_in_export(export, read)) {
+            // The variable or the session may have been deleted since the write.
+            entry => (
+                entry.map(|entry| entry.value),
+                written.saturating_sub(1).max(1),
+            ),
+        };
+        if value.is_err() {
+            let export = match exports.entry((session, position)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let export = client.export_session_at(session, Moment::Position(position));
+                    unknown.insert(lookup(export.await)?.map(|export| export.value))
+                }
+            };
+            if let Some(old) = export
+                .as_ref()
+                .ok()
+                .and_then(|export| find_in_export(export, read))
+            {
                 value = Ok(old);
             }
         }
@@ -56,8 +71,12 @@ pub(super) async fn with_values(
     Ok(objects)
 }
 
-/// Find the value in the current history of the variable.
-async fn find_in_history(client: &Client, read: &CallRead, journaled: u64) -> Result<Lookup<Json>> {
+/// Find the version in the current history of the variable.
+async fn find_in_history(
+    client: &Client,
+    read: &CallRead,
+    journaled: u64,
+) -> Result<Lookup<HistoryEntry>> {
     let CallRead {
         session_id,
         name,
@@ -69,8 +88,7 @@ async fn find_in_history(client: &Client, read: &CallRead, journaled: u64) -> Re
         let entry = page.value.entries.into_iter().next();
         // If the version is newer than the call, the variable was deleted and registered again.
         let entry = entry.filter(|entry| entry.version == *version && entry.position < journaled);
-        let entry = entry.ok_or_else(|| format!("version {version} of {name} no longer exists"));
-        entry.map(|entry| entry.value)
+        entry.ok_or_else(|| format!("version {version} of {name} no longer exists"))
     }))
 }
 

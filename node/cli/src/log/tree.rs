@@ -66,15 +66,15 @@ pub(super) async fn checkpoint(context: &Context, args: &Checkpoint) -> Result {
     let Some(path) = args.out.as_ref().filter(|path| !files::is_standard(path)) else {
         return match context.is_json() {
             true => context.json(&json),
-            false => print(text.as_bytes()),
+            false => print(&text),
         };
     };
     files::write(path, text.as_bytes())?;
     let sentence = format!(
-        "the checkpoint of {size} events was written to {}; verify it with the public key\n{key}",
+        "the checkpoint of {size} events was written to {}; verify it with the public key",
         path.display()
     );
-    context.done(&sentence, &json)
+    context.done_in_lines([sentence.as_str(), key], &json)
 }
 
 pub(super) async fn prove(context: &Context, args: &Prove) -> Result {
@@ -104,9 +104,9 @@ pub(super) async fn prove(context: &Context, args: &Prove) -> Result {
         (sentence, json, proof)
     };
     let proof: Vec<_> = proof.iter().map(|hash| hex(hash)).collect();
-    let sentence = format!("{sentence}; proof:\n{}", proof.join("\n"));
     json["proof"] = json!(proof);
-    context.done(&sentence, &json)
+    let lines = [format!("{sentence}; proof:")].into_iter().chain(proof);
+    context.done_in_lines(lines, &json)
 }
 
 fn invalid_proof(error: ProofError) -> CliError {
@@ -134,8 +134,11 @@ pub(super) fn keygen(context: &Context, args: &Keygen) -> Result {
     })?;
     let public = key.verifying().to_text();
     let sentence = format!(
-        "the secret key was written to {}; verify its signatures with the public key\n{public}",
+        "the secret key was written to {}; verify its signatures with the public key",
         path.display()
     );
-    context.done(&sentence, &json!({ "file": path, "key": public }))
+    context.done_in_lines(
+        [&sentence, &public],
+        &json!({ "file": path, "key": public }),
+    )
 }

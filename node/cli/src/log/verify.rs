@@ -10,6 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use snakepit_client::{Client, EventQuery, SessionQuery};
 use snakepit_evidence::checkpoint::{Checkpoint, VerifyingKey};
+use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_storage::Replay;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::replay::{Replayed, in_threads};
@@ -166,7 +167,7 @@ fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
 
 fn read_checkpoint(path: &Path, key: &VerifyingKey) -> Result<Checkpoint> {
     let note = std::fs::read_to_string(path).map_err(CliError::file("read", path))?;
-    Checkpoint::open(&note, key).map_err(|error| {
+    Checkpoint::open(without_byte_order_mark(&note), key).map_err(|error| {
         failed!("{}: {error}", path.display())
             .hint("get the checkpoint and the key from a source that you trust")
     })
@@ -178,7 +179,7 @@ fn verifying_key(argument: &str) -> Result<VerifyingKey> {
         true => std::fs::read_to_string(path).map_err(CliError::file("read", path))?,
         false => argument.to_owned(),
     };
-    VerifyingKey::parse(text.trim()).map_err(|error| {
+    VerifyingKey::parse(without_byte_order_mark(&text).trim()).map_err(|error| {
         CliError::usage(format!(
             "{text}: {error}; hint: use the key that `snakepit log checkpoint -o json` prints"
         ))

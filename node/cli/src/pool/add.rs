@@ -53,7 +53,7 @@ pub(crate) struct Args {
     /// command fails if a worker fails [default: 10s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Send secrets in the environment without a question
+    /// Send secrets in the environment without a warning
     #[arg(short, long)]
     yes: bool,
 }
@@ -65,7 +65,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let mut settings = definition(args)?;
     let client = context.client()?;
     folder::remember(&client, &mut settings);
-    secrets::confirm(None, &settings, sends_secrets)?;
+    secrets::warn(None, &settings, sends_secrets);
     let definition = Json::Object(settings).to_string();
     let version = client.put_pool(&name, &definition, 0, true).await?.value;
     let mut pool = None;

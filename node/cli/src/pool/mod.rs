@@ -32,7 +32,7 @@ pub(crate) enum Verb {
         /// Settings and values, as in TOML: size=4, env.A=1, journal=full; KEY= restores the default
         #[arg(required = true, value_parser = assignment, value_name = "KEY=VALUE")]
         settings: Vec<Assignment>,
-        /// Send secrets in `env` without a question
+        /// Send secrets in `env` without a warning
         #[arg(short, long)]
         yes: bool,
     },

@@ -1,11 +1,8 @@
-//! Asks before secrets in the environment of workers are sent. The event log records the settings of pools, and keeps them
-//! for ever.
-
-use std::io::{IsTerminal as _, stdin};
+//! Warns about secrets in the environment of workers. The event log records the settings of pools, and keeps them for ever.
 
 use serde_json::{Map, Value as Json};
 
-use crate::{CliError, Result, failed, note};
+use crate::note;
 
 /// Words in the names of environment variables that contain secrets.
 const SECRETS: [&str; 7] = [
@@ -19,31 +16,15 @@ const SECRETS: [&str; 7] = [
 ];
 const REMEDY: &str = "set secrets in the environment of the nodes: workers inherit it";
 
-/// Ask whether the new secrets in `settings` may be sent. `before` is the previous environment of the pool. Scripts cannot
-/// answer, and earlier releases let them pass, so that they only get a warning.
-pub(super) fn confirm(
-    before: Option<&Json>,
-    settings: &Map<String, Json>,
-    is_confirmed: bool,
-) -> Result {
+/// Warn about the new secrets in `settings`. `before` is the previous environment of the pool. There is no question,
+/// because a script that runs in a terminal would wait for the answer.
+pub(super) fn warn(before: Option<&Json>, settings: &Map<String, Json>, is_confirmed: bool) {
     let names = new_secrets(before, settings.get("env"));
-    if names.is_empty() || is_confirmed {
-        return Ok(());
-    }
-    let warning = format!(
-        "the event log keeps the value of {} for ever, and shows it to everybody who may read the log",
-        names.join(", ")
-    );
-    if !stdin().is_terminal() {
-        note!("warning: {warning}\nhint: {REMEDY}");
-        return Ok(());
-    }
-    note!("{warning}\nhint: {REMEDY}\nsend it anyway? [y/N]");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(CliError::failed)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(failed!("nothing was sent")),
+    if !names.is_empty() && !is_confirmed {
+        note!(
+            "warning: the event log keeps the value of {} for ever, and shows it to everybody who may read the log\nhint: {REMEDY}",
+            names.join(", ")
+        );
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) fn apply(settings: &mut Map<String, Json>, assignments: Vec<Assignmen
 }
 
 /// Change settings of a pool, and return its new version. The change is refused if the pool was changed at the same time.
-/// With `sends_secrets`, there is no question about secrets.
+/// With `sends_secrets`, there is no warning about secrets.
 pub(super) async fn change(
     context: &Context,
     name: &str,
@@ -94,7 +94,7 @@ pub(super) async fn change(
     let mut pool = status::fetch_changeable(&client, name).await?;
     let environment = pool.definition.get("env").cloned();
     apply(&mut pool.definition, settings)?;
-    secrets::confirm(environment.as_ref(), &pool.definition, sends_secrets)?;
+    secrets::warn(environment.as_ref(), &pool.definition, sends_secrets);
     let definition = Json::Object(pool.definition).to_string();
     let request = client.put_pool(name, &definition, pool.version, false);
     Ok(request.await?.value)

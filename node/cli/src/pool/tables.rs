@@ -203,7 +203,7 @@ pub(super) async fn show(context: &Context, name: &str) -> Result {
         .filter(|pool| !pool.problem_log.is_empty())
     {
         let (node, log) = (pool.node_id, pool.problem_log.trim_end());
-        line(&format!(
+        crate::output::lines(&format!(
             "\nlast output of the worker on node {node}:\n{log}"
         ))?;
     }

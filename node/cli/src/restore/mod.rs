@@ -235,10 +235,13 @@ impl Plan {
 pub(crate) fn warn_left_out(backup: &Backup) {
     let notes = backup.left_out();
     if !notes.is_empty() {
+        let name = &backup.manifest().name;
+        note!("warning: this is the backup {name}, and its folder has events that it leaves out:");
+        for text in notes {
+            note!("  {text}");
+        }
         note!(
-            "warning: this is the backup {}, and its folder has events that it leaves out:\n  {}\nhint: `snakepit backup --list` shows all backups; name a manifest to use another one",
-            backup.manifest().name,
-            notes.join("\n  ")
+            "hint: `snakepit backup --list` shows all backups; name a manifest to use another one"
         );
     }
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::{NewSession, Session, SessionQuery, export_from_json, export_to_json};
+use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::SEALED_PREFIX;
 
 use crate::arguments::{duration, millis, pair};
 use crate::bulk::{DELETIONS_MAX, Targets};
 use crate::log::MomentArg;
-use crate::output::{Cell, Column, line};
+use crate::output::{Cell, Column, lines};
 use crate::{Context, Result, bulk, failed, files, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -206,7 +207,7 @@ async fn export(context: &Context, id: &str, out: Option<&Path>) -> Result {
     let export = context.client()?.export_session(id).await?.value;
     let text = export_to_json(&export)?;
     let Some(path) = out.filter(|path| !files::is_standard(path)) else {
-        return line(&text);
+        return lines(&text);
     };
     files::write(path, (text + "\n").as_bytes())?;
     let (variables, programs) = (export.variables.len(), export.programs.len());
@@ -247,7 +248,7 @@ async fn fork(context: &Context, id: &str, at: MomentArg, new: &str) -> Result {
 async fn import(context: &Context, path: &Path, id: &str) -> Result {
     let text = String::from_utf8(files::read(path)?)
         .map_err(|_| failed!("{} is not an export: it is not UTF-8", path.display()))?;
-    let export = export_from_json(&text)?;
+    let export = export_from_json(without_byte_order_mark(&text))?;
     let client = context.client()?;
     let imported = client.import_session(id, export).await?.value;
     let sentence = format!(

@@ -14,7 +14,7 @@ use crate::{CliError, Context, Result, failed, note};
 /// Titles of the columns that are shown without `--wide`.
 const SHOWN: [&str; 4] = ["variable", "change", "from", "to"];
 /// Limits of one commit, which errors name.
-const LIMITS: [&str; 2] = ["batch_variables_max", "change_bytes_max"];
+const LIMITS: [&str; 3] = ["batch_variables_max", "change_bytes_max", "value_bytes_max"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

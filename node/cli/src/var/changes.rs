@@ -61,7 +61,7 @@ const VERSIONS: &[Column<Version>] = &[
         Some(version) => Cell::text(format!("{} to {version}", e.kind)).with_json(e.kind.as_str()),
         None => Cell::text(&e.kind),
     }),
-    ("who", "", |(e, _)| Cell::text(&e.cause.principal)),
+    ("who", "", |(e, _)| who(&e.cause)),
     ("through", "cause", |(e, _)| cause(&e.cause)),
     ("", "rolled_back_to", |(e, _)| Cell::json(e.rolled_back_to)),
     ("", "metadata", |(e, _)| Cell::pairs(&e.metadata)),
@@ -90,11 +90,15 @@ const UPDATES: &[Column<Update>] = &[
         }
     }),
     ("change", "change", |u| Cell::text(&u.kind)),
-    ("who", "", |u| Cell::text(&u.cause.principal)),
+    ("who", "", |u| who(&u.cause)),
     ("through", "cause", |u| cause(&u.cause)),
     ("", "metadata", |u| Cell::pairs(&u.metadata)),
     ("", "index", |u| Cell::json(u.raft_index)),
 ];
+
+fn who(cause: &ChangeCause) -> Cell {
+    Cell::who(&cause.principal, cause.principal_verified)
+}
 
 /// The tool, worker and node through which a change was made.
 fn cause(cause: &ChangeCause) -> Cell {
@@ -138,10 +142,11 @@ pub(super) async fn history(context: &Context, args: &History) -> Result {
             break;
         }
     }
-    let older = entries
-        .iter()
-        .skip(1)
-        .map(|entry| Some(entry.value.clone()));
+    // Of a change of a list, the history has only the new items, so there is nothing to compare.
+    let older = entries.windows(2).map(|pair| {
+        let are_whole = pair.iter().all(|entry| entry.kind != "list_change");
+        are_whole.then(|| pair[1].value.clone())
+    });
     let older: Vec<_> = older.chain([None]).collect();
     let versions: Vec<Version> = entries.into_iter().zip(older).collect();
     context.table(VERSIONS, &versions)?;

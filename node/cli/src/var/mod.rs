@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{Client, Dependency, Variable};
 
 use crate::bulk::Targets;
-use crate::log::blame::blame;
+use crate::log::blame::{self, blame};
 use crate::output::{Cell, Column, line, object, time};
 use crate::{Context, Result, bulk, failed, note};
 
@@ -61,6 +61,8 @@ pub(crate) enum Verb {
         /// Only this version
         #[arg(long, value_name = "N")]
         at_version: Option<u64>,
+        #[command(flatten)]
+        options: blame::Options,
     },
     /// Restore the value of an old version, as a new version
     Rollback(write::Rollback),
@@ -241,9 +243,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Blame {
             variable,
             at_version,
+            options,
         } => {
             let Named { name, session } = variable;
-            blame(context, &session.id, Some(&name), at_version).await
+            blame(context, &session.id, Some(&name), at_version, &options).await
         }
         Verb::Rollback(args) => write::rollback(context, args).await,
         Verb::Depend { pair, kind } => depend(context, &pair, &kind).await,
@@ -300,7 +303,8 @@ async fn access(context: &Context, variable: &Named, rules: Option<&str>) -> Res
                 note!("{name} has no access rules: everybody can use it");
                 Ok(())
             }
-            rules => line(rules),
+            // JSON can have line breaks only between its values.
+            rules => line(&rules.replace(['\r', '\n', '\t'], " ")),
         };
     };
     let client = context.client()?;

@@ -4,7 +4,7 @@ use serde_json::json;
 use snakepit_client::{ANY, Assignment, Client, ClientError, Commit, Registration, type_name_of};
 
 use super::{COLUMNS, LockArg, Named, SessionArg};
-use crate::arguments::{pair, value};
+use crate::arguments::pair;
 use crate::files::ValueArg;
 use crate::output::{object, time};
 use crate::{CliError, Context, Result, failed};
@@ -73,7 +73,7 @@ pub(crate) struct Rollback {
 impl NewValue {
     fn registration(&self) -> Result<Registration> {
         let type_name = self.type_name.as_deref();
-        let value = value(&self.value.read()?, type_name);
+        let value = self.value.read(type_name)?;
         Ok(Registration {
             name: self.name.clone(),
             type_name: type_name.unwrap_or_else(|| type_name_of(&value)).into(),

@@ -2,7 +2,7 @@
 
 mod restart;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
@@ -78,7 +78,9 @@ const COLUMNS: &[Column<Worker>] = &[
         0 => Cell::none().with_json(0),
         ms => Cell::toned(human_ms(ms), Tone::Bad).with_json(ms),
     }),
-    ("offered by", "principal", |w| Cell::text(&w.principal)),
+    ("offered by", "principal", |w| {
+        Cell::who(&w.principal, false)
+    }),
     ("problem", "problem", problem),
     ("", "problem_age_ms", |w| Cell::json(w.problem_age_ms)),
 ];
@@ -90,7 +92,7 @@ const NARROW: [&str; 9] = [
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = context.client()?;
-    let members = Members::fetch(&client).await?;
+    let members = Members::fetch(&client, &BTreeSet::new()).await?;
     let began = Instant::now();
     let mut wait = Some(Duration::ZERO);
     let (action, id) = match verb {
@@ -240,11 +242,13 @@ struct Members {
     workers: BTreeMap<(u64, String), Worker>,
     /// Client addresses of the nodes, by node number.
     nodes: BTreeMap<u64, Endpoint>,
+    /// The nodes that did not answer.
+    silent: BTreeSet<u64>,
 }
 
 impl Members {
-    /// Get the workers of all nodes. Print a message for each node that does not answer.
-    async fn fetch(client: &Client) -> Result<Self> {
+    /// Get the workers of all nodes. Print a message for each node that does not answer, unless it was `reported`.
+    async fn fetch(client: &Client, reported: &BTreeSet<u64>) -> Result<Self> {
         let mut members = Self::default();
         for (member, workers) in client.list_workers_of_members().await? {
             if let Ok(endpoint) = member.client_address.parse() {
@@ -255,7 +259,12 @@ impl Members {
                     let key = (worker.node_id, worker.id.clone());
                     members.workers.insert(key, worker);
                 }),
-                Err(error) => note!("no answer from {}: {error}", member.client_address),
+                Err(error) => {
+                    members.silent.insert(member.node_id);
+                    if !reported.contains(&member.node_id) {
+                        note!("no answer from {}: {error}", member.client_address);
+                    }
+                }
             }
         }
         Ok(members)

@@ -45,9 +45,14 @@ impl Restart<'_> {
             .map(place)
             .collect();
         let deadline = Instant::now() + time.unwrap_or(WAIT);
+        let mut reported = before.silent.clone();
         loop {
-            let members = Members::fetch(client).await?;
-            let current = members.workers.values();
+            let members = Members::fetch(client, &reported).await?;
+            reported.extend(&members.silent);
+            // As far as anybody knows, a node that does not answer still has its old workers.
+            let unknown = before.workers.values();
+            let unknown = unknown.filter(|worker| members.silent.contains(&worker.node_id));
+            let current = members.workers.values().chain(unknown);
             let outcome = self.outcome(
                 current.filter(|worker| places.contains(&place(worker))),
                 self.began.elapsed(),

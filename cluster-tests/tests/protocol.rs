@@ -139,6 +139,7 @@ async fn health_reflection_and_http_are_served() {
         .collect();
     for name in [
         BRIDGE,
+        "grpc.health.v1.Health",
         "snakepit.cluster.v1.Cluster",
         "snakepit.cluster.v1.Audit",
     ] {

@@ -87,6 +87,7 @@ pub(crate) async fn serve_clients(
     tokio::spawn(report_health(health, checks, stop.clone()));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(snakepit_proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let mut routes = Routes::builder();
     routes

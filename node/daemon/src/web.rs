@@ -8,7 +8,6 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::any;
 use snakepit_client::{Client, ClientError, ClientOptions};
 use snakepit_console::Host;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +16,7 @@ use zeroize::Zeroizing;
 use crate::config::{NodeSettings, Settings};
 use crate::gate::{Users, WebGate};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
+pub use crate::mcp::unchecked_parts;
 use crate::services::Node;
 use crate::{mcp, user};
 
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     let client = OwnClient::new(settings.node.clone(), client_address)?;
     let console = console(move || client.get(), Host::Node, gate.clone());
     let endpoint = mcp::Endpoint::new(node, gate);
-    let router = console.route("/mcp", any(mcp::serve).with_state(endpoint));
+    let router = mcp::add_routes(console, endpoint);
     Ok(serve_http(listener, router, stop, REQUESTS_GRACE).await?)
 }
 

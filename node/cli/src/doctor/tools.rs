@@ -1,6 +1,8 @@
 //! Checks what MCP clients get to know about the tools of a cluster.
 
+use serde_json::Value as Json;
 use snakepit_client::Client;
+use snakepit_node::web::unchecked_parts;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 
@@ -29,6 +31,7 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
         }
         count += 1;
         let (_, schema) = spec.input_schema();
+        warn_about(checks, &spec.name, &schema);
         for (name, property) in schema["properties"].as_object().into_iter().flatten() {
             if TYPE_KEYWORDS.iter().all(|key| property.get(key).is_none()) {
                 untyped.push(format!("{}({name})", spec.name));
@@ -55,6 +58,47 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
     }
 }
 
+/// Names what some clients refuse, usually together with all other tools, and what nodes do not check.
+fn warn_about(checks: &mut Checks, tool: &str, schema: &Json) {
+    if tool.contains(['.', '/']) {
+        let found = format!("some MCP clients refuse the name of tool {tool}");
+        checks.warn("schemas", found, "use only letters, digits, _ and -");
+    }
+    if lacks_items(schema) {
+        let found =
+            format!("some MCP clients refuse tool {tool}: an array in its schema has no items");
+        checks.warn(
+            "schemas",
+            found,
+            "add `\"items\": {}` to it, or upgrade the package of its workers",
+        );
+    }
+    let unchecked = unchecked_parts(schema).join(", ");
+    if !unchecked.is_empty() {
+        let found =
+            format!("nodes do not check these parts of the schema of tool {tool}: {unchecked}");
+        checks.warn(
+            "schemas",
+            found,
+            "correct or simplify them, or check them in the tool",
+        );
+    }
+}
+
+fn lacks_items(schema: &Json) -> bool {
+    match schema {
+        Json::Array(schemas) => schemas.iter().any(lacks_items),
+        Json::Object(map) => {
+            let is_schema = |key: &str| !["default", "const", "enum", "examples"].contains(&key);
+            (schema["type"] == "array" && !map.contains_key("items"))
+                || map
+                    .iter()
+                    .any(|(key, inner)| is_schema(key) && lacks_items(inner))
+        }
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,5 +117,25 @@ mod tests {
         assert!(found[0].starts_with("MCP clients do not get tool größe"));
         let expected = "MCP clients get 1 of the tools; these parameters have no type: step(a)";
         assert_eq!(found[1..], [expected]);
+    }
+
+    #[test]
+    fn what_clients_refuse_or_nodes_ignore_is_reported() {
+        let schema = r#"{"type":"object","properties":{"a":{"type":"array"},"b":{"type":"string","pattern":"("}}}"#;
+        let spec = ToolSpec {
+            name: "notes.read".into(),
+            input_schema_json: schema.into(),
+            ..ToolSpec::default()
+        };
+        let mut checks = Checks::new("cluster");
+        check_specs(&mut checks, [spec].into_iter());
+        let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
+        let expected = [
+            "some MCP clients refuse the name of tool notes.read",
+            "some MCP clients refuse tool notes.read: an array in its schema has no items",
+            "nodes do not check these parts of the schema of tool notes.read: pattern (",
+            "MCP clients get 1 of the tools",
+        ];
+        assert_eq!(found, expected);
     }
 }

@@ -1,167 +1,217 @@
 //! Checks the arguments of a call against the schema of its tool, and makes the request for the node.
+//!
+//! The arguments stay one text, which is replaced if something changes. So they are in memory at most three times.
 
-use std::collections::BTreeMap;
-
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use jsonschema::JsonType;
 use prost_types::Any;
-use serde_json::Value as Json;
-use serde_json::value::RawValue;
-use snakepit_machine::json;
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
 use snakepit_proto::tools::{CREATE_SESSION, SESSION_ID};
-use snakepit_proto::values::any_from_json;
+use snakepit_proto::values::TYPE_URL_PREFIX;
 use tonic::Status;
 
+use super::checkers::Checkers;
 use super::markers;
-use super::schema::{Checker, Mismatch};
+use super::mirrors::Mirrors;
+use super::response::Fault;
+use super::schema::{Checker, Tidy, tidy};
+use super::text::{Edits, Text};
+use crate::replica::is_sealed;
 
-/// The text of each argument.
-pub(super) type Arguments = BTreeMap<String, Box<RawValue>>;
+/// Maximum number of arguments of a call. Each needs about 200 bytes, however short it is.
+const ARGUMENTS_MAX: usize = 10_000;
+/// How often habits of models are corrected. One can hide another, such as a null in a map that is sent as text.
+const ROUNDS_MAX: usize = 4;
 
-/// Larger arguments are checked on a separate thread.
-const LARGE_BYTES: usize = 16 << 10;
-/// Maximum number of wrong arguments that an error names.
-const PROBLEMS_MAX: usize = 5;
-
-/// The request that calls a tool. The error names the wrong arguments, so that a model can correct them.
+/// The request that calls a tool. `arguments` is the text of a JSON object. The status names the wrong arguments, so that a
+/// model can correct them.
 pub(super) async fn request(
+    checkers: &Checkers,
     spec: &ToolSpec,
-    arguments: Arguments,
-) -> Result<ExecuteToolRequest, Status> {
-    let bytes = arguments.values().map(|text| text.get().len()).sum();
-    let request = if bytes > LARGE_BYTES {
-        let spec = spec.clone();
-        let request = tokio::task::spawn_blocking(move || convert(&spec, arguments, bytes));
-        request
-            .await
-            .map_err(|error| Status::cancelled(error.to_string()))?
-    } else {
-        convert(spec, arguments, bytes)
-    };
-    request.map_err(|mut problems| {
-        problems.truncate(PROBLEMS_MAX);
-        Status::invalid_argument(format!("the tool did not run: {}", problems.join("; ")))
+    arguments: Bytes,
+    mirrors: Mirrors,
+) -> Result<Result<ExecuteToolRequest, Status>, Fault> {
+    let (session, bytes) = (spec.session_use(), arguments.len());
+    let check = move |checker: &Checker| convert(checker, session, Arguments(arguments), &mirrors);
+    Ok(match checkers.run(spec, bytes, check).await {
+        Ok(Ok(request)) => Ok(ExecuteToolRequest {
+            tool_name: spec.name.clone(),
+            ..request
+        }),
+        Ok(Err(Refusal::Header(name))) => return Err(Fault::header(&name)),
+        Ok(Err(Refusal::Arguments(problems))) => Err(Status::invalid_argument(format!(
+            "the tool did not run: {problems}"
+        ))),
+        Err(status) => Err(status),
     })
 }
 
+#[derive(Debug, PartialEq, Eq)]
+enum Refusal {
+    Arguments(String),
+    /// This header differs from the argument that it repeats.
+    Header(String),
+}
+
+impl From<String> for Refusal {
+    fn from(problems: String) -> Self {
+        Self::Arguments(problems)
+    }
+}
+
+struct Arguments(Bytes);
+
+impl Arguments {
+    fn text(&self) -> Text<'_> {
+        Text::trusted(std::str::from_utf8(&self.0).unwrap_or("{}"))
+    }
+
+    fn update(&mut self, changed: Option<String>) {
+        if let Some(text) = changed {
+            self.0 = text.into();
+        }
+    }
+
+    /// See [`tidy`]. Returns whether a key looks like a marker.
+    fn tidy(&mut self) -> Result<bool, String> {
+        let Tidy {
+            changed,
+            has_markers,
+        } = tidy(self.text())?;
+        self.update(changed);
+        Ok(has_markers)
+    }
+
+    fn remove(&mut self, name: &str) {
+        let mut edits = Edits::new(self.text());
+        let mut members = self.text().members().enumerate();
+        if let Some((index, (key, value))) = members.find(|(_, (key, _))| key.name() == name) {
+            edits.remove(key, value, index == 0);
+        }
+        self.update(edits.finish());
+    }
+}
+
 fn convert(
-    spec: &ToolSpec,
+    checker: &Checker,
+    session: SessionUse,
     mut arguments: Arguments,
-    bytes: usize,
-) -> Result<ExecuteToolRequest, Vec<String>> {
-    let (_, schema) = spec.input_schema();
-    let mut request = ExecuteToolRequest {
-        tool_name: spec.name.clone(),
-        ..ExecuteToolRequest::default()
-    };
+    mirrors: &Mirrors,
+) -> Result<ExecuteToolRequest, Refusal> {
+    if arguments.text().members().nth(ARGUMENTS_MAX).is_some() {
+        let problem =
+            format!("the call has more than {ARGUMENTS_MAX} arguments; hint: put them into a map");
+        return Err(problem.into());
+    }
+    let mut has_markers = arguments.tidy()?;
     let mut problems = Vec::new();
-    if spec.uses_session() {
-        let id = arguments.get(SESSION_ID).map(|text| json::read(text.get()));
-        match id {
-            Some(Ok(Json::String(id))) => request.session_id = id,
-            None | Some(Ok(Json::Null)) => {}
-            Some(_) => problems.push(format!("{SESSION_ID} must be a string")),
-        }
+    let session_id = take_session(checker, session, &mut arguments).unwrap_or_else(|| {
+        problems.push(format!("{SESSION_ID} must be a string"));
+        String::new()
+    });
+    let mut rounds = 0..ROUNDS_MAX;
+    while !checker.accepts(arguments.text()) {
+        let Some(meant) = rounds
+            .next()
+            .and_then(|_| checker.forgive(arguments.text()))
+        else {
+            problems.extend(checker.problems(arguments.text()));
+            break;
+        };
+        arguments.update(Some(meant));
+        has_markers = arguments.tidy()?;
     }
-    // Models also pass the session to tools that do not need it.
-    if schema["properties"].get(SESSION_ID).is_none() {
-        arguments.remove(SESSION_ID);
-    }
-    let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
-    let required: Vec<_> = required.iter().filter_map(Json::as_str).collect();
-    let missing = required
-        .iter()
-        .filter(|name| !arguments.contains_key(**name));
-    problems.extend(missing.map(|name| format!("{name} is missing")));
-    let mut checker = Checker::new(&schema, bytes);
-    for (name, text) in arguments {
-        let is_required = required.contains(&name.as_str());
-        match argument(&mut checker, &name, &text, is_required) {
-            Ok(Some((value, payload))) => {
-                if !payload.is_empty() {
-                    request.binary_parameters.insert(name.clone(), payload);
-                }
-                request.parameters.insert(name, value);
-            }
-            Ok(None) => {}
-            Err(problem) if problems.len() < PROBLEMS_MAX => problems.push(problem),
-            Err(_) => break,
-        }
-    }
-    if request.session_id.is_empty()
-        && spec.session_use() == SessionUse::Required
-        && problems.is_empty()
-    {
+    if session_id.is_empty() && session == SessionUse::Required && problems.is_empty() {
         problems.push(format!(
             "{SESSION_ID} is missing; hint: {CREATE_SESSION} returns one"
         ));
     }
-    if problems.is_empty() {
-        Ok(request)
-    } else {
-        Err(problems)
+    if !problems.is_empty() {
+        return Err(problems.join("; ").into());
     }
-}
-
-/// Check one argument, and convert it. Returns `None` if the tool shall use its default.
-fn argument(
-    checker: &mut Checker<'_>,
-    name: &str,
-    text: &RawValue,
-    is_required: bool,
-) -> Result<Option<(Any, Bytes)>, String> {
-    let value = json::read(text.get()).map_err(|error| format!("{name:.100}: {error}"))?;
-    let is_null = value.is_null();
-    let quoted = value.as_str().map(str::to_owned);
-    let mut result = convert_value(checker, name, text.get(), value);
-    match (&result, quoted) {
-        // Some models must name all parameters, and send null for those that they do not want to set.
-        (Err(_), _) if is_null && !is_required => return Ok(None),
-        // Others send numbers, lists and maps as text.
-        (Err(mismatch), Some(text)) if mismatch.is_other_type => {
-            if let Some(value) = json::read(&text).ok().filter(|value| !value.is_string()) {
-                result = convert_value(checker, name, &text, value);
-            }
+    let mirrored = mirrors.check(&checker.mirrored, arguments.text());
+    mirrored.map_err(Refusal::Header)?;
+    arguments.update(checker.mark(arguments.text(), has_markers)?);
+    let mut request = ExecuteToolRequest {
+        session_id,
+        ..ExecuteToolRequest::default()
+    };
+    for (key, value) in arguments.text().members() {
+        let (name, (any, payload)) = (key.name().into_owned(), parameter(value));
+        if !payload.is_empty() {
+            request.binary_parameters.insert(name.clone(), payload);
         }
-        _ => {}
+        request.parameters.insert(name, any);
     }
-    result.map(Some).map_err(|mismatch| mismatch.to_string())
+    Ok(request)
 }
 
-/// A value keeps its text if possible, so that maps keep their order.
-fn convert_value(
-    checker: &mut Checker<'_>,
-    name: &str,
-    text: &str,
-    mut value: Json,
-) -> Result<(Any, Bytes), Mismatch> {
-    let is_escaped = markers::escape(&mut value);
-    if let Some(changed) = checker.argument(name, &value)? {
-        return Ok(any_from_json(&changed, None));
+/// The session of the call; empty if it has none. Returns `None` if its id is no text.
+fn take_session(
+    checker: &Checker,
+    session: SessionUse,
+    arguments: &mut Arguments,
+) -> Option<String> {
+    let Some(given) = arguments.text().get(SESSION_ID) else {
+        return Some(String::new());
+    };
+    let is_parameter = checker.has_parameter(SESSION_ID);
+    let id = match given.string() {
+        Some(id) if session != SessionUse::None => Some(id.into_owned()),
+        // Models also pass the session to tools that do not need it. Without it, the log would not seal the call.
+        Some(id) if is_sealed(&id) && !is_parameter => Some(id.into_owned()),
+        _ => (session == SessionUse::None || given.is_null()).then(String::new),
+    };
+    if !is_parameter {
+        arguments.remove(SESSION_ID);
     }
-    let (mut any, payload) = any_from_json(&value, None);
-    if !is_escaped {
-        any.value = text.trim().into();
+    id
+}
+
+/// A value keeps its text, so that maps keep their order. Bytes are a payload.
+fn parameter(value: Text<'_>) -> (Any, Bytes) {
+    let any = |name: &str, text: &str| Any {
+        type_url: format!("{TYPE_URL_PREFIX}{name}"),
+        value: text.into(),
+    };
+    let digits = value.get(markers::BYTES).and_then(Text::string);
+    if let Some(bytes) = digits.and_then(|digits| BASE64.decode(&*digits).ok()) {
+        return (any("bytes", ""), bytes.into());
     }
-    Ok((any, payload))
+    let name = match value.kind() {
+        JsonType::Number if value.as_str().contains(['.', 'e', 'E']) => "float",
+        JsonType::Number => "integer",
+        JsonType::Array => "list",
+        JsonType::Object => "map",
+        other => other.as_str(),
+    };
+    (any(name, value.as_str()), Bytes::new())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::mcp::schema::budget::Budget;
 
     const SCHEMA: &str = r#"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
         "n":{"type":"integer","minimum":1},"s":{"type":"string","maxLength":3},"map":{"type":"object"},
-        "data":{"type":"string","contentEncoding":"base64"}}}"#;
+        "data":{"type":"string","contentEncoding":"base64"},
+        "counts":{"type":"object","additionalProperties":{"type":"integer"}},
+        "list":{"anyOf":[{"type":"null"},{"type":"array","items":{"anyOf":[
+            {"type":"object","properties":{"a":{"type":"integer"},"b":{"type":"boolean"}},"required":["a"]},
+            {"type":"object","properties":{"a":{"type":"string"},"c":{"type":"number"}},"required":["c"]}]}}]}}}"#;
 
-    fn call(arguments: &str) -> Result<String, String> {
-        let spec = ToolSpec {
-            input_schema_json: SCHEMA.into(),
-            session: SessionUse::Required.into(),
-            ..ToolSpec::default()
-        };
-        let arguments = serde_json::from_str(&format!("{{{arguments}}}")).unwrap();
-        let request = convert(&spec, arguments, 0).map_err(|problems| problems.join("; "))?;
+    fn call_with(session: SessionUse, arguments: &str) -> Result<String, Refusal> {
+        let checker = Checker::new(&serde_json::from_str(SCHEMA).unwrap()).unwrap();
+        let arguments = Arguments(format!("{{{arguments}}}").into());
+        let (waiting, bytes) = (Arc::new(()), arguments.0.len());
+        let caller = Arc::downgrade(&waiting);
+        let check = || convert(&checker, session, arguments, &Mirrors::default());
+        let request = Budget::Full { bytes, caller }.run(0, check).unwrap()?;
         let values = request.parameters.iter();
         let values =
             values.map(|(name, any)| format!(" {name}={}", String::from_utf8_lossy(&any.value)));
@@ -172,15 +222,26 @@ mod tests {
         Ok(request.session_id.clone() + &values.chain(payloads).collect::<String>())
     }
 
+    fn call(arguments: &str) -> Result<String, Refusal> {
+        call_with(SessionUse::Required, arguments)
+    }
+
     #[test]
     fn arguments_arrive_as_models_mean_them() {
-        for (arguments, expected) in [
+        #[rustfmt::skip]
+        let cases = [
             (r#""map":{"b":1.10,"a":2}"#, r#"x map={"b":1.10,"a":2} n=1"#),
             (r#""map":"{\"b\":1}""#, r#"x map={"b":1} n=1"#),
             (r#""s":"1.1""#, r#"x n=1 s="1.1""#),
             (r#""s":null"#, "x n=1"),
             (r#""data":"aGk=""#, r#"x data= n=1b"hi""#),
-        ] {
+            (r#""list":[{"b":null,"a":"2"},{"a":1,"b":"true"}]"#, r#"x list=[{"a":2},{"a":1,"b":true}] n=1"#),
+            (r#""list":[{"a":"x","c":"0.5"}]"#, r#"x list=[{"a":"x","c":0.5}] n=1"#),
+            (r#""list":"[{\"a\":\"2\" , \"b\":null}]""#, r#"x list=[{"a":2 }] n=1"#),
+            (r#""map":{"a":1,"b":2,"\u0061":3},"s":"long","s":"a""#, r#"x map={"b":2,"\u0061":3} n=1 s="a""#),
+            (r#""map":"{\"__snakepit_bytes__\":\"\"}""#, r#"x map={"__snakepit_=bytes__":""} n=1"#),
+        ];
+        for (arguments, expected) in cases {
             let arguments = format!(r#""session_id":"x","n":"1",{arguments}"#);
             assert_eq!(call(&arguments).as_deref(), Ok(expected));
         }
@@ -188,25 +249,35 @@ mod tests {
 
     #[test]
     fn an_error_names_all_wrong_arguments() {
-        for (arguments, expected) in [
-            (
-                r#""n":1"#,
-                "session_id is missing; hint: create_session returns one",
-            ),
-            (
-                r#""session_id":1,"n":"0""#,
-                "session_id must be a string; n must be at least 1",
-            ),
-            (
-                r#""s":"1234""#,
-                "n is missing; s must have at most 3 characters",
-            ),
-            (
-                r#""n":null,"x":1"#,
-                "n must have the type integer; x is unknown; known names are data, map, n, s",
-            ),
+        let deep = format!(r#""map":{}{}"#, "[".repeat(128), "]".repeat(128));
+        #[rustfmt::skip]
+        let cases = [
+            (r#""n":1"#, "session_id is missing; hint: create_session returns one"),
+            (r#""session_id":1,"n":"0""#, "session_id must be a string; n must be at least 1"),
+            (r#""s":"1234""#, "n is missing; s must have at most 3 characters"),
+            (r#""n":null,"x":1"#, "n must have the type integer; x is unknown; known names are counts, data, list, map, n, s"),
+            (r#""n":1,"counts":{"a":null}"#, "counts.a must have the type integer"),
+            (r#""n":1,"list":[{"a":"1.5"}]"#, "list[0].a must have the type integer"),
+            (r#""s":"\ud83d""#, "s has half of a surrogate pair"),
+            (&deep, "map has more than 127 levels"),
+        ];
+        for (arguments, expected) in cases {
+            assert_eq!(call(arguments), Err(expected.to_owned().into()));
+        }
+    }
+
+    #[test]
+    fn a_tool_without_a_session_keeps_only_a_sealed_one() {
+        for (id, expected) in [
+            ("\"sealed:a\"", "sealed:a n=1"),
+            ("\"a\"", " n=1"),
+            ("1", " n=1"),
         ] {
-            assert_eq!(call(arguments), Err(expected.to_owned()));
+            let arguments = format!(r#""n":1,"session_id":{id}"#);
+            assert_eq!(
+                call_with(SessionUse::None, &arguments).as_deref(),
+                Ok(expected)
+            );
         }
     }
 }

@@ -1,25 +1,27 @@
 //! `tools/call`: runs a tool, and reports its progress and its result.
 
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
-use serde_json::value::RawValue;
-use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
+use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::arguments::{self, Arguments};
 use super::caller::{Caller, bridge_method};
 use super::cancellation::RunningCall;
 use super::content::{Chunks, Content};
 use super::message::Params;
-use super::response::{Fault, Reply, Update};
-use super::{sessions, tools};
+use super::mirrors::Mirrors;
+use super::response::{Fault, JSON_WAIT_MAX, Reply, Running, SILENCE_MAX, Update};
+use super::{Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
 use crate::replica::{MISSING_SESSION, VerifiedUser};
 use crate::services::bridge::{execute_streaming_tool, execute_tool};
@@ -34,97 +36,150 @@ const UPDATES_MAX: usize = 16;
 struct Call {
     caller: Caller,
     user: Option<Arc<VerifiedUser>>,
-    spec: ToolSpec,
     /// `None` if the client wants no progress.
-    progress_token: Option<Box<RawValue>>,
+    progress_token: Option<String>,
     updates: mpsc::Sender<Update>,
 }
 
-/// Check that a call is allowed. It runs while the returned stream is read.
+/// The request for a tool, and whether its result is a stream. The status is for the model.
+type Prepared = Result<(ExecuteToolRequest, bool), Status>;
+
+/// Check that a call is allowed, and check its arguments.
 pub(super) async fn start(
+    endpoint: &Endpoint,
     caller: Caller,
-    params: Params,
+    (params, mirrors): (Params, Mirrors),
     reply: Reply,
     running: RunningCall,
-    can_stream: bool,
-) -> Result<BoxStream<'static, Update>, Fault> {
+) -> Result<Running, Fault> {
     let name = params.name.unwrap_or_default();
     let method = match name.as_str() {
         CREATE_SESSION => sessions::CREATE,
         END_SESSION => sessions::END,
         _ => EXECUTE,
     };
-    let Admission { user, end } = caller.admit(method).await?;
-    let spec = tools::find(&caller.node, &name).ok_or_else(|| {
-        let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
-        Fault::params(StatusCode::OK, reason)
-    })?;
+    let Admission { user, mut end } = caller.admit(method).await?;
+    let prepared = tokio::select! {
+        prepared = prepare(endpoint, &name, params.arguments, mirrors) => prepared?,
+        status = &mut end => return Err(status.into()),
+    };
     let (updates, received) = mpsc::channel(UPDATES_MAX);
+    let has_progress = params.meta.progress_token.is_some();
     let call = Call {
         caller,
         user,
-        spec,
-        progress_token: params.meta.progress_token.filter(|_| can_stream),
+        progress_token: params.meta.progress_token,
         updates,
     };
     let run = Box::pin(async move {
         // The whole guard must live as long as the call.
         let running = running;
         let result = tokio::select! {
-            result = call.run(params.arguments) => result,
-            status = end => Err(status),
+            biased;
             // The client expects no response.
             () = running.cancelled.cancelled() => return,
+            status = end => Err(status),
+            result = call.run(prepared) => result,
         };
         let content = result.unwrap_or_else(|status| Content::of_status(&status));
-        let _ = call
-            .updates
-            .send(Update::Result(reply.message(&content)))
-            .await;
+        let _ = call.updates.send(Update::Result(content)).await;
     });
     let run = stream::once(run).filter_map(|()| ready(None));
-    Ok(stream::select(run, ReceiverStream::new(received))
-        .fuse()
-        .boxed())
+    let updates = stream::select(run, ReceiverStream::new(received));
+    Ok(Running {
+        reply,
+        updates: updates.fuse().boxed(),
+        has_progress,
+    })
+}
+
+async fn prepare(
+    endpoint: &Endpoint,
+    name: &str,
+    arguments: Bytes,
+    mirrors: Mirrors,
+) -> Result<Prepared, Fault> {
+    let spec = match tools::find(&endpoint.node, name).await {
+        Ok(Some(spec)) => spec,
+        Ok(None) => {
+            let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
+            return Err(Fault::params(StatusCode::OK, reason));
+        }
+        Err(status) => return Ok(Err(status)),
+    };
+    let request = arguments::request(&endpoint.checkers, &spec, arguments, mirrors).await?;
+    Ok(request.map(|request| (request, spec.only_streams())))
 }
 
 impl Call {
-    async fn run(&self, arguments: Arguments) -> Result<Content, Status> {
-        let request = arguments::request(&self.spec, arguments).await?;
+    async fn run(&self, prepared: Prepared) -> Result<Content, Status> {
+        let (request, is_stream) = prepared?;
         let (caller, user) = (&self.caller, self.user.as_ref());
-        let result = match self.spec.name.as_str() {
+        let result = match request.tool_name.as_str() {
             CREATE_SESSION => return sessions::create(caller, user, &request).await,
             END_SESSION => return sessions::end(caller, user, &request).await,
-            _ if self.spec.only_streams() => self.stream(request).await,
-            _ => {
-                let response =
-                    caller.request(user, (EXECUTE, false), request, execute_tool::handle);
-                response.await.map(Content::of_response)
-            }
+            _ if is_stream => self.stream(request).await,
+            _ => self.execute(request).await,
         };
         result.map_err(with_session_hint)
     }
 
+    /// Some clients wait only as long as progress comes. So it counts the seconds.
+    async fn execute(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
+        let (user, began_at) = (self.user.as_ref(), Instant::now());
+        let mut response = pin!(
+            self.caller
+                .call(user, EXECUTE, request, execute_tool::handle)
+        );
+        loop {
+            if let Ok(response) = timeout(JSON_WAIT_MAX, &mut response).await {
+                return response.map(Content::of_response);
+            }
+            let seconds = began_at.elapsed().as_secs();
+            self.beat(seconds as f64, &format!("running for {seconds} s"));
+        }
+    }
+
     async fn stream(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
         let (user, handle) = (self.user.as_ref(), execute_streaming_tool::handle);
-        let mut stream = self
-            .caller
-            .request(user, (STREAM, false), request, handle)
-            .await?;
-        let mut chunks = Chunks::default();
-        while let Some(chunk) = stream.next().await {
-            let Some(text) = chunks.push(&chunk?) else {
-                continue;
-            };
-            if let Some(token) = &self.progress_token {
-                let (progress, text) = (chunks.count(), json!(text));
-                let message = format!(
-                    r#"{{"jsonrpc":"2.0","method":"notifications/progress","params":{{"progressToken":{token},"progress":{progress},"message":{text}}}}}"#
-                );
-                let _ = self.updates.send(Update::Progress(message)).await;
+        let mut stream = self.caller.call(user, STREAM, request, handle).await?;
+        let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
+        loop {
+            match timeout(SILENCE_MAX, stream.next()).await {
+                Ok(None) => return Ok(chunks.into_content()),
+                Ok(Some(Err(status))) => return Ok(chunks.into_failure(&with_session_hint(status))),
+                Ok(Some(Ok(chunk))) => {
+                    let text = chunks.push(&chunk);
+                    if let Some(update) =
+                        text.and_then(|text| self.progress(chunks.count() as f64, &text))
+                    {
+                        let _ = self.updates.send(update).await;
+                    }
+                }
+                Err(_) => {
+                    // Progress must grow, and stay below the number of the next chunk.
+                    pauses += 1.0;
+                    self.beat(
+                        chunks.count() as f64 + pauses / (pauses + 1.0),
+                        "still running",
+                    );
+                }
             }
         }
-        Ok(chunks.into_content())
+    }
+
+    /// Show that the call is alive. A client that does not read must not hold it up.
+    fn beat(&self, progress: f64, text: &str) {
+        if let Some(update) = self.progress(progress, text) {
+            let _ = self.updates.try_send(update);
+        }
+    }
+
+    fn progress(&self, progress: f64, text: &str) -> Option<Update> {
+        let (token, text) = (self.progress_token.as_ref()?, json!(text));
+        Some(Update::Progress(format!(
+            r#"{{"jsonrpc":"2.0","method":"notifications/progress","params":{{"progressToken":{token},"progress":{progress},"message":{text}}}}}"#
+        )))
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::http::HeaderValue;
-use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 
 /// The id that `initialize` has given to a client, and the id of its request.
@@ -24,9 +23,9 @@ pub(super) struct RunningCall {
 
 impl RunningCalls {
     /// A client without a session header can cancel only by closing its connection.
-    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &RawValue) -> RunningCall {
+    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &str) -> RunningCall {
         let cancelled = CancellationToken::new();
-        let key = session.map(|session| (session.clone(), id.get().to_owned()));
+        let key = session.map(|session| (session.clone(), id.to_owned()));
         if let Some(key) = &key {
             self.calls().insert(key.clone(), cancelled.clone());
         }
@@ -39,8 +38,8 @@ impl RunningCalls {
     }
 
     /// Cancel a call. It may have ended, or run on another node.
-    pub(super) fn cancel(&self, session: &HeaderValue, id: &RawValue) {
-        if let Some(call) = self.calls().get(&(session.clone(), id.get().to_owned())) {
+    pub(super) fn cancel(&self, session: &HeaderValue, id: &str) {
+        if let Some(call) = self.calls().get(&(session.clone(), id.to_owned())) {
             call.cancel();
         }
     }

@@ -3,14 +3,21 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use serde_json::{Value as Json, json};
-use snakepit_machine::json;
+use jsonschema::JsonType;
+use serde_json::json;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
-use snakepit_proto::values::{any_to_json, bytes_to_json, parse_json};
+use snakepit_proto::values::{any_to_json, bytes_to_json};
 use tonic::Status;
 
-use super::markers;
+use super::blocks::{self, Plain, SdkResult, block_of, blocks_of, text_block};
+use super::text::Text;
 
+/// Maximum number of items of a list that become blocks of their own.
+const PARTS_MAX: usize = 1_000;
+/// The client of the MCP SDK for Python refuses larger events.
+const EVENT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a message apart from its content.
+const FRAME_BYTES: usize = 2 << 10;
 /// Maximum size of the chunks in a result. Models cannot read more.
 const CHUNKS_BYTES_MAX: usize = 4 << 20;
 /// Maximum length of a message about progress, in characters.
@@ -19,73 +26,126 @@ const PROGRESS_CHARS_MAX: usize = 1_000;
 /// The result of a call. It is displayed as JSON.
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    blocks: Vec<Json>,
+    /// The JSON of each block.
+    blocks: Vec<String>,
     /// The text of a JSON object.
     structured: Option<String>,
+    /// Whether `structured` only repeats a text of the first block.
+    is_text: bool,
     is_error: bool,
 }
 
 /// A value of a tool.
 enum Value {
-    /// JSON without markers. Maps keep their order, unless they had markers.
-    Plain(String),
-    Blocks(Vec<Json>),
+    /// JSON without markers, and the blocks that were in it.
+    Plain(String, Vec<String>),
+    /// A value that consists of blocks.
+    Whole(Content),
 }
 
 impl Value {
-    /// `text` must be JSON.
-    fn of(text: String) -> Self {
-        if !text.contains(markers::PREFIX) {
-            return Self::Plain(text);
+    fn of(value: Text<'_>) -> Self {
+        if !blocks::may_be_special(value.as_str()) {
+            return Self::Plain(value.as_str().to_owned(), Vec::new());
         }
-        let mut value = json::read(&text).unwrap_or_default();
-        if let Some(Json::Array(blocks)) = value.get_mut(markers::BLOCKS) {
-            return Self::Blocks(std::mem::take(blocks));
+        Self::of_special(value).unwrap_or_else(|problem| {
+            Self::Whole(Content::error(&format!(
+                "the tool has run, but its result is not valid: {problem}; hint: make blocks with Content.image, Content.audio, Content.file or Content.resource"
+            )))
+        })
+    }
+
+    fn of_special(value: Text<'_>) -> Result<Self, String> {
+        let mut content = Content::default();
+        if let Some(result) = SdkResult::of(value) {
+            content.blocks = result
+                .blocks
+                .items()
+                .map(blocks::block)
+                .collect::<Result<_, _>>()?;
+            content.structured = result.structured.map(blocks::without_markers);
+            content.is_error = result.is_error;
+        } else if let Some(blocks) = blocks_of(value) {
+            content.blocks = blocks?;
+        } else if value.items().nth(PARTS_MAX).is_none()
+            && value.items().any(|item| blocks_of(item).is_some())
+        {
+            // As in `return "A plot", Content.image(png)`.
+            for item in value.items() {
+                match blocks_of(item) {
+                    Some(blocks) => content.blocks.extend(blocks?),
+                    None => {
+                        let (text, attached) = plain(item)?;
+                        content.blocks.push(block_of(Text::trusted(&text)));
+                        content.blocks.extend(attached);
+                    }
+                }
+            }
+        } else {
+            return plain(value).map(|(text, attached)| Self::Plain(text, attached));
         }
-        markers::remove(&mut value);
-        Self::Plain(value.to_string())
+        Ok(Self::Whole(content))
+    }
+
+    /// Its first characters, for a message about progress.
+    fn summary(&self) -> String {
+        let text = match self {
+            Self::Plain(text, _) => Text::trusted(text).string().unwrap_or(text.into()),
+            Self::Whole(content) => {
+                let texts = content
+                    .blocks
+                    .iter()
+                    .filter_map(|block| Text::trusted(block).get("text"));
+                texts.map(Text::name).collect::<String>().into()
+            }
+        };
+        format!("{text:.PROGRESS_CHARS_MAX$}")
     }
 }
 
-/// The text of a string without its quotes, and the JSON of any other value.
-fn readable(json: &str) -> String {
-    serde_json::from_str(json).unwrap_or_else(|_| json.to_owned())
-}
-
-fn text_block(text: &str) -> Json {
-    json!({"type": "text", "text": text})
-}
-
-/// The bytes as text if they are JSON.
-fn json_text(bytes: &[u8]) -> Option<String> {
-    parse_json(bytes)?;
-    Some(std::str::from_utf8(bytes).ok()?.trim().to_owned())
+fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
+    let mut attached = Vec::new();
+    let text = Plain::of(value, Some(&mut attached))?;
+    Ok((text.unwrap_or_else(|| value.as_str().to_owned()), attached))
 }
 
 impl Content {
     /// The result with a value. `text` must be JSON.
-    pub(super) fn of_json(text: String) -> Self {
-        match Value::of(text) {
-            Value::Blocks(blocks) => Self {
-                blocks,
-                ..Self::default()
-            },
-            Value::Plain(text) => Self {
-                blocks: vec![text_block(&readable(&text))],
-                structured: Some(match text.starts_with('{') {
-                    true => text,
-                    false => format!(r#"{{"result":{text}}}"#),
-                }),
-                is_error: false,
-            },
+    pub(super) fn of_json(text: &str) -> Self {
+        match Value::of(Text::trusted(text)) {
+            Value::Whole(content) => content,
+            Value::Plain(text, attached) => Self::of_plain(text, attached),
+        }
+    }
+
+    fn of_plain(text: String, mut blocks: Vec<String>) -> Self {
+        let kind = Text::trusted(&text).kind();
+        blocks.insert(0, block_of(Text::trusted(&text)));
+        Self {
+            blocks,
+            structured: Some(match kind {
+                JsonType::Object => text,
+                _ => format!(r#"{{"result":{text}}}"#),
+            }),
+            is_text: kind == JsonType::String,
+            is_error: false,
         }
     }
 
     fn error(text: &str) -> Self {
         Self {
             blocks: vec![text_block(text)],
-            structured: None,
             is_error: true,
+            ..Self::default()
+        }
+    }
+
+    /// Leave out the copy of a text, if only this makes the result too large for an event.
+    pub(super) fn fit_into_event(&mut self) {
+        let bytes = FRAME_BYTES + self.blocks.iter().map(String::len).sum::<usize>();
+        let copy_bytes = self.structured.as_ref().map_or(0, String::len);
+        if self.is_text && bytes <= EVENT_BYTES_MAX && bytes + copy_bytes > EVENT_BYTES_MAX {
+            self.structured = None;
         }
     }
 
@@ -106,11 +166,11 @@ impl Content {
         let (result, payload) = (response.result.as_ref(), &response.binary_result);
         let is_ours = |type_url: &str| !type_url.contains("google.protobuf") && payload.is_empty();
         let own_text = result.filter(|any| is_ours(&any.type_url));
-        if let Some(text) = own_text.and_then(|any| json_text(&any.value)) {
-            return Self::of_json(text);
+        if let Some(text) = own_text.and_then(|any| Text::parse(&any.value).ok()) {
+            return Self::of_json(text.as_str());
         }
         match any_to_json(result, payload) {
-            Ok(value) => Self::of_json(value.to_string()),
+            Ok(value) => Self::of_json(&value.to_string()),
             Err(error) => Self::error(&format!(
                 "the tool has run, but its result cannot be read: {error}"
             )),
@@ -153,18 +213,17 @@ impl Chunks {
             .metadata
             .get("content_type")
             .is_some_and(|name| name == "application/octet-stream");
-        let as_text = || Some(json!(std::str::from_utf8(data).ok()?).to_string());
-        let text = json_text(data).or_else(as_text).filter(|_| !is_bytes);
-        let text = text.unwrap_or_else(|| bytes_to_json(data).to_string());
-        let bytes = text.len();
-        let value = Value::of(text);
-        let message = match &value {
-            Value::Plain(text) => readable(text),
-            Value::Blocks(blocks) => blocks
-                .iter()
-                .filter_map(|block| block["text"].as_str())
-                .collect(),
+        let (bytes, value) = match (Text::parse(data), std::str::from_utf8(data)) {
+            (Ok(text), _) if !is_bytes => (text.as_str().len(), Value::of(text)),
+            (_, text) => {
+                let text = text.ok().filter(|_| !is_bytes);
+                let text = text
+                    .map_or_else(|| bytes_to_json(data), |text| json!(text))
+                    .to_string();
+                (text.len(), Value::of(Text::trusted(&text)))
+            }
         };
+        let message = value.summary();
         self.count += 1;
         self.bytes += bytes;
         while self.bytes > CHUNKS_BYTES_MAX
@@ -173,7 +232,7 @@ impl Chunks {
             self.bytes -= bytes;
         }
         self.kept.push_back((value, bytes));
-        Some(format!("{message:.PROGRESS_CHARS_MAX$}"))
+        Some(message)
     }
 
     /// Number of chunks so far.
@@ -181,20 +240,39 @@ impl Chunks {
         self.count
     }
 
+    /// The result of a stream that has failed. Its chunks say what it has done before.
+    pub(super) fn into_failure(self, status: &Status) -> Content {
+        let mut content = Content::of_status(status);
+        if self.count > 0 {
+            content
+                .blocks
+                .push(text_block("Before this error, the tool has sent:"));
+            content.blocks.extend(self.into_content().blocks);
+        }
+        content
+    }
+
     pub(super) fn into_content(self) -> Content {
         let left_out = self.count - self.kept.len();
-        let (mut values, mut blocks) = (Vec::new(), Vec::new());
+        let (mut values, mut blocks, mut is_error) = (Vec::new(), Vec::new(), false);
         for (value, _) in self.kept {
             match value {
-                Value::Plain(text) => values.push(text),
-                Value::Blocks(more) => blocks.extend(more),
+                Value::Plain(text, attached) => {
+                    values.push(text);
+                    blocks.extend(attached);
+                }
+                Value::Whole(content) => {
+                    blocks.extend(content.blocks);
+                    is_error |= content.is_error;
+                }
             }
         }
         let mut content = match values.is_empty() && !blocks.is_empty() {
             true => Content::default(),
-            false => Content::of_json(format!("[{}]", values.join(","))),
+            false => Content::of_plain(format!("[{}]", values.join(",")), Vec::new()),
         };
         content.blocks.extend(blocks);
+        content.is_error = is_error;
         if left_out > 0 {
             let note = format!(
                 "The first {left_out} chunks are left out, because the result is too large."
@@ -222,13 +300,30 @@ mod tests {
             let expected = format!(
                 r#"{{"content":[{block}],"structuredContent":{structured},"isError":false}}"#
             );
-            assert_eq!(Content::of_json(value.into()).to_string(), expected);
+            assert_eq!(Content::of_json(value).to_string(), expected);
         }
-        let blocks = Content::of_json(r#"{"__snakepit_content__":[{"type":"image"}]}"#.into());
+        let image = r#"{"type":"image","data":"aGk=","mimeType":"image/png"}"#;
+        let blocks = Content::of_json(&format!(r#"{{"__snakepit_content__":[{image}]}}"#));
         assert_eq!(
             blocks.to_string(),
-            r#"{"content":[{"type":"image"}],"isError":false}"#
+            format!(r#"{{"content":[{image}],"isError":false}}"#)
         );
+    }
+
+    #[test]
+    fn only_the_copy_of_a_text_makes_room_in_an_event() {
+        let text = |length| json!("x".repeat(length)).to_string();
+        let list = format!("[{}]", text(600_000));
+        for (value, keeps) in [
+            (text(500_000), true),
+            (text(600_000), false),
+            (text(2 << 20), true),
+            (list, true),
+        ] {
+            let mut content = Content::of_json(&value);
+            content.fit_into_event();
+            assert_eq!(content.structured.is_some(), keeps, "{}", value.len());
+        }
     }
 
     #[test]
@@ -248,10 +343,6 @@ mod tests {
         );
         let content = chunks.into_content();
         assert_eq!(content.structured.unwrap(), r#"{"result":[2,"not JSON"]}"#);
-        assert!(
-            content.blocks[0]
-                .to_string()
-                .contains("The first 2 chunks are left out")
-        );
+        assert!(content.blocks[0].contains("The first 2 chunks are left out"));
     }
 }

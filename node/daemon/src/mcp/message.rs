@@ -2,25 +2,34 @@
 //!
 //! In the modern revision, each request names its version. In the legacy ones, `initialize` does this once.
 
-use std::collections::BTreeMap;
-
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use bytes::Bytes;
+use jsonschema::JsonType;
 use serde_json::{Value as Json, json};
 
 use super::response::Fault;
+use super::text::Text;
+use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 const MODERN_VERSION: &str = "2026-07-28";
 /// The newest one comes first.
-pub(super) const LEGACY_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
+pub(super) const LEGACY_VERSIONS: [&str; 4] =
+    ["2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05"];
+/// The revisions in which a body can be a list of messages.
+const BATCH_VERSIONS: [&str; 2] = ["2025-03-26", "2024-11-05"];
+/// Maximum number of messages in such a list.
+const BATCH_MAX: usize = 100;
+const VERSION_KEY: &str = "io.modelcontextprotocol/protocolVersion";
+const CAPABILITIES_KEY: &str = "io.modelcontextprotocol/clientCapabilities";
 /// In the legacy revisions, a client repeats this header of the response to `initialize`.
 pub(super) const SESSION_HEADER: HeaderName = HeaderName::from_static("mcp-session-id");
 const VERSION_HEADER: &str = "MCP-Protocol-Version";
 /// Maximum length of the id of a request and of a progress token, in bytes. Responses repeat them.
 const ID_BYTES_MAX: usize = 1_024;
+/// Maximum length of the other fields, except the arguments.
+const FIELD_BYTES_MAX: usize = 16 << 10;
 
 pub(super) fn supported_versions() -> Json {
     [MODERN_VERSION]
@@ -29,97 +38,210 @@ pub(super) fn supported_versions() -> Json {
         .collect()
 }
 
-/// A request, or a notification if it has no id. Values keep their text, so that tools get maps in the caller's order.
-#[derive(Debug, Deserialize)]
+/// The messages of an HTTP request.
+#[derive(Debug)]
+pub(super) enum Messages {
+    One(Box<Message>),
+    Batch(Vec<Message>),
+}
+
+/// A request, or a notification if it has no id. Ids are JSON.
+#[derive(Debug)]
 pub(super) struct Message {
-    jsonrpc: String,
-    pub(super) id: Option<Box<RawValue>>,
+    pub(super) id: Option<String>,
     pub(super) method: String,
-    #[serde(default, deserialize_with = "null_as_default")]
     pub(super) params: Params,
 }
 
 /// The parameters of all methods.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[derive(Debug, Default)]
 pub(super) struct Params {
     pub(super) protocol_version: Option<String>,
     pub(super) name: Option<String>,
-    #[serde(deserialize_with = "null_as_default")]
-    pub(super) arguments: BTreeMap<String, Box<RawValue>>,
+    /// The text of a JSON object, in the memory of the body.
+    pub(super) arguments: Bytes,
     /// The request to cancel.
-    pub(super) request_id: Option<Box<RawValue>>,
-    #[serde(rename = "_meta", deserialize_with = "null_as_default")]
+    pub(super) request_id: Option<String>,
     pub(super) meta: Meta,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Default)]
 pub(super) struct Meta {
-    #[serde(rename = "io.modelcontextprotocol/protocolVersion")]
     version: Option<String>,
-    #[serde(rename = "io.modelcontextprotocol/clientCapabilities")]
-    capabilities: Option<Box<RawValue>>,
-    #[serde(rename = "progressToken")]
-    pub(super) progress_token: Option<Box<RawValue>>,
+    has_capabilities: bool,
+    pub(super) progress_token: Option<String>,
+    pub(super) traceparent: Option<String>,
+    pub(super) tracestate: Option<String>,
 }
 
-fn null_as_default<'a, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: serde::Deserializer<'a>,
-    T: Default + Deserialize<'a>,
-{
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+impl Messages {
+    /// If one message of a batch is malformed, none runs.
+    pub(super) fn parse(body: &Bytes, headers: &HeaderMap) -> Result<Self, Fault> {
+        // Programs on Windows may begin UTF-8 with a byte order mark.
+        let text = Text::parse(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
+        let text = text.map_err(Fault::not_json)?;
+        if text.items().next().is_none() {
+            return Ok(Self::One(Box::new(Message::read(text, body)?)));
+        }
+        let version = header_text(headers, VERSION_HEADER);
+        if version.is_some_and(|version| !BATCH_VERSIONS.contains(&version.as_str())) {
+            return Err(no_request(
+                "this revision has no batches; hint: send each message by itself",
+            ));
+        }
+        if text.items().nth(BATCH_MAX).is_some() {
+            return Err(no_request(&format!(
+                "the batch has more than {BATCH_MAX} messages; hint: split it"
+            )));
+        }
+        let messages = text.items().map(|item| Message::read(item, body));
+        messages.collect::<Result<_, _>>().map(Self::Batch)
+    }
+}
+
+fn no_request(reason: &str) -> Fault {
+    let reason = format!("the body is no JSON-RPC request: {reason}");
+    Fault::request(StatusCode::BAD_REQUEST, reason)
+}
+
+/// The values of these keys, except those that are null. Other keys are ignored.
+fn fields<'a, const N: usize>(
+    (place, map): (&str, Option<Text<'a>>),
+    names: [&str; N],
+) -> Result<[Option<Text<'a>>; N], String> {
+    let mut values = [None; N];
+    let Some(map) = map else {
+        return Ok(values);
+    };
+    // Some languages write an empty map as an empty list.
+    let is_empty_list = map.kind() == JsonType::Array && map.items().next().is_none();
+    if map.kind() != JsonType::Object && !is_empty_list {
+        return Err(format!("{place} is no object"));
+    }
+    for (key, value) in map.members() {
+        let key = key.name();
+        if let Some(index) = names.iter().position(|name| *name == key)
+            && values[index].replace(value).is_some()
+        {
+            // A proxy could read the other one.
+            return Err(format!("{place} has {key} twice"));
+        }
+    }
+    Ok(values.map(|value| value.filter(|value| !value.is_null())))
+}
+
+fn short_text(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
+    let read = |value: Text<'_>| {
+        let text = (value.as_str().len() <= FIELD_BYTES_MAX).then(|| value.string());
+        let text = text.flatten().map(String::from);
+        text.ok_or_else(|| format!("{name} must be a short text"))
+    };
+    value.map(read).transpose()
+}
+
+fn id_of(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
+    let read = |value: Text<'_>| match value.kind() {
+        JsonType::Number | JsonType::String if value.as_str().len() <= ID_BYTES_MAX => {
+            Ok(value.as_str().to_owned())
+        }
+        _ => Err(format!("{name} must be a number or a short text")),
+    };
+    value.map(read).transpose()
+}
+
+impl Params {
+    fn read(params: Option<Text<'_>>, body: &Bytes) -> Result<Self, String> {
+        let names = ["protocolVersion", "name", "arguments", "requestId", "_meta"];
+        let [version, name, arguments, request_id, meta] = fields(("params", params), names)?;
+        let names = [
+            VERSION_KEY,
+            CAPABILITIES_KEY,
+            "progressToken",
+            TRACEPARENT,
+            TRACESTATE,
+        ];
+        let [own_version, capabilities, token, parent, state] =
+            fields(("params._meta", meta), names)?;
+        Ok(Self {
+            protocol_version: short_text("params.protocolVersion", version)?,
+            name: short_text("params.name", name)?,
+            arguments: match arguments {
+                None => Bytes::from_static(b"{}"),
+                Some(map) if map.kind() == JsonType::Object => {
+                    body.slice_ref(map.as_str().as_bytes())
+                }
+                Some(_) => return Err("params.arguments is no object".into()),
+            },
+            // What cannot be an id cancels nothing, and a wrong trace is left out.
+            request_id: id_of("", request_id).unwrap_or_default(),
+            meta: Meta {
+                version: short_text(VERSION_KEY, own_version)?,
+                has_capabilities: capabilities.is_some(),
+                progress_token: id_of("progressToken", token)?,
+                traceparent: short_text("", parent).unwrap_or_default(),
+                tracestate: short_text("", state).unwrap_or_default(),
+            },
+        })
+    }
 }
 
 impl Message {
-    pub(super) fn parse(body: &[u8]) -> Result<Self, Fault> {
-        // Programs on Windows may begin UTF-8 with a byte order mark.
-        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-        let invalid = |reason: &str| {
-            let reason = format!("the body is no JSON-RPC request: {reason}");
-            Fault::request(StatusCode::BAD_REQUEST, reason)
+    fn read(text: Text<'_>, body: &Bytes) -> Result<Self, Fault> {
+        let invalid = |reason: String| no_request(&reason);
+        let names = ["jsonrpc", "id", "method", "params"];
+        let [version, id, method, params] = fields(("it", Some(text)), names).map_err(invalid)?;
+        let id = id_of("an id", id).map_err(invalid)?;
+        let read = || {
+            if version.is_none_or(|version| version.name() != "2.0") {
+                return Err(no_request("jsonrpc is not \"2.0\""));
+            }
+            let method = short_text("method", method).map_err(invalid)?;
+            let method = method.ok_or_else(|| no_request("it has no method"))?;
+            let params = Params::read(params, body);
+            Ok((
+                method,
+                params.map_err(|reason| Fault::params(StatusCode::BAD_REQUEST, reason))?,
+            ))
         };
-        let body: &RawValue = serde_json::from_slice(body).map_err(Fault::not_json)?;
-        if !body.get().starts_with('{') {
-            return Err(invalid(
-                "it is no object; hint: send each message by itself",
-            ));
+        match read() {
+            Ok((method, params)) => Ok(Self { id, method, params }),
+            Err(fault) => Err(fault.with_id(id)),
         }
-        let message = serde_json::from_str::<Self>(body.get());
-        let message = message.map_err(|error| invalid(&error.to_string()))?;
-        if message.jsonrpc != "2.0" {
-            return Err(invalid("jsonrpc is not \"2.0\""));
-        }
-        let is_id = |id: &RawValue| {
-            let is_start = |first: char| first.is_ascii_digit() || matches!(first, '"' | '-');
-            id.get().len() <= ID_BYTES_MAX && id.get().starts_with(is_start)
-        };
-        let ids = [&message.id, &message.params.meta.progress_token];
-        if !ids.into_iter().flatten().all(|id| is_id(id)) {
-            return Err(invalid("an id must be a number or a short text"));
-        }
-        Ok(message)
     }
 
     /// Whether the request uses the modern revision. If so, check what it says about itself.
     pub(super) fn check_revision(&self, headers: &HeaderMap) -> Result<bool, Fault> {
         let in_header = header_text(headers, VERSION_HEADER);
         let meta = &self.params.meta;
-        let is_legacy = |version: &String| LEGACY_VERSIONS.contains(&version.as_str());
-        if meta.version.is_none() && in_header.as_ref().is_none_or(is_legacy) {
-            return Ok(false);
-        }
-        let (Some(version), Some(_)) = (&meta.version, &meta.capabilities) else {
-            let reason = "params._meta lacks io.modelcontextprotocol/protocolVersion or io.modelcontextprotocol/clientCapabilities";
-            return Err(Fault::params(StatusCode::BAD_REQUEST, reason));
+        let is_legacy = |version: &str| LEGACY_VERSIONS.contains(&version);
+        let unknown = |version: &str| {
+            Fault::unknown_version(json!({"supported": supported_versions(), "requested": version}))
         };
-        if in_header.as_ref() != Some(version) {
-            return Err(Fault::header(VERSION_HEADER));
-        }
+        let incomplete = || {
+            let reason = format!("params._meta lacks {VERSION_KEY} or {CAPABILITIES_KEY}");
+            Fault::params(StatusCode::BAD_REQUEST, reason)
+        };
+        let version = match (meta.version.as_deref(), in_header.as_deref()) {
+            (None, None) => return Ok(false),
+            // `initialize` finds a revision that both sides know.
+            (None, Some(sent)) if is_legacy(sent) || self.method == "initialize" => {
+                return Ok(false);
+            }
+            (None, Some(MODERN_VERSION)) => return Err(incomplete()),
+            (None, Some(sent)) => return Err(unknown(sent)),
+            (Some(version), sent)
+                if is_legacy(version) && sent.is_none_or(|sent| sent == version) =>
+            {
+                return Ok(false);
+            }
+            (Some(_), _) if !meta.has_capabilities => return Err(incomplete()),
+            (Some(version), sent) if sent != Some(version) => {
+                return Err(Fault::header(VERSION_HEADER));
+            }
+            (Some(version), _) => version,
+        };
         if version != MODERN_VERSION {
-            let versions = json!({"supported": supported_versions(), "requested": version});
-            return Err(Fault::unknown_version(versions));
+            return Err(unknown(version));
         }
         if header_text(headers, "Mcp-Method").as_ref() != Some(&self.method) {
             return Err(Fault::header("Mcp-Method"));
@@ -132,7 +254,7 @@ impl Message {
 }
 
 /// The text of a header. Clients send text beyond ASCII as `=?base64?…?=`.
-fn header_text(headers: &HeaderMap, name: &str) -> Option<String> {
+pub(super) fn header_text(headers: &HeaderMap, name: &str) -> Option<String> {
     let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
     let text = text.trim();
     match text
@@ -145,70 +267,4 @@ fn header_text(headers: &HeaderMap, name: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const META: &str = r#""_meta":{"io.modelcontextprotocol/protocolVersion":"2026-07-28","io.modelcontextprotocol/clientCapabilities":{}}"#;
-
-    fn revision(params: &str, headers: &str) -> Result<bool, i32> {
-        let body =
-            format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{{{params}}}}}"#);
-        let headers = headers.split(' ').filter_map(|pair| pair.split_once(':'));
-        let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-        let message = Message::parse(body.as_bytes()).unwrap();
-        message
-            .check_revision(&headers.collect())
-            .map_err(|fault| fault.code)
-    }
-
-    #[test]
-    fn modern_requests_repeat_their_body_in_headers() {
-        let modern = format!(r#""name":"ä",{META}"#);
-        let future = modern.replace("2026", "2099");
-        let version = "mcp-protocol-version:2026-07-28";
-        let all = format!("{version} mcp-method:tools/call mcp-name:=?base64?w6Q=?=");
-        for (params, headers, expected) in [
-            ("", "", Ok(false)),
-            ("", "mcp-protocol-version:2025-06-18", Ok(false)),
-            ("", version, Err(-32602)),
-            (&modern, "", Err(-32020)),
-            (&future, "mcp-protocol-version:2099-07-28", Err(-32022)),
-            (&modern, version, Err(-32020)),
-            (&modern, &all.replace("w6Q", "w6U"), Err(-32020)),
-            (&modern, &all, Ok(true)),
-        ] {
-            assert_eq!(revision(params, headers), expected, "{params} {headers}");
-        }
-    }
-
-    #[test]
-    fn only_single_requests_are_accepted() {
-        for (body, expected) in [
-            (
-                "\u{feff} {\"jsonrpc\":\"2.0\",\"method\":\"ping\",\"params\":null}",
-                Ok(()),
-            ),
-            ("{", Err(-32700)),
-            (r#"["2.0",1,"ping"]"#, Err(-32600)),
-            (r#"{"jsonrpc":"1.0","method":"ping"}"#, Err(-32600)),
-            (r#"{"jsonrpc":"2.0","id":{},"method":"ping"}"#, Err(-32600)),
-            (r#"{"jsonrpc":"2.0","id":1}"#, Err(-32600)),
-        ] {
-            let result = Message::parse(body.as_bytes()).map(drop);
-            assert_eq!(result.map_err(|fault| fault.code), expected, "{body}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn arguments_keep_their_text(text in ".*", number: i64, cut in 0..200_usize) {
-            let value = format!(r#"{{"b": {}, "a": {number}.10}}"#, json!(text));
-            let body = format!(r#"{{"jsonrpc":"2.0","method":"m","params":{{"arguments":{{"x":{value}}}}}}}"#);
-            let message = Message::parse(body.as_bytes()).unwrap();
-            prop_assert_eq!(message.params.arguments["x"].get(), value);
-            prop_assert!(Message::parse(&body.as_bytes()[..cut.min(body.len() - 1)]).is_err());
-        }
-    }
-}
+mod tests;

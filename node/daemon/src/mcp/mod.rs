@@ -3,34 +3,48 @@
 //! A node stores nothing for a client, so each node can answer each request. State is in ordinary sessions, whose ids
 //! are arguments of the tools.
 
+mod addresses;
 mod arguments;
+mod blocks;
 mod call;
 mod caller;
 mod cancellation;
+mod checkers;
 mod content;
+mod digits;
 mod markers;
 mod message;
+mod mirrors;
 mod response;
 mod schema;
 mod sessions;
+mod text;
 mod tools;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use serde_json::json;
 
+pub(crate) use self::addresses::add_routes;
 use self::caller::Caller;
 use self::cancellation::RunningCalls;
-use self::message::{LEGACY_VERSIONS, Message, SESSION_HEADER, supported_versions};
-use self::response::{Fault, Reply, server_info};
+use self::checkers::Checkers;
+use self::message::{LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, supported_versions};
+use self::mirrors::Mirrors;
+use self::response::{
+    Accepted, Fault, JSON_WAIT_MAX, Reply, Running, json_response, late_json, server_info,
+};
+pub use self::schema::unchecked_parts;
 use crate::gate::{Visitor, WebGate};
 use crate::services::Node;
 
@@ -45,13 +59,25 @@ pub(crate) struct Endpoint {
     node: Arc<Node>,
     gate: WebGate,
     running: RunningCalls,
+    checkers: Checkers,
     /// The tools that were reported as unusable.
     reported: Mutex<BTreeSet<String>>,
 }
 
+/// What a message gets.
+enum Answer {
+    Nothing,
+    Message(String),
+    /// The message for `initialize`.
+    Greeting(String),
+    Call(Running),
+}
+
 impl Endpoint {
     pub(crate) fn new(node: Arc<Node>, gate: WebGate) -> Arc<Self> {
+        let time_limit = Duration::from_millis(node.replica.settings.limits.request_timeout_ms);
         Arc::new(Self {
+            checkers: Checkers::new(time_limit),
             node,
             gate,
             running: RunningCalls::default(),
@@ -80,36 +106,48 @@ impl Endpoint {
         if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
             return Err(too_large());
         }
-        let body = to_bytes(self.gate.count(body), bytes_max);
+        let body = read(self.gate.count(body), bytes_max);
         let time_limit = Duration::from_millis(limits.request_timeout_ms);
         let body = tokio::time::timeout(time_limit, body).await.map_err(|_| {
             let reason = "the body has not arrived in time; hint: retry";
             Fault::request(StatusCode::REQUEST_TIMEOUT, reason)
         })?;
-        Ok((visitor, body.map_err(|_| too_large())?))
+        Ok((visitor, body.ok_or_else(too_large)?))
     }
 
     async fn answer(
-        self: Arc<Self>,
-        head: &Parts,
+        &self,
+        headers: &HeaderMap,
         visitor: Visitor,
-        mut message: Message,
-    ) -> Result<Response, Fault> {
-        let session = head.headers.get(SESSION_HEADER);
-        let Some(id) = message.id.take() else {
+        message: Message,
+        accepted: Accepted,
+    ) -> Result<Answer, Fault> {
+        let Some(id) = message.id.clone() else {
             if message.method == "notifications/cancelled"
-                && let (Some(session), Some(id)) = (session, &message.params.request_id)
+                && let (Some(session), Some(id)) =
+                    (headers.get(SESSION_HEADER), &message.params.request_id)
             {
                 self.running.cancel(session, id);
             }
-            return Ok(StatusCode::ACCEPTED.into_response());
+            return Ok(Answer::Nothing);
         };
-        let is_modern = message.check_revision(&head.headers)?;
+        let answer = self.request(headers, visitor, (id.clone(), message), accepted);
+        answer.await.map_err(|fault| fault.with_id(Some(id)))
+    }
+
+    async fn request(
+        &self,
+        headers: &HeaderMap,
+        visitor: Visitor,
+        (id, mut message): (String, Message),
+        accepted: Accepted,
+    ) -> Result<Answer, Fault> {
+        let is_modern = message.check_revision(headers)?;
         let reply = Reply { id, is_modern };
-        let caller = Caller::new(self.node.clone(), visitor, &head.headers);
+        let caller = Caller::new(self.node.clone(), visitor, headers, &message.params.meta);
         let capabilities = json!({"tools": {}});
-        match (message.method.as_str(), is_modern) {
-            ("server/discover", true) => Ok(reply.json(&json!({
+        Ok(match (message.method.as_str(), is_modern) {
+            ("server/discover", true) => Answer::Message(reply.message(&json!({
                 "supportedVersions": supported_versions(),
                 "capabilities": capabilities,
                 "instructions": INSTRUCTIONS,
@@ -119,36 +157,104 @@ impl Endpoint {
             ("initialize", false) => {
                 let wanted = message.params.protocol_version.as_deref();
                 let version = wanted.filter(|wanted| LEGACY_VERSIONS.contains(wanted));
-                let mut response = reply.json(&json!({
+                Answer::Greeting(reply.message(&json!({
                     "protocolVersion": version.unwrap_or(LEGACY_VERSIONS[0]),
                     "capabilities": capabilities,
                     "serverInfo": server_info(),
                     "instructions": INSTRUCTIONS,
-                }));
+                })))
+            }
+            ("ping", false) => Answer::Message(reply.message(&json!({}))),
+            ("tools/list", _) => {
+                Answer::Message(reply.message(&tools::list(self, &caller, is_modern).await?))
+            }
+            ("tools/call", _) => {
+                let running = self.running.enter(headers.get(SESSION_HEADER), &reply.id);
+                message
+                    .params
+                    .meta
+                    .progress_token
+                    .take_if(|_| !accepted.events);
+                let call = (message.params, Mirrors::new(headers, is_modern));
+                Answer::Call(call::start(self, caller, call, reply, running).await?)
+            }
+            (method, _) => return Err(Fault::unknown_method(method, is_modern)),
+        })
+    }
+
+    async fn serve_one(&self, headers: &HeaderMap, visitor: Visitor, message: Message) -> Response {
+        let accepted = Accepted::of(headers);
+        match self.answer(headers, visitor, message, accepted).await {
+            Ok(Answer::Nothing) => StatusCode::ACCEPTED.into_response(),
+            Ok(Answer::Message(message)) => json_response(StatusCode::OK, message),
+            Ok(Answer::Greeting(message)) => {
+                let mut response = json_response(StatusCode::OK, message);
                 // It only tells the requests of different clients apart when one is cancelled.
                 let session = HeaderValue::from_str(&random_id());
+                (response.headers_mut()).extend(session.map(|id| (SESSION_HEADER, id)));
                 response
-                    .headers_mut()
-                    .extend(session.map(|id| (SESSION_HEADER, id)));
-                Ok(response)
             }
-            ("ping", false) => Ok(reply.json(&json!({}))),
-            ("tools/list", _) => Ok(reply.json(&tools::list(&self, &caller, is_modern).await?)),
-            ("tools/call", _) => {
-                let running = self.running.enter(session, &reply.id);
-                let accept = head.headers.get_all(header::ACCEPT).iter();
-                let mut accept = accept.filter_map(|value| value.to_str().ok());
-                let can_stream = accept.any(|types| types.contains("text/event-stream"));
-                let messages = call::start(caller, message.params, reply, running, can_stream);
-                Ok(response::of_call(messages.await?, can_stream).await)
-            }
-            (method, _) => Err(Fault::unknown_method(method, is_modern)),
+            Ok(Answer::Call(running)) => running.response(accepted).await,
+            Err(fault) => fault.response(),
+        }
+    }
+
+    /// The messages run at the same time, and without progress.
+    async fn serve_batch(
+        self: Arc<Self>,
+        headers: HeaderMap,
+        visitor: Visitor,
+        messages: Vec<Message>,
+    ) -> Response {
+        let mut all = Box::pin(async move {
+            let answers = messages
+                .into_iter()
+                .map(|message| self.answer_whole(&headers, visitor.clone(), message));
+            let answers: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
+            format!("[{}]", answers.join(","))
+        });
+        match tokio::time::timeout(JSON_WAIT_MAX, &mut all).await {
+            Ok(answers) if answers == "[]" => StatusCode::ACCEPTED.into_response(),
+            Ok(answers) => json_response(StatusCode::OK, answers),
+            Err(_) => late_json(all),
+        }
+    }
+
+    async fn answer_whole(
+        &self,
+        headers: &HeaderMap,
+        visitor: Visitor,
+        message: Message,
+    ) -> Option<String> {
+        match self
+            .answer(headers, visitor, message, Accepted::default())
+            .await
+        {
+            Ok(Answer::Nothing) => None,
+            Ok(Answer::Message(message) | Answer::Greeting(message)) => Some(message),
+            Ok(Answer::Call(running)) => running.result().await,
+            Err(fault) => Some(fault.message()),
         }
     }
 }
 
+/// Read a body into one piece of memory, without keeping its parts. Returns `None` if it is too large or breaks.
+async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
+    let expected = http_body::Body::size_hint(&body).lower() as usize;
+    let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
+    // The system provides this memory only when data arrives. Growing would leave copies behind.
+    whole.try_reserve_exact(expected.min(bytes_max)).ok()?;
+    while let Some(part) = parts.next().await {
+        let part = part
+            .ok()
+            .filter(|part| whole.len() + part.len() <= bytes_max)?;
+        whole.extend_from_slice(&part);
+    }
+    Some(whole.into())
+}
+
 /// Serve one request.
-pub(crate) async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Response {
+async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     if head.method != Method::POST {
         let page = "this is the address for MCP clients, which send POST requests\n";
@@ -160,17 +266,34 @@ pub(crate) async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Reques
             .into_response();
     }
     let received = endpoint.receive(&mut head, body).await;
-    let parsed = received.and_then(|(visitor, body)| Ok((visitor, Message::parse(&body)?)));
-    let (visitor, message) = match parsed {
-        Ok(parsed) => parsed,
-        Err(fault) => return fault.response(None),
-    };
-    let id = message.id.clone();
-    let response = endpoint.answer(&head, visitor, message).await;
-    response.unwrap_or_else(|fault| fault.response(id.as_deref()))
+    let parsed =
+        received.and_then(|(visitor, body)| Ok((visitor, Messages::parse(&body, &head.headers)?)));
+    match parsed {
+        Ok((visitor, Messages::One(message))) => {
+            endpoint.serve_one(&head.headers, visitor, *message).await
+        }
+        Ok((visitor, Messages::Batch(messages))) => {
+            endpoint.serve_batch(head.headers, visitor, messages).await
+        }
+        Err(fault) => fault.response(),
+    }
 }
 
 /// 128 random bits as text. Nobody can guess them.
 fn random_id() -> String {
     format!("{:032x}", rand::random::<u128>())
+}
+
+/// The settings of a property test. `SNAKEPIT_SEED` repeats a run, and `SNAKEPIT_ROUNDS` multiplies its cases.
+#[cfg(test)]
+fn seeded(cases: u32) -> proptest::test_runner::Config {
+    let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
+    let seed = number("SNAKEPIT_SEED").unwrap_or_else(rand::random);
+    println!("SNAKEPIT_SEED={seed}");
+    proptest::test_runner::Config {
+        cases: cases * number("SNAKEPIT_ROUNDS").unwrap_or(1),
+        rng_seed: proptest::test_runner::RngSeed::Fixed(seed.into()),
+        failure_persistence: None,
+        ..Default::default()
+    }
 }

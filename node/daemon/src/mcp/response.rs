@@ -4,18 +4,20 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 use tonic::{Code, Status};
 
-/// A call that takes longer gets a stream, because clients and proxies close silent connections.
-const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
+use super::content::Content;
+
+/// The response to a longer call begins before its end, because clients and proxies close silent connections.
+pub(super) const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum time without data on a stream.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) fn server_info() -> Json {
     json!({"name": "snakepit", "version": env!("CARGO_PKG_VERSION")})
@@ -24,7 +26,8 @@ pub(super) fn server_info() -> Json {
 /// Makes the result of one request.
 #[derive(Debug)]
 pub(super) struct Reply {
-    pub(super) id: Box<RawValue>,
+    /// The JSON of the request's id.
+    pub(super) id: String,
     pub(super) is_modern: bool,
 }
 
@@ -40,14 +43,9 @@ impl Reply {
         }
         message + "}"
     }
-
-    /// The response with a result.
-    pub(super) fn json(&self, result: &impl Display) -> Response {
-        json_response(StatusCode::OK, self.message(result))
-    }
 }
 
-fn json_response(status: StatusCode, message: String) -> Response {
+pub(super) fn json_response(status: StatusCode, message: String) -> Response {
     (
         status,
         [(header::CONTENT_TYPE, "application/json")],
@@ -60,27 +58,99 @@ fn json_response(status: StatusCode, message: String) -> Response {
 #[derive(Debug)]
 pub(super) enum Update {
     Progress(String),
-    Result(String),
+    Result(Content),
 }
 
-/// The response to a call: JSON if the result comes first and soon, otherwise a stream. The call ends when it is dropped.
-pub(super) async fn of_call(mut updates: BoxStream<'static, Update>, can_stream: bool) -> Response {
-    let first = match can_stream {
-        true => tokio::time::timeout(JSON_WAIT_MAX, updates.next()).await,
-        false => Ok(updates.next().await),
-    };
-    let first = match first {
-        Ok(Some(Update::Result(message))) => return json_response(StatusCode::OK, message),
-        first => first.ok().flatten(),
-    };
-    let event = |(Update::Progress(message) | Update::Result(message))| {
-        // In JSON, a line break can only be white space. In a stream, it would end the data.
-        Ok::<_, Infallible>(Event::default().data(message.replace(['\r', '\n'], " ")))
-    };
-    let events = Sse::new(stream::iter(first).chain(updates).map(event));
-    let events = events.keep_alive(KeepAlive::new().interval(SILENCE_MAX));
-    // Otherwise, nginx collects the events.
-    ([("x-accel-buffering", "no")], events).into_response()
+/// The forms of a response that a client reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Accepted {
+    json: bool,
+    pub(super) events: bool,
+}
+
+impl Accepted {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let has = |name: &str| {
+            let mut values = headers.get_all(header::ACCEPT).iter();
+            values.any(|value| value.to_str().is_ok_and(|types| types.contains(name)))
+        };
+        Self {
+            json: has("application/json"),
+            events: has("text/event-stream"),
+        }
+    }
+}
+
+/// A call that runs while its updates are read. They end without a result if the client cancels it.
+pub(super) struct Running {
+    pub(super) reply: Reply,
+    pub(super) updates: BoxStream<'static, Update>,
+    pub(super) has_progress: bool,
+}
+
+impl Running {
+    /// The message with the result; `None` if the call is cancelled.
+    pub(super) async fn result(mut self) -> Option<String> {
+        while let Some(update) = self.updates.next().await {
+            if let Update::Result(content) = update {
+                return Some(self.reply.message(&content));
+            }
+        }
+        None
+    }
+
+    /// The response: a stream of events if there is progress, otherwise JSON. The call ends when it is dropped.
+    pub(super) async fn response(mut self, accepted: Accepted) -> Response {
+        let first = match accepted.events {
+            true => tokio::time::timeout(JSON_WAIT_MAX, self.updates.next()).await,
+            false => Ok(self.updates.next().await),
+        };
+        let first = match first {
+            Ok(Some(Update::Result(content))) => {
+                return json_response(StatusCode::OK, self.reply.message(&content));
+            }
+            // Clients limit the size of events, but not that of JSON.
+            Err(_) if accepted.json && !self.has_progress => {
+                let cancelled = Fault::cancelled().with_id(Some(self.reply.id.clone()));
+                return late_json(async move {
+                    self.result().await.unwrap_or_else(|| cancelled.message())
+                });
+            }
+            first => first.ok().flatten(),
+        };
+        let reply = self.reply;
+        let event = move |update| {
+            let message = match update {
+                Update::Progress(message) => message,
+                Update::Result(mut content) => {
+                    content.fit_into_event();
+                    reply.message(&content)
+                }
+            };
+            // In JSON, a line break can only be white space. In a stream, it would end the data.
+            Ok::<_, Infallible>(Event::default().data(message.replace(['\r', '\n'], " ")))
+        };
+        let events = Sse::new(stream::iter(first).chain(self.updates).map(event));
+        let events = events.keep_alive(KeepAlive::new().interval(SILENCE_MAX));
+        ([UNBUFFERED], events).into_response()
+    }
+}
+
+/// Otherwise, nginx collects the parts of a response.
+const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
+
+/// A response that begins now, and has white space until its JSON is there.
+pub(super) fn late_json(json: impl Future<Output = String> + Send + 'static) -> Response {
+    let later = stream::unfold(Some(Box::pin(json)), |json| async move {
+        let mut json = json?;
+        Some(match tokio::time::timeout(SILENCE_MAX, &mut json).await {
+            Ok(json) => (json, None),
+            Err(_) => (" ".to_owned(), Some(json)),
+        })
+    });
+    let parts = stream::iter([" ".to_owned()]).chain(later);
+    let body = Body::from_stream(parts.map(Ok::<_, Infallible>));
+    ([("content-type", "application/json"), UNBUFFERED], body).into_response()
 }
 
 /// An error of the protocol. Errors of tools are results, so that models can read them.
@@ -89,7 +159,9 @@ pub(super) struct Fault {
     status: StatusCode,
     pub(super) code: i32,
     message: String,
-    data: Option<Json>,
+    data: Option<Box<Json>>,
+    /// The JSON of the request's id, if it is known.
+    id: Option<String>,
 }
 
 impl Fault {
@@ -99,7 +171,17 @@ impl Fault {
             code,
             message: message.into(),
             data: None,
+            id: None,
         }
+    }
+
+    pub(super) fn with_id(self, id: Option<String>) -> Self {
+        Self { id, ..self }
+    }
+
+    /// JSON cannot end without a message. Clients ignore this one.
+    fn cancelled() -> Self {
+        Self::new(StatusCode::OK, -32800, "the client has cancelled the call")
     }
 
     pub(super) fn not_json(error: serde_json::Error) -> Self {
@@ -125,7 +207,7 @@ impl Fault {
     pub(super) fn unknown_version(versions: Json) -> Self {
         let message = "this node does not know this version of the protocol";
         Self {
-            data: Some(versions),
+            data: Some(Box::new(versions)),
             ..Self::new(StatusCode::BAD_REQUEST, -32022, message)
         }
     }
@@ -140,14 +222,20 @@ impl Fault {
         Self::new(status, -32601, message)
     }
 
-    pub(super) fn response(self, id: Option<&RawValue>) -> Response {
+    pub(super) fn message(&self) -> String {
         let mut error = json!({"code": self.code, "message": self.message});
-        if let Some(data) = self.data {
-            error["data"] = data;
+        if let Some(data) = &self.data {
+            error["data"] = (**data).clone();
         }
-        let id = id.map_or(String::new(), |id| format!(r#""id":{id},"#));
-        let message = format!(r#"{{"jsonrpc":"2.0",{id}"error":{error}}}"#);
-        let mut response = json_response(self.status, message);
+        let id = (self.id.as_ref()).map_or(String::new(), |id| format!(r#""id":{id},"#));
+        format!(r#"{{"jsonrpc":"2.0",{id}"error":{error}}}"#)
+    }
+
+    pub(super) fn response(self) -> Response {
+        let mut response = json_response(self.status, self.message());
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
+        }
         if self.status == StatusCode::UNAUTHORIZED {
             let scheme = HeaderValue::from_static("Bearer");
             response

@@ -14,7 +14,8 @@ use tonic::Status;
 use super::caller::{Caller, bridge_method};
 use super::content::Content;
 use super::random_id;
-use crate::replica::VerifiedUser;
+use super::tools::ANNOTATIONS;
+use crate::replica::{VerifiedUser, is_sealed};
 use crate::services::Node;
 use crate::services::bridge::{cleanup_session, initialize_session};
 use crate::services::serve::Method;
@@ -22,14 +23,15 @@ use crate::services::serve::Method;
 pub(super) const CREATE: Method = bridge_method("InitializeSession");
 pub(super) const END: Method = bridge_method("CleanupSession");
 const DAY_S: u64 = 24 * 3_600;
-/// Time to live of a session, as in the Python client.
+/// Time to live of a session, unless the default of the node is longer.
 const TTL_S: u64 = 30 * DAY_S;
 
 /// The shortest, the default and the longest time to live that this node allows, in seconds.
 fn ttls_s(node: &Node) -> [u64; 3] {
     let limits = &node.replica.settings.limits;
     let (min, max) = (limits.ttl_min_ms.div_ceil(1_000), limits.ttl_max_ms / 1_000);
-    [min, TTL_S.max(min).min(max), max]
+    let default = TTL_S.max(node.replica.settings.session.default_ttl_s);
+    [min, default.max(min).min(max), max]
 }
 
 /// The descriptions of both tools.
@@ -40,6 +42,8 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
         seconds => format!("{seconds} seconds"),
     };
     let spec = |name: &str, description, properties, session: SessionUse| {
+        let is_end = name == END_SESSION;
+        let annotations = json!({"readOnlyHint": false, "destructiveHint": is_end, "idempotentHint": is_end, "openWorldHint": false});
         let schema =
             json!({"type": "object", "properties": properties, "additionalProperties": false});
         ToolSpec {
@@ -47,6 +51,7 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
             description,
             input_schema_json: schema.to_string(),
             session: session.into(),
+            metadata: [(ANNOTATIONS.to_owned(), annotations.to_string())].into(),
             ..ToolSpec::default()
         }
     };
@@ -84,7 +89,10 @@ pub(super) async fn create(
     let ttl_s = ttl_s
         .as_f64()
         .map_or(ttls_s(&caller.node)[1] as i64, |ttl_s| ttl_s as i64);
+    // A model must not choose whose data these are.
+    let owner = user.filter(|_| is_sealed(&session_id));
     let request = InitializeSessionRequest {
+        subject: owner.map(|user| user.name.clone()).unwrap_or_default(),
         session_id: session_id.clone(),
         config: Some(SessionConfig {
             ttl_seconds: ttl_s,
@@ -96,7 +104,7 @@ pub(super) async fn create(
         .request(user, (CREATE, true), request, initialize_session::handle)
         .await?;
     Ok(Content::of_json(
-        json!({"session_id": session_id}).to_string(),
+        &json!({"session_id": session_id}).to_string(),
     ))
 }
 
@@ -105,7 +113,8 @@ fn new_id(patterns: &[String], unique: &str) -> Option<String> {
     if patterns.is_empty() {
         return Some(unique.to_owned());
     }
-    let pattern = patterns.iter().find(|pattern| pattern.contains('*'))?;
+    let open = patterns.iter().filter(|pattern| pattern.contains('*'));
+    let pattern = open.min_by_key(|pattern| is_sealed(pattern))?;
     let id = pattern.replacen('*', unique, 1);
     Some(id.replace('*', "").replace('?', "0"))
 }
@@ -121,7 +130,7 @@ pub(super) async fn end(
     };
     let response = caller.request(user, (END, true), request, cleanup_session::handle);
     let ended = response.await?.resources_cleaned > 0;
-    Ok(Content::of_json(json!({"ended": ended}).to_string()))
+    Ok(Content::of_json(&json!({"ended": ended}).to_string()))
 }
 
 #[cfg(test)]
@@ -134,6 +143,8 @@ mod tests {
             ("", Some("X")),
             ("shared team-a/*", Some("team-a/X")),
             ("*-v?-*", Some("X-v0-")),
+            ("sealed:* a*", Some("aX")),
+            ("a sealed:*", Some("sealed:X")),
             ("shared only?", None),
         ] {
             let patterns: Vec<_> = patterns.split_whitespace().map(str::to_owned).collect();

@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
+use std::time::Duration;
 
+use jsonschema::JsonType;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
-use snakepit_proto::cluster::{ListToolsRequest, cluster_server};
+use snakepit_proto::cluster::cluster_server;
 use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
 use super::caller::Caller;
+use super::text::Text;
 use super::{Endpoint, sessions};
+use crate::services::Node;
 use crate::services::serve::Method;
-use crate::services::{Node, cluster};
 
 /// How long clients may keep the list, in milliseconds. Pools can change at any time.
 const LIST_TTL_MS: u64 = 5_000;
@@ -21,6 +24,16 @@ const LIST_TTL_MS: u64 = 5_000;
 const REPORTED_MAX: usize = 1_000;
 /// The APIs of models refuse all tools if one has such a keyword at the top of its schema.
 const NOT_AT_TOP: [&str; 3] = ["anyOf", "oneOf", "allOf"];
+/// The metadata of a tool with the JSON of its annotations.
+pub(super) const ANNOTATIONS: &str = "mcp_annotations";
+/// Clients refuse the whole list if an annotation has another type.
+const ANNOTATION_TYPES: [(&str, JsonType); 5] = [
+    ("title", JsonType::String),
+    ("readOnlyHint", JsonType::Boolean),
+    ("destructiveHint", JsonType::Boolean),
+    ("idempotentHint", JsonType::Boolean),
+    ("openWorldHint", JsonType::Boolean),
+];
 const LIST_TOOLS: Method = Method {
     service: cluster_server::SERVICE_NAME,
     name: "ListTools",
@@ -34,15 +47,23 @@ pub(super) async fn list(
     is_modern: bool,
 ) -> Result<String, Status> {
     let user = caller.admit(LIST_TOOLS).await?.user;
-    let request = ListToolsRequest::default();
+    // Many clients ask only once, so they must not get a part of the tools.
+    let limit = Duration::from_millis(caller.node.replica.settings.limits.request_timeout_ms);
+    let starting = caller.node.router.wait_for_pools(limit).await;
+    if !starting.is_empty() {
+        return Err(Status::unavailable(format!(
+            "the tools are not known yet, because these pools are starting: {}; hint: retry",
+            starting.join(", ")
+        )));
+    }
     let listed = caller.request(
         user.as_ref(),
         (LIST_TOOLS, true),
-        request,
-        cluster::list_tools,
+        (),
+        |scope, ()| async move { Ok((0, scope.node.router.tools(ToolSpec::clone))) },
     );
     let mut specs = sessions::specs(&caller.node).to_vec();
-    for spec in listed.await?.tools.into_iter().filter_map(|tool| tool.spec) {
+    for spec in listed.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
             Some(problem) => report(endpoint, spec.name, problem),
             None if spec.name == ANY_TOOL => {}
@@ -66,21 +87,41 @@ fn report(endpoint: &Endpoint, tool: String, problem: &str) {
     }
 }
 
-/// The description of a tool that MCP clients can call.
-pub(super) fn find(node: &Node, name: &str) -> Option<ToolSpec> {
+/// The description of a tool that MCP clients can call. It waits for pools that start.
+pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, Status> {
     if [CREATE_SESSION, END_SESSION].contains(&name) {
-        return sessions::specs(node)
+        return Ok(sessions::specs(node)
             .into_iter()
-            .find(|spec| spec.name == name);
+            .find(|spec| spec.name == name));
     }
-    let spec = node.router.tool_spec(name, "")?;
-    (spec.mcp_problem().is_none() && name != ANY_TOOL).then_some(spec)
+    let mut spec = node.router.tool_spec(name, "");
+    if spec.is_none() {
+        let waited = node.router.wait_for_tool(name, "", None).await;
+        waited.map_err(|failure| node.replica.status(failure))?;
+        spec = node.router.tool_spec(name, "");
+    }
+    Ok(spec.filter(|spec| spec.mcp_problem().is_none() && name != ANY_TOOL))
 }
 
 fn describe(spec: &ToolSpec) -> String {
     let (name, description) = (json!(spec.name), json!(spec.description));
     let schema = schema_with_session(spec);
-    format!(r#"{{"name":{name},"description":{description},"inputSchema":{schema}}}"#)
+    let annotations =
+        annotations(spec).map_or(String::new(), |all| format!(r#","annotations":{all}"#));
+    format!(r#"{{"name":{name},"description":{description},"inputSchema":{schema}{annotations}}}"#)
+}
+
+fn annotations(spec: &ToolSpec) -> Option<String> {
+    let given = Text::parse(spec.metadata.get(ANNOTATIONS)?.as_bytes()).ok()?;
+    let annotation = |(name, kind): (&str, JsonType)| {
+        let value = given.get(name).filter(|value| value.kind() == kind)?;
+        Some(format!(r#""{name}":{}"#, value.as_str()))
+    };
+    let known: Vec<_> = ANNOTATION_TYPES
+        .into_iter()
+        .filter_map(annotation)
+        .collect();
+    Some(format!("{{{}}}", known.join(",")))
 }
 
 /// The schema of a tool, with the argument for its session. Models write arguments in the order of the schema, so its

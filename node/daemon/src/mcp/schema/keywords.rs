@@ -1,0 +1,63 @@
+//! The keywords that `parts` adds to a schema.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use jsonschema::json::Node as _;
+use jsonschema::{Keyword, Retrieve, ValidationError, ValidationOptions};
+
+use super::budget;
+use super::instance::{Instance, Texts};
+use super::patterns::Pattern;
+use crate::mcp::digits;
+
+/// Holds as long as the budget allows a deeper step.
+pub(super) const STEP: &str = "x-step";
+/// Text must be Base64.
+pub(super) const BASE64: &str = "x-base64";
+/// Like `pattern`, within the budget.
+pub(super) const PATTERN: &str = "x-pattern";
+
+type Options<'a> = ValidationOptions<'a, Arc<dyn Retrieve>, Texts>;
+
+enum Own {
+    Step,
+    Base64,
+    Pattern(Arc<Pattern>),
+}
+
+pub(super) fn register(
+    options: Options<'_>,
+    patterns: HashMap<String, Arc<Pattern>>,
+) -> Options<'_> {
+    options
+        .with_keyword(STEP, |_, _, _| Ok(Box::new(Own::Step)))
+        .with_keyword(BASE64, |_, _, _| Ok(Box::new(Own::Base64)))
+        .with_keyword(PATTERN, move |_, source, _| {
+            let pattern = source.as_str().and_then(|source| patterns.get(source));
+            let pattern = pattern.ok_or_else(|| ValidationError::schema("unknown pattern"))?;
+            Ok(Box::new(Own::Pattern(pattern.clone())))
+        })
+}
+
+impl<'i> Keyword<'i, Texts> for Own {
+    fn validate(&self, instance: Instance<'i>) -> Result<(), ValidationError<'i>> {
+        if self.is_valid(instance) {
+            return Ok(());
+        }
+        budget::error();
+        Err(ValidationError::custom(match self {
+            Self::Step => "is too complex to check".to_owned(),
+            Self::Base64 => "must be bytes in Base64".to_owned(),
+            Self::Pattern(pattern) => format!("must match the pattern {:.1000}", pattern.source),
+        }))
+    }
+
+    fn is_valid(&self, instance: Instance<'i>) -> bool {
+        match self {
+            Self::Step => budget::step(),
+            Self::Base64 => (instance.as_string()).is_none_or(|text| digits::is_base64(&text)),
+            Self::Pattern(pattern) => pattern.allows(instance),
+        }
+    }
+}

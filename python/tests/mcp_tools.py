@@ -106,7 +106,6 @@ def typed(
     count: Annotated[int, msgspec.Meta(ge=1, le=9)] = 1,
     ratio: Annotated[float, msgspec.Meta(gt=0, lt=1, multiple_of=0.25)] = 0.5,
     word: Annotated[str, msgspec.Meta(min_length=1, max_length=3, pattern="^[a-zé]*$")] = "a",
-    # The node cannot check a lookahead, and must not refuse valid text because of it.
     code: Annotated[str, msgspec.Meta(pattern="^(?!x)")] = "a",
     mode: Literal["fast", "exact"] = "fast",
     numbers: Annotated[list[int], msgspec.Meta(max_length=2)] | None = None,

@@ -79,6 +79,16 @@ def test_user_with_some_sessions(mcp: Mcp, mcp_cluster: LocalCluster) -> None:
         assert [version.who for version in client.session(own).history("total")] == ["ann"]
 
 
+def test_user_with_only_sealed_sessions(mcp_cluster: LocalCluster) -> None:
+    eva = add_user(mcp_cluster, "eva", "--sessions", "sealed:eva/*")
+    session_id = eva.value("create_session")["session_id"]
+    assert session_id.startswith("sealed:eva/")
+    assert eva.value("add", session_id=session_id) == {"total": 1}
+    with mcp_cluster.connect() as client:
+        client.erase_subject("eva")
+    assert "erased" in eva.failure("add", session_id=session_id)
+
+
 @pytest.mark.parametrize("role", ["auditor", "worker"])
 def test_roles_that_cannot_call(mcp: Mcp, mcp_cluster: LocalCluster, role: str) -> None:
     user = add_user(mcp_cluster, role, "--role", role)

@@ -111,6 +111,7 @@ def test_only_mcp_refuses_arguments_outside_the_limits(mcp: Mcp, mcp_cluster: Lo
         "count": [0, 10, 1.5, True],
         "ratio": [0, 1, 0.3],
         "word": ["", "abcd", "A", 1],
+        "code": ["x"],
         "mode": ["slow"],
         "numbers": [[1, 2, 3], [1.5]],
         "tags": [["a", "a"]],
@@ -143,6 +144,7 @@ def test_progress_arrives_while_the_tool_runs(mcp: Mcp, tmp_path: Path, fails: b
     if fails:
         assert last["result"]["isError"]
         assert "half way" in last["result"]["content"][0]["text"]
+        assert last["result"]["content"][-1]["text"] == '["first"]'
     else:
         assert [event["params"]["progress"] for event in progress] == [2]
         assert last["result"]["structuredContent"] == {"result": ["first", {"second": 2}]}
@@ -155,12 +157,13 @@ def test_no_progress_without_a_token(mcp: Mcp) -> None:
 
 @pytest.mark.parametrize("is_streaming", [False, True])
 def test_closed_connection_cancels_the_call(mcp: Mcp, tmp_path: Path, is_streaming: bool) -> None:
-    with mcp.begin(mcp.message("tools/call", _wait(tmp_path))) as connection:
+    with mcp.begin(mcp.message("tools/call", _wait(tmp_path), progressToken=7)) as connection:
         wait_until((tmp_path / "started").exists)
         if is_streaming:
-            # A slow call becomes a stream.
+            # A slow call becomes a stream, with progress for clients that wait only while it comes.
             with connection.getresponse() as response:
                 assert response.headers.get_content_type() == "text/event-stream"
+                assert next(mcp_node.events(response))["params"]["progress"] > 0
         assert not (tmp_path / "cancelled").exists()
     wait_until((tmp_path / "cancelled").exists)
 

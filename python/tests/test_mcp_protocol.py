@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import http.client
+import json
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -41,13 +42,55 @@ def test_discovery(mcp: Mcp) -> None:
 
 
 @pytest.mark.parametrize(
-    ("requested", "chosen"), [("2025-03-26",) * 2, (LEGACY,) * 2, ("2001-01-01", LEGACY)]
+    ("requested", "chosen"), [("2024-11-05",) * 2, ("2025-03-26",) * 2, (LEGACY,) * 2, ("2001-01-01", LEGACY)]
 )
 def test_initialize(mcp: Mcp, requested: str, chosen: str) -> None:
     legacy = Mcp(mcp.url, LEGACY, {"MCP-Protocol-Version": None})
     result = legacy.request("initialize", {**INITIALIZE, "protocolVersion": requested}).result
     assert (result["protocolVersion"], result["serverInfo"]["name"]) == (chosen, "snakepit")
     assert "resultType" not in result
+
+
+@pytest.mark.parametrize("header", ["2024-11-05", "2999-01-01"])
+def test_initialize_negotiates_with_any_header(mcp: Mcp, header: str) -> None:
+    legacy = Mcp(mcp.url, LEGACY, {"MCP-Protocol-Version": header})
+    assert legacy.request("initialize", INITIALIZE).result["protocolVersion"] == LEGACY
+
+
+def test_batch(mcp: Mcp) -> None:
+    old = Mcp(mcp.url, LEGACY, {"MCP-Protocol-Version": None})
+    notification = {"jsonrpc": "2.0", "method": "notifications/initialized"}
+    requests = [old.message("tools/call", ECHO), notification, {**old.message("prompts/list"), "id": "b"}]
+    batch = json.dumps(requests).encode()
+    answers: Any = old.post(batch).messages[0]
+    assert [answer["id"] for answer in answers] == [1, "b"]
+    assert (answers[0]["result"]["structuredContent"], answers[1]["error"]["code"]) == ({"result": 1}, -32601)
+    assert old.post(json.dumps([notification]).encode()).status == 202
+    assert old.post(json.dumps([notification] * 101).encode()).fault == (400, -32600)
+    assert Mcp(mcp.url, LEGACY).post(batch).fault == (400, -32600)
+
+
+def test_wrong_params_get_an_error_with_the_id(mcp: Mcp) -> None:
+    reply = mcp.request("tools/call", {"name": "echo", "arguments": "value"})
+    assert (reply.fault, reply.messages[0]["id"]) == ((400, -32602), 1)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "status", "text"),
+    [
+        ("POST", "/mcp/", 200, '"result"'),
+        ("POST", "/", 405, "use /mcp"),
+        ("GET", "/sse", 404, "use /mcp"),
+        ("POST", "/register", 400, '"error_description":"the token is missing or wrong'),
+    ],
+)
+def test_addresses_that_clients_try(mcp: Mcp, method: str, path: str, status: int, text: str) -> None:
+    ping = json.dumps(Mcp(mcp.url, LEGACY).message("ping"))
+    with contextlib.closing(mcp.connect()) as connection:
+        connection.request(method, path, ping, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        assert response.status == status
+        assert text in response.read().decode()
 
 
 def test_any_session_of_the_protocol_is_accepted(mcp: Mcp) -> None:

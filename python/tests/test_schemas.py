@@ -156,7 +156,7 @@ CASES: list[tuple[Any, dict[str, Any], Any]] = [
     (tuple[int, ...], array(INTEGER), [1, 2]),
     (
         tuple[int, str],
-        {"type": "array", "prefixItems": [INTEGER, TEXT], "minItems": 2, "maxItems": 2},
+        array({}, prefixItems=[INTEGER, TEXT], minItems=2, maxItems=2),
         [1, "a"],
     ),
     (dict, {"type": "object", "additionalProperties": True}, {"a": 1}),

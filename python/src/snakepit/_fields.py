@@ -6,12 +6,16 @@ pydantic is not imported here, because these objects can only exist if it is imp
 from __future__ import annotations
 
 import inspect
+import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
+from snakepit import _mcp_context
 from snakepit._misfit import MisfitError
+
+logger: Final = logging.getLogger("snakepit.worker")
 
 # The packages whose objects inside `Annotated` can limit or convert a value.
 _CHECKING: Final = frozenset({"pydantic", "annotated_types"})
@@ -39,6 +43,8 @@ def field_with_default(parameter: inspect.Parameter, hint: Any) -> Any:
     """The `Field` that states whether the parameter is required; None if Python's default does."""
     if _is_field(parameter.default):
         return parameter.default
+    if parameter.default is not None and _mcp_context.is_context(hint):
+        return _mcp_context.ContextField()
     if parameter.default is not inspect.Parameter.empty:
         return None
     fields = filter(_is_field, getattr(hint, "__metadata__", ()))
@@ -64,10 +70,26 @@ def checking_adapter(hint: Any) -> Any:
     if not any(map(_checks, hint.__metadata__)):
         return None
     try:
-        return sys.modules["pydantic"].TypeAdapter(hint)
-    except Exception:
-        # The limit has no meaning for the type. In Python, the tool works without it.
+        return _adapter(hint)
+    except Exception as error:
+        # Other limits have no meaning for the type. In Python, the tool works without them.
+        for pattern in (pattern for item in hint.__metadata__ for pattern in _patterns(item)):
+            logger.warning("the pattern %r is not checked: %s", pattern, error)
         return None
+
+
+def _adapter(hint: Any) -> Any:
+    make = sys.modules["pydantic"].TypeAdapter
+    try:
+        return make(hint)
+    except Exception:
+        # The engine of pydantic lacks look-arounds and references to groups.
+        return make(hint, config={"regex_engine": "python-re"})
+
+
+def _patterns(item: Any) -> list[Any]:
+    limits = item.metadata if _is_field(item) else [item]
+    return [limit.pattern for limit in limits if getattr(limit, "pattern", None) is not None]
 
 
 def _is_field(item: object) -> bool:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import json
+import re
 import sys
 import types
 import typing
@@ -75,8 +77,9 @@ def tool(
 
     The default name is that of the function, or of its variable if the function has none. The default
     description is its docstring. A section such as `Args:` there describes the parameters. Generators and
-    iterators support streaming by default. Other keywords become the tool's metadata, as text. Raises Invalid
-    if a parameter is positional-only, because callers pass arguments by name.
+    iterators support streaming by default. Other keywords become the tool's metadata, as text. MCP clients
+    get `annotations`, such as ``{"readOnlyHint": True}``. Raises Invalid if a parameter is positional-only,
+    because callers pass arguments by name.
     """
 
     def mark(function: F) -> F:
@@ -93,7 +96,8 @@ def tool(
             required_variables=tuple(required_variables),
             thread_sensitive=thread_sensitive,
             idempotent=idempotent,
-            metadata={key: str(value) for key, value in metadata.items()},
+            metadata=_annotations(metadata.get("annotations"))
+            | {key: str(value) for key, value in metadata.items()},
         )
         return _attach(function, marked)
 
@@ -102,6 +106,20 @@ def tool(
         return mark
     text = ""
     return mark(description)
+
+
+def _annotations(given: Any) -> dict[str, str]:
+    """The metadata for the annotations of MCP, from a map or from the `ToolAnnotations` of its SDK."""
+    if callable(getattr(given, "model_dump", None)):
+        given = given.model_dump()
+    if not isinstance(given, Mapping):
+        return {}
+    named = {
+        re.sub(r"_(\w)", lambda match: match[1].upper(), str(name)): value
+        for name, value in given.items()
+        if isinstance(value, (bool, str))
+    }
+    return {"mcp_annotations": json.dumps(named)}
 
 
 def _refuse_uncallable(function: object) -> None:

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from snakepit import _docstrings, _fields, _values
+from snakepit import _docstrings, _fields, _mcp_context, _values
 from snakepit._callables import BOUND, doc_of, is_stream, parameters_of
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._schemas import members
@@ -26,7 +26,7 @@ def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> pb.ToolSpec
     parameters = [
         (parameter, members.of_parameter(parameter, hints.get(name, Any), texts.get(name, "")))
         for name, parameter in parameters_of(function).items()
-        if name not in (session_name, *BOUND)
+        if name not in (session_name, *BOUND) and not _mcp_context.is_context(hints.get(name))
     ]
     named = [(parameter, member) for parameter, member in parameters if parameter.kind not in _NOT_ARGUMENTS]
     others = next(

@@ -143,7 +143,7 @@ class _Builder:
     def _container(self, kind: type, inner: tuple[Any, ...]) -> Schema | None:
         if kind is tuple and inner and ... not in inner:
             items = [self._hint(item) for item in inner]
-            return {"type": "array", "prefixItems": items, "minItems": len(items), "maxItems": len(items)}
+            return {**_ARRAY, "prefixItems": items, "minItems": len(items), "maxItems": len(items)}
         if kind is tuple or kind in _LISTS or kind in _SETS:
             unique = {"uniqueItems": True} if kind in _SETS else {}
             return {"type": "array", "items": self._hint(inner[0]) if inner else {}, **unique}

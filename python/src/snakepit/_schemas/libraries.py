@@ -55,6 +55,9 @@ def rewrite(schema: Any, resolve: Callable[[str], Schema]) -> Any:
         # JSON cannot express an infinite limit.
         elif keyword not in _DROPPED and not (isinstance(value, float) and math.isinf(value)):
             result[keyword] = value
+    # Some APIs of models refuse an array without a schema for `items`. That of a tuple has `maxItems`.
+    if result.get("type") == "array" and ("items" not in result or "maxItems" in result):
+        result["items"] = result.get("items") or {}
     return as_base64(result) if schema.get("format") == "binary" else result
 
 

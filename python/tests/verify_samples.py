@@ -372,6 +372,12 @@ KINDS = [
         f'"items_sealed":[{{"key_id":"0f","data":{BYTES}}}],"length":9,"version":4,"type":"any","access":null}}',
     ),
     Sample(
+        "ListChanged",
+        {"list_changed": pb.ListChanged(id="i", name="chat", length=9, version=5, dropped=2)},
+        '{"id":"i","name":"chat","removed":0,"items":[],"items_sealed":[],"length":9,"version":5,"type":"",'
+        '"access":null,"dropped":2}',
+    ),
+    Sample(
         "CallsRecorded",
         {
             "calls_recorded": pb.CallsRecorded(

@@ -157,8 +157,8 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 #[test]
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
-        // It was recorded before it got more fields. `ClusterRestored-ranked` has them.
-        if name == "ClusterRestored" {
+        // They were recorded before they got more fields. `ClusterRestored-ranked` and `ListChanged-dropped` have them.
+        if ["ClusterRestored", "ListChanged"].contains(&name.as_str()) {
             continue;
         }
         let shape = &shapes()[".snakepit.events.v1.Event"];

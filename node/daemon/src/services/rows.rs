@@ -1,7 +1,5 @@
 //! Splits long lists of rows into pages.
 
-use std::io;
-
 use prost::Message;
 
 use super::room::Room;
@@ -38,30 +36,6 @@ pub(super) fn fill<M: Message>(
         }
     }
     Ok((page, false))
-}
-
-/// One page of rows, and the token of the next page: the key of the last row on this page, or empty at the end. `select`
-/// returns the key and the size of a row, or `None` if the row is not wanted.
-pub(super) fn page<R>(
-    rows: impl Iterator<Item = io::Result<R>>,
-    size: usize,
-    select: impl Fn(&R) -> Option<(&String, u64)>,
-) -> io::Result<(Vec<R>, String)> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    for row in rows {
-        let row = row?;
-        let Some((key, row_bytes)) = select(&row) else {
-            continue;
-        };
-        bytes += row_bytes;
-        let is_full = page.len() + 1 == size || bytes >= PAGE_BYTES;
-        let token = is_full.then(|| key.clone());
-        page.push(row);
-        if let Some(token) = token {
-            return Ok((page, token));
-        }
-    }
-    Ok((page, String::new()))
 }
 
 /// The size of a page from a request, where 0 means `default`.

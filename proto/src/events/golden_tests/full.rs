@@ -217,6 +217,11 @@ pub(super) fn log() -> Vec<(String, Event)> {
         is_copy: true,
     });
     log.add("", "ranked", restored, None);
+    let mut trimmed = super::committed::list_changed();
+    if let Payload::ListChanged(body) = &mut trimmed {
+        (body.removed, body.dropped, body.length, body.version) = (1, 1, 4, 301);
+    }
+    log.add("u", "dropped", trimmed, None);
     log.events
 }
 

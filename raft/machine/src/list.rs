@@ -60,10 +60,12 @@ impl ListItems {
     /// Remove all items from this one on, and return them.
     #[must_use]
     pub fn split_off(&mut self, index: usize) -> Self {
-        let split = |length: usize| index.min(length);
+        // Only a damaged event has both kinds. Its replay must still end.
+        let of_json = index.min(self.json.len());
+        let of_sealed = (index - of_json).min(self.sealed.len());
         Self {
-            json: self.json.split_off(split(self.json.len())),
-            sealed: self.sealed.split_off(split(self.sealed.len())),
+            json: self.json.split_off(of_json),
+            sealed: self.sealed.split_off(of_sealed),
         }
     }
 

@@ -9,7 +9,7 @@ from mcp import types
 from mcp.server.mcpserver import Context
 
 from snakepit import Content, tool
-from snakepit.worker._runner import current
+from snakepit._running import current
 
 PNG = b"\x89PNG\r\n\x1a\n"
 IMAGE = types.ImageContent(type="image", data="AA==", mime_type="image/png")

@@ -138,3 +138,10 @@ async def steps(file: Path, fails: bool = False) -> AsyncIterator[Any]:
     if fails:
         raise ValueError("half way")
     yield {"second": 2}
+
+
+@tool("Return a text that clients repeat in a header.")
+def test_custom_header(
+    region: Annotated[str, pydantic.WithJsonSchema({"type": "string", "x-mcp-header": "Region"})],
+) -> str:
+    return region

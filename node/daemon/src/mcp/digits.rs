@@ -2,7 +2,7 @@
 
 /// Whether the text stands for bytes.
 pub(super) fn is_base64(text: &str) -> bool {
-    let (mut count, mut last) = (0_usize, 0);
+    let (mut count, mut last) = (0_usize, 0_u8);
     for byte in text.as_bytes() {
         last = match byte {
             b'A'..=b'Z' => byte - b'A',
@@ -19,8 +19,8 @@ pub(super) fn is_base64(text: &str) -> bool {
     match count % 4 {
         0 => true,
         1 => false,
-        2 => last % 16 == 0,
-        _ => last % 4 == 0,
+        2 => last.is_multiple_of(16),
+        _ => last.is_multiple_of(4),
     }
 }
 

@@ -139,7 +139,11 @@ fn closing_quote(text: &str, mut quote: usize) -> usize {
     while let Some(distance) = text[quote + 1..].find('"') {
         quote += distance + 1;
         let before = text.as_bytes()[..quote].iter().rev();
-        if before.take_while(|byte| **byte == b'\\').count() % 2 == 0 {
+        if before
+            .take_while(|byte| **byte == b'\\')
+            .count()
+            .is_multiple_of(2)
+        {
             break;
         }
     }

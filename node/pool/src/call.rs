@@ -7,6 +7,7 @@ use snakepit_machine::Principal;
 use snakepit_proto::bridge::{ExecuteToolRequest, Variable};
 use snakepit_proto::worker;
 
+use crate::assignment::Assignment;
 use crate::reads::Reads;
 
 /// A tool call, from the node that accepts it to the pool that runs it.
@@ -44,6 +45,8 @@ pub struct ToolCall {
     pub reads: Option<Arc<Reads>>,
     /// Whether the node that accepted the call can commit the changes of an atomic tool.
     pub atomic: bool,
+    /// Receives the worker of a stream, if the journal needs it.
+    pub assignment: Option<Arc<Assignment>>,
 }
 
 impl ToolCall {

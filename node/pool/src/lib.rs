@@ -26,6 +26,7 @@
 //! Lock order: first the status of a `Child`, then the state of a `Pool`. No lock is held across an `await`.
 
 mod admission;
+mod assignment;
 mod call;
 mod catalog;
 mod child;
@@ -52,6 +53,7 @@ mod supervisor;
 mod throttle;
 mod watchdog;
 
+pub use assignment::{Assigned, Assignment};
 pub use call::{CallContext, CallOutcome, CallResult, PoolReadiness, ToolCall};
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::assignment::Assigned;
 use crate::error::CallError;
 use crate::events;
 use crate::reasons::RetireReason;
@@ -137,6 +138,14 @@ impl State {
         let queue_time = now.saturating_duration_since(ticket.admitted);
         self.effects.queue_times.push(queue_time);
         let worker = &mut self.workers[index];
+        if let Some(assignment) = &ticket.call.assignment {
+            assignment.set(Assigned {
+                node: None,
+                pool: self.settings.name.clone(),
+                worker_id: worker.id.clone(),
+                queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
+            });
+        }
         if events::listened() {
             self.effects.dispatched.push(Dispatched {
                 queue_time,

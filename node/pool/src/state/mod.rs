@@ -6,6 +6,7 @@
 //! `workers`: workers join and leave. `admission`: calls come in and get a worker. `results`: what workers send.
 
 mod admission;
+mod cancelled;
 pub(crate) mod circuit;
 mod results;
 mod ticket;

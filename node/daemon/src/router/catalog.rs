@@ -143,7 +143,7 @@ impl Router {
         let began_at = Instant::now();
         let mut permit = None;
         while !self.has_tool(tool, pool) {
-            let has_reports = self.peers.are_polled();
+            let has_reports = self.peers.are_polled() && !self.peers.is_late_with(tool, pool);
             let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
             match self.starting_pools(pool).first() {
                 None if has_reports || !has_time => break,

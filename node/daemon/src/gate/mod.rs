@@ -192,6 +192,11 @@ pub(crate) fn may_run_programs(user: &VerifiedUser) -> bool {
     is_allowed(&user.roles, Permission::Run)
 }
 
+/// Whether a user may call tools.
+pub(crate) fn may_call_tools(user: &VerifiedUser) -> bool {
+    is_allowed(&user.roles, Permission::Call)
+}
+
 fn denied(code: Code, reason: impl Into<String>) -> Status {
     marked_status(code, ErrorKind::Denied, false, reason)
 }

@@ -144,7 +144,12 @@ pub(crate) fn change(payload: &Payload) -> String {
             let mut tools: Vec<_> = body.calls.iter().map(|call| call.tool.as_str()).collect();
             tools.dedup();
             let calls = pluralize(body.calls.len(), "call");
-            format!("{calls}: {}", tools.join(", "))
+            match &body.calls[..] {
+                [call] if call.outcome != "ok" => {
+                    format!("{calls}: {} {}", call.tool, call.outcome)
+                }
+                _ => format!("{calls}: {}", tools.join(", ")),
+            }
         }
     };
     cut(&text, VALUE_CHARS)

@@ -223,6 +223,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     tokio::spawn(replica.clone().run_archiver(stop.clone()));
     tokio::spawn(replica.clone().run_key_sync(stop.clone()));
     tokio::spawn(router.clone().run_balancer(stop.clone()));
+    tokio::spawn(router.clone().run_search_for_lost_calls(stop.clone()));
     tokio::spawn(
         stop.clone()
             .run_until_cancelled_owned(node.clone().sample_activity()),

@@ -11,8 +11,7 @@ pub(crate) async fn handle(
     request.stream = false;
     let router = &scope.node.router;
     let call = router.accept(&scope.context, request).await?;
-    let permit = scope.context.permit.clone();
-    let response = router.execute(call, permit).await?;
+    let response = router.execute(call, &scope.context).await?;
     let response = router.convert_arrays(response, scope.context.arrays).await;
     trace::set(trace::keys::CALL_ID, || response.call_id.clone());
     Ok((0, response))

@@ -88,7 +88,7 @@ class Endpoints:
             self.budget_s(method, timeout_s),
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
-            runs_tool=method.runs_tool,
+            runs_tool=method.runs_tool and method.waits,
             absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s)),
             add_targets=self._nodes.add_named,
         )

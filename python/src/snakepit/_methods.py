@@ -52,7 +52,7 @@ class Method(Generic[Q, A]):
 
     If it is not `deduplicated`, a request is repeated only if it has certainly not begun, or if the method is
     `repeatable`. `metadata` is sent with each request, on any transport. `runs_tool`: if the client sets no
-    time limit, the pool has one.
+    time limit, the pool has one. `waits`: such a request is repeated while no worker is free.
     """
 
     name: str
@@ -63,6 +63,7 @@ class Method(Generic[Q, A]):
     metadata: Metadata = ()
     repeatable: bool = False
     runs_tool: bool = False
+    waits: bool = True
 
     @property
     def path(self) -> str:

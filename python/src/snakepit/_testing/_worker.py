@@ -105,12 +105,15 @@ class Worker:
         return result
 
     def _job(self, request: pb.ExecuteToolRequest, call_id: str) -> Job:
+        specs = (spec for spec in self.specs if spec.name == request.tool_name)
+        declared = {parameter.name for spec in specs for parameter in spec.parameters}
+        optional = {name: value for name, value in request.parameters_if_declared.items() if name in declared}
         call = Call(
             sequence=next(self._sequences),
             call_id=call_id,
             session_id=request.session_id,
             tool=request.tool_name,
-            parameters=request.parameters,
+            parameters={**optional, **request.parameters},
             binary_parameters=request.binary_parameters,
             metadata=request.metadata,
             stream=request.stream,

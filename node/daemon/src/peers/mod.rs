@@ -5,7 +5,7 @@ pub(crate) mod known_tools;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
 use snakepit_pool::{Affinity, Journal, KnownTool, Load, Provider, StartingPool};
@@ -33,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum wait for a node's capacity or the state of a call. A node that does not report its capacity gets only the
 /// calls of sessions that are bound to its workers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// For so long, a node that does not report may only be busy.
+const LATE_MAX: Duration = Duration::from_secs(5);
 
 /// Whether all slots of a worker are in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,10 @@ struct PeerLoad {
     worker_calls: HashMap<String, u32>,
     /// Number of finished polls, including those without a response.
     polls: u64,
+    /// While the node does not answer: since when, and its last report.
+    silent: Option<(Instant, CapacityResponse)>,
+    /// How often the node has stopped answering.
+    outages: u64,
 }
 
 impl Peer {
@@ -343,6 +349,25 @@ impl Peers {
             .is_ok_and(|peer| peer.load().report.is_some())
     }
 
+    /// Whether a node had a tool until a moment ago, when it stopped answering. `name` selects a pool; empty: any.
+    pub fn is_late_with(&self, tool: &str, name: &str) -> bool {
+        let has_tool =
+            |pool: &PoolCapacity| (name.is_empty() || pool.name == name) && offers(pool, tool);
+        self.all().values().any(|peer| {
+            peer.load().silent.as_ref().is_some_and(|(since, report)| {
+                since.elapsed() < LATE_MAX && report.pools.iter().any(has_tool)
+            })
+        })
+    }
+
+    /// A number that changes when a node stops answering or leaves the cluster.
+    pub fn outages(&self) -> u64 {
+        self.all()
+            .values()
+            .map(|peer| peer.load().outages + 1)
+            .sum()
+    }
+
     /// Whether a node has accepted or runs a call that has not ended. `None` if the node does not answer.
     pub async fn has_call(&self, node: u64, call_id: &str) -> Option<bool> {
         let mut client = self.peer(node).ok()?.client.clone();
@@ -415,10 +440,17 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
             load.polls += 1;
             load.new_calls = 0;
             let response = response.ok().and_then(Result::ok);
-            let previous = load.report.take().unwrap_or_default();
-            load.report = response.map(tonic::Response::into_inner);
-            if let Some(report) = &mut load.report {
-                known_tools::put_back(report, previous);
+            match (response, load.report.take()) {
+                (Some(response), previous) => {
+                    let mut report = response.into_inner();
+                    known_tools::put_back(&mut report, previous.unwrap_or_default());
+                    (load.report, load.silent) = (Some(report), None);
+                }
+                (None, Some(previous)) => {
+                    load.silent = Some((Instant::now(), previous));
+                    load.outages += 1;
+                }
+                (None, None) => {}
             }
         }
         polled.notify_one();

@@ -128,6 +128,9 @@ impl Router {
     }
 
     async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
+        if self.peers.is_late_with(call.tool(), &call.pool) {
+            Box::pin(self.wait_for_tool(call.tool(), &call.pool, call.deadline)).await?;
+        }
         match place(self, call, history) {
             Placement::Run(target) => Ok(target),
             Placement::BoundWorker { pool } => Box::pin(self.bound_worker(call, &pool)).await,

@@ -1,5 +1,6 @@
 //! Accepts tool calls, and converts them for other nodes.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, Principal};
@@ -19,13 +20,13 @@ use crate::telemetry::trace::{
 const TOOL_BYTES_MAX: usize = 256;
 /// Keys in the metadata of a call.
 const TIMEOUT_MS: &str = "timeout_ms";
-const POOL: &str = "pool";
+pub(super) const POOL: &str = "pool";
 const IDEMPOTENCY_KEY: &str = "idempotency_key";
 
 impl Router {
     /// Accepts the call of a client. Its session, if any, must exist.
     pub(crate) async fn accept(
-        &self,
+        self: &Arc<Self>,
         context: &RequestContext,
         mut request: ExecuteToolRequest,
     ) -> Result<ToolCall, Failure> {
@@ -48,12 +49,12 @@ impl Router {
         }
         let limits = [timeout_ms(&request)?, context.time_limit];
         let time_limit = limits.into_iter().flatten().min();
-        let pool = metadata_id(&request, POOL, POOL_NAME_BYTES_MAX)?;
+        let pool = request.metadata.get(POOL).cloned().unwrap_or_default();
         let idempotency_key = match context.idempotency_key.as_str() {
             "" => metadata_id(&request, IDEMPOTENCY_KEY, ID_BYTES_MAX)?,
             key => key.to_owned(),
         };
-        Ok(ToolCall {
+        let mut call = ToolCall {
             request,
             call_id: uuid::Uuid::now_v7().to_string(),
             principal: context.origin.principal.clone(),
@@ -66,7 +67,13 @@ impl Router {
             pool,
             idempotency_key,
             ..ToolCall::default()
-        })
+        };
+        if !call.request.parameters_if_declared.is_empty() {
+            Box::pin(self.add_declared_arguments(&mut call)).await?;
+        }
+        // As an argument of the tool, it may be longer.
+        metadata_id(&call.request, POOL, POOL_NAME_BYTES_MAX)?;
+        Ok(call)
     }
 }
 
@@ -98,6 +105,7 @@ pub(crate) fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         idempotency_key: String::new(),
         reads: call.note_reads.then(Default::default),
         atomic: call.atomic,
+        assignment: None,
     })
 }
 

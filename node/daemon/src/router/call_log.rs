@@ -5,17 +5,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::join_all;
 use snakepit_machine::{
-    Body, CallRecord, Principal, RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls,
+    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, Principal, RECORDED_CALLS_MAX,
+    RECORDED_READS_MAX, RecordCalls,
 };
 use snakepit_pool::{Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_raft::ProposeError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::journal::{arguments_digest, ending, result_digest, unless_sealed};
+use super::journal::{
+    arguments_digest, ending, is_temporary, result_digest, shortened, unless_sealed,
+};
 use super::outcome::LoggedOutcome;
 use super::reads::snapshot;
+use super::stream_worker::StreamRun;
 use crate::failure::Failure;
 use crate::router::Router;
 
@@ -27,7 +33,7 @@ const RECORDS_WAITING_MAX: usize = 8_192;
 const COLLECT_TIME: Duration = Duration::from_millis(50);
 /// The pause before records are proposed again, for example because there was no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Records that are not in the log, because too many others were waiting.
+/// Records that are not in the log, because too many others were waiting, or because they were refused.
 const DROPPED: &str = "snakepit_journal_dropped_total";
 
 /// Records that wait for the log, and the recorded calls that run now.
@@ -109,6 +115,7 @@ pub(super) struct CallRecorder {
     router: Arc<Router>,
     record: Option<CallRecord>,
     reads: Option<Arc<Reads>>,
+    stream: Option<StreamRun>,
 }
 
 impl CallRecorder {
@@ -120,7 +127,7 @@ impl CallRecorder {
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
             tool_version: router.tool_version(call),
-            principal: call.principal.name.clone(),
+            principal: shortened(&call.principal.name),
             request_id: call.request_id.clone(),
             arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call)),
             started_ms: started.map_or(0, |since| since.as_millis() as u64),
@@ -129,6 +136,7 @@ impl CallRecorder {
         Self {
             router: router.clone(),
             reads: call.reads.clone(),
+            stream: StreamRun::begin(call, router.replica.id()),
             record: Some(record),
         }
     }
@@ -187,6 +195,9 @@ impl CallRecorder {
     fn send(&mut self, outcome: LoggedOutcome) {
         if let Some(mut record) = self.record.take() {
             record.outcome = outcome.as_str().to_owned();
+            if let Some(stream) = &self.stream {
+                stream.add_to_record(&mut record);
+            }
             self.router.calls.put(self.with_reads(record));
         }
     }
@@ -233,28 +244,98 @@ impl Router {
         }
     }
 
-    /// Writes records to the log, with as few entries as possible. Tries again while there is no leader.
+    /// Writes records to the log, with as few entries as possible.
     async fn log_records(&self, records: &mut Vec<CallRecord>) {
-        // The records contain calls of several principals.
-        let nobody = Principal::default();
+        let interrupted = records.extract_if(.., |record| is_interrupted(record));
+        let in_sessions = interrupted.map(|record| self.log_in_session(record));
+        let left = join_all(in_sessions.collect::<Vec<_>>()).await;
+        records.extend(left.into_iter().flatten());
         while !records.is_empty() {
             let rest = records.split_off(entry_len(records));
-            let entry = RecordCalls {
-                calls: std::mem::replace(records, rest),
-            };
+            let calls = std::mem::replace(records, rest);
             self.calls.report_dropped();
-            let request_id = format!("calls:{}", uuid::Uuid::now_v7());
-            let propose =
-                || self.propose_for(&nobody, &request_id, Body::RecordCalls(entry.clone()));
-            while let Err(failure) = propose().await {
-                if let Failure::Rejected(rejection) = failure {
-                    tracing::error!(%rejection, "records of calls were refused");
-                    break;
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
+            for (record, failure) in write_all(calls, |calls| self.log_entry(calls)).await {
+                metrics::counter!(DROPPED).increment(1);
+                tracing::error!(call_id = record.call_id, %failure, "the record of a call was refused");
             }
         }
     }
+
+    /// Writes one entry. Tries again until the log accepts or refuses it.
+    async fn log_entry(&self, calls: Vec<CallRecord>) -> Result<(), Failure> {
+        // The records contain calls of several principals.
+        let nobody = Principal::default();
+        let request_id = format!("calls:{}", uuid::Uuid::now_v7());
+        let body = Body::RecordCalls(RecordCalls { calls });
+        loop {
+            match self.propose_for(&nobody, &request_id, body.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(
+                    failure @ (Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))),
+                ) => {
+                    return Err(failure);
+                }
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Writes a record as an event of its session. Returns it if this is not possible.
+    async fn log_in_session(&self, record: CallRecord) -> Option<CallRecord> {
+        if self.replica.machine_version() < COMMITS_SINCE {
+            return Some(record);
+        }
+        let principal = Principal {
+            name: record.principal.clone(),
+            verified: false,
+        };
+        let request_id = format!("call:{}:record", record.call_id);
+        let body = Body::Commit(Commit {
+            session_id: record.session_id.clone(),
+            call: Some(CommittedCall::Record(record.clone().into())),
+            ..Commit::default()
+        });
+        loop {
+            match self
+                .propose_for(&principal, &request_id, body.clone())
+                .await
+            {
+                Ok(_) => return None,
+                Err(failure) if is_temporary(&failure) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => return Some(record),
+            }
+        }
+    }
+}
+
+/// Whether a call may have made only some of its changes. Readers of its session need its end to understand them.
+fn is_interrupted(record: &CallRecord) -> bool {
+    use LoggedOutcome::{Cancelled, Deadline, Lost};
+    let outcome = LoggedOutcome::from_text(&record.outcome);
+    !record.session_id.is_empty() && matches!(outcome, Some(Cancelled | Deadline | Lost))
+}
+
+/// Writes records, and returns those that are refused. The log accepts all records of an entry or none, so a refused entry
+/// is divided.
+async fn write_all<F>(
+    records: Vec<CallRecord>,
+    write: impl Fn(Vec<CallRecord>) -> F,
+) -> Vec<(CallRecord, Failure)>
+where
+    F: Future<Output = Result<(), Failure>>,
+{
+    let (mut entries, mut refused) = (vec![records], Vec::new());
+    while let Some(mut entry) = entries.pop() {
+        match write(entry.clone()).await {
+            Ok(()) => {}
+            Err(_) if entry.len() > 1 => {
+                let second_half = entry.split_off(entry.len() / 2);
+                entries.extend([second_half, entry]);
+            }
+            Err(failure) => refused.extend(entry.pop().map(|record| (record, failure))),
+        }
+    }
+    refused
 }
 
 /// How many of the first records fit into one entry, by their number and by the number of variables that the calls read.
@@ -285,6 +366,26 @@ mod tests {
         assert!(receiver.try_recv().is_ok());
         log.put(CallRecord::default());
         assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
+    }
+
+    #[tokio::test]
+    async fn a_refused_record_does_not_cost_the_others() {
+        let record = |node| CallRecord {
+            node,
+            ..CallRecord::default()
+        };
+        let written = Mutex::new(Vec::new());
+        let write = |entry: Vec<CallRecord>| {
+            let nodes: Vec<_> = entry.iter().map(|record| record.node).collect();
+            if nodes.contains(&3) {
+                return std::future::ready(Err(Failure::Invalid("as asked".into())));
+            }
+            written.lock().unwrap().extend(nodes);
+            std::future::ready(Ok(()))
+        };
+        let refused = write_all((0..7).map(record).collect(), write).await;
+        assert!(matches!(&refused[..], [(record, _)] if record.node == 3));
+        assert_eq!(*written.lock().unwrap(), [0, 1, 2, 4, 5, 6]);
     }
 
     #[test]

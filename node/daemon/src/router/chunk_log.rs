@@ -12,10 +12,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::call_log::RunningCall;
-use super::execute::{end_id, start_id};
 use super::journal::{cancelled, failed};
+use super::open_call::OpenCall;
 use super::outcome::LoggedOutcome;
+use super::repetition::Repetition;
+use super::stream_worker::StreamRun;
 use crate::convert::ResponseStream;
 use crate::failure::Failure;
 use crate::router::Router;
@@ -31,29 +32,28 @@ pub(super) fn batch_id(call_id: &str, batch: u64) -> String {
 }
 
 impl Router {
-    /// Runs a streaming call and logs its chunks. Returns the chunks from number `from` on.
+    /// Runs a streaming call and logs its chunks. Returns the chunks after those that it repeats.
     pub(super) async fn stream_with_log(
         self: &Arc<Self>,
         call: ToolCall,
-        from: u64,
+        repetition: Repetition,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        let (start, end) = (start_id(&call.call_id), end_id(&call.call_id));
-        self.log_start(&call, &start, 1, true).await?;
-        let running = RunningCall::new(self, &call.call_id);
+        let call = Arc::new(call);
+        let open = OpenCall::start(self, &call).await?;
+        let run = StreamRun::begin(&call, self.replica.id());
         let chunks = match self.start_stream(&call).await {
             Ok(chunks) => chunks,
             Err(failure) => {
-                self.log_end(&call, &end, failed(&failure)).await?;
+                open.end(failed(&failure)).await?;
                 return Err(failure);
             }
         };
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let router = self.clone();
         tokio::spawn(async move {
-            let _running = running;
             let mut count = 0;
             let result = router
-                .log_chunks(&call, chunks, &client, from, &mut count)
+                .log_chunks(&call, chunks, &client, repetition, &mut count)
                 .await;
             let mut ending = match &result {
                 Ok(()) => EndCall {
@@ -67,7 +67,10 @@ impl Router {
                 },
             };
             ending.chunks = count;
-            let logged = router.log_end(&call, &end, ending).await;
+            if let Some(run) = run {
+                run.add_to_end(&mut ending);
+            }
+            let logged = open.end(ending).await;
             // The client sees the end of the stream only after the log has it.
             if let Err(failure) = logged.and(result) {
                 let _ = client.send(Err(router.replica.status(failure))).await;
@@ -76,14 +79,14 @@ impl Router {
         Ok(Box::pin(ReceiverStream::new(response)))
     }
 
-    /// Logs the chunks of a stream, and sends those from number `from` on to the client. `count` is the number of chunks
+    /// Logs the chunks of a stream, and sends those after the repeated ones to the client. `count` is the number of chunks
     /// in the log, also after an error.
     async fn log_chunks(
         &self,
         call: &ToolCall,
         chunks: ResponseStream<ToolChunk>,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
-        from: u64,
+        mut repetition: Repetition,
         count: &mut u64,
     ) -> Result<(), Failure> {
         let mut chunks = chunks.ready_chunks(ENTRY_CHUNKS_MAX);
@@ -94,7 +97,7 @@ impl Router {
                 () = client.closed() => return Err(cancelled()),
             };
             let Some(results) = results else {
-                return Ok(());
+                return repetition.check();
             };
             let first = *count;
             let mut new_chunks = Vec::with_capacity(results.len());
@@ -127,8 +130,8 @@ impl Router {
                 logged.map_err(|failure| self.not_logged(call, failure))?;
                 batch += 1;
             }
-            for chunk in new_chunks.into_iter().filter(|chunk| chunk.number >= from) {
-                if client.send(Ok(chunk)).await.is_err() {
+            for chunk in new_chunks {
+                if repetition.is_new(&chunk)? && client.send(Ok(chunk)).await.is_err() {
                     return Err(cancelled());
                 }
             }

@@ -134,7 +134,7 @@ impl Router {
         }
     }
 
-    async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
+    pub(super) async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
         let read = |state: &StateStore| state.with_view(|view| view.list_pools());
         self.replica.read_blocking(read).await
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use prost::Message as _;
 use snakepit_machine::{
-    Answer, COMMITS_SINCE, Commit, CommittedCall, EndedCall, Payload, Rejection, RejectionKind,
-    stored,
+    Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, EndedCall, Payload, Rejection,
+    RejectionKind, stored,
 };
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -18,7 +18,8 @@ use tonic::Code;
 
 use super::call_log::CallRecorder;
 use super::execute::{end_id, ending_with_result, stopped};
-use super::journal::end_command;
+use super::journal::{end_command, ending};
+use super::outcome::LoggedOutcome;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status};
 use crate::replica::RequestContext;
@@ -27,6 +28,10 @@ use crate::router::Router;
 
 /// How long the tool may run in all attempts together before the caller gets the conflict.
 const RUNNING_TIME_MAX: Duration = Duration::from_secs(5);
+/// A slow tool gets at least so many attempts. Each conflict lets another call succeed, so this many parallel calls do.
+const RUNS_MIN: u32 = 16;
+/// These attempts end after this time, because a call without a deadline has a new time limit in each of them.
+const SLOW_RUNNING_TIME_MAX: Duration = Duration::from_secs(300);
 /// The longest pause before the second attempt. It doubles each time, up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(128);
@@ -112,13 +117,36 @@ impl Router {
             };
             metrics::counter!(CONFLICTS, "tool" => call.tool().to_owned()).increment(1);
             let pause = pause(runs);
-            if running_time >= RUNNING_TIME_MAX || !call.has_time_for(pause) {
+            if !has_another_run(call, runs, running_time, pause) {
                 return Err(gave_up(call, runs, &conflict).into());
             }
             tokio::time::sleep(pause).await;
             if let Some(reads) = &call.reads {
                 reads.clear();
             }
+        }
+    }
+
+    /// Ends a call that has started again under its idempotency key, also if it has no changes. An earlier start may still
+    /// commit, and this one may have seen its changes. With the same request id, the first end wins.
+    pub(super) async fn commit_response(
+        self: &Arc<Self>,
+        call: &ToolCall,
+        response: ExecuteToolResponse,
+        end: &mut CallEnd,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        if !call.atomic || matches!(end, CallEnd::Written) {
+            return Ok(response);
+        }
+        let body = Commit {
+            session_id: call.session_id().to_owned(),
+            ..Commit::default()
+        };
+        match self.commit(call, body, &response, end).await {
+            Ok(Outcome::Earlier(earlier)) => Ok(*earlier),
+            // If the session has ended, no other start can commit either.
+            Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
+            Err(failure) => Err(self.not_logged(call, failure)),
         }
     }
 
@@ -190,6 +218,13 @@ impl Router {
                 if self.committed_call(call, &ended).await? == call.call_id {
                     return Ok(Outcome::Committed);
                 }
+                let superseded = EndCall {
+                    outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
+                    error_type: "Superseded".into(),
+                    ..ending(&result)
+                };
+                let request_id = end_id(&call.call_id);
+                let _ = self.log_end_or_warn(call, &request_id, superseded).await;
                 let response = self.committed_response(call, ended).await?;
                 Ok(Outcome::Earlier(response.into()))
             }
@@ -239,6 +274,16 @@ impl Router {
         let call_id = self.committed_call(call, &ended).await?;
         self.recorded_response(call, &call_id, ended.result).await
     }
+}
+
+/// Whether a call runs again after a conflict and a pause.
+fn has_another_run(call: &ToolCall, runs: u32, running_time: Duration, pause: Duration) -> bool {
+    if running_time < RUNNING_TIME_MAX {
+        return call.has_time_for(pause);
+    }
+    runs < RUNS_MIN
+        && running_time < SLOW_RUNNING_TIME_MAX
+        && call.has_time_for(pause + running_time / runs)
 }
 
 fn is_rejected<T>(result: &Result<T, Failure>, kind: RejectionKind) -> bool {
@@ -316,6 +361,21 @@ mod tests {
         for (runs, longest_ms) in [(1, 4), (2, 8), (6, 128), (u32::MAX, 128)] {
             assert!(pause(runs) <= Duration::from_millis(longest_ms));
         }
+    }
+
+    #[test]
+    fn slow_tools_get_several_attempts_within_their_deadline() {
+        let runs_again = |runs, running_s, left_s: Option<u64>| {
+            let call = ToolCall {
+                deadline: left_s.map(|left| std::time::Instant::now() + Duration::from_secs(left)),
+                ..ToolCall::default()
+            };
+            has_another_run(&call, runs, Duration::from_secs(running_s), PAUSE)
+        };
+        assert!(runs_again(1_000, 4, None) && !runs_again(1_000, 5, None));
+        assert!(runs_again(15, 30, None) && !runs_again(16, 32, None));
+        assert!(runs_again(2, 200, Some(1_000)) && !runs_again(2, 200, Some(99)));
+        assert!(!runs_again(2, 300, None));
     }
 
     #[test]

@@ -1,5 +1,9 @@
 //! Calls with an idempotency key run once. The start of such a call is in the log, under a request id that is made from
 //! the key, so only one call can have the key. Repeated calls wait for the end of this call.
+//!
+//! If it is lost, an idempotent call starts again, in a new round. The lost call may only have stood still. Two rules give
+//! all callers the same response: a round ends as lost in the log before the next one begins, and all later rounds end
+//! with the request id under which the first one would commit.
 
 use std::convert::Infallible;
 use std::io;
@@ -16,12 +20,13 @@ use tonic::Code;
 use super::call_log::RunningCall;
 use super::commit::CallEnd;
 use super::execute::{end_id, ending_with_result, stopped};
-use super::journal::arguments_digest;
+use super::journal::{arguments_digest, cancelled, lost_with_node};
 use super::outcome::LoggedOutcome;
+use super::token_user::TokenUser;
 use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status, request_id_reused};
-use crate::replica::RequestPermit;
+use crate::failure::{Failure, after_lost_attempt, marked_status, request_id_reused};
 use crate::replica::history::event_at;
+use crate::replica::{RequestContext, RequestPermit};
 use crate::router::Router;
 
 /// Time between two checks of a call that another caller has started.
@@ -68,6 +73,8 @@ enum KeyOwner {
     This(Box<ExecuteToolResponse>),
     /// The call of an earlier request. This call has not run.
     Other(Box<ToolCall>, StartedCall),
+    /// The call of the next round. This call has run, but counted as lost before its end.
+    Next(Box<ToolCall>),
 }
 
 /// The start of a call, as the log has it.
@@ -92,22 +99,33 @@ impl Router {
         self: &Arc<Self>,
         mut call: ToolCall,
         journal: Journal,
-        permit: Option<RequestPermit>,
+        context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         let key = self.key_of(&call).await?;
         let mut round = 1;
         while round <= ROUNDS_MAX {
             let ids = KeyIds::new(&key, round);
             // The call runs to its end even if its caller goes away, because a repeated call returns its response.
+            let (user, permit) = (TokenUser::of(context), context.permit.clone());
             let run = self
                 .clone()
-                .run_with_key(call, ids.clone(), journal, permit.clone());
+                .run_with_key(call, ids.clone(), journal, user, permit);
             let owner = self.tasks.spawn(run).await;
-            let other = match owner.unwrap_or_else(|error| Err(stopped(error)))? {
+            let owner = owner.unwrap_or_else(|error| Err(stopped(error)));
+            let other = match owner.map_err(|failure| self.in_round(round, failure))? {
                 KeyOwner::This(response) => return Ok(*response),
                 KeyOwner::Other(this, other) => {
                     call = *this;
                     other
+                }
+                KeyOwner::Next(this) => {
+                    call = *this;
+                    call.call_id = uuid::Uuid::now_v7().to_string();
+                    if let Some(reads) = &call.reads {
+                        reads.clear();
+                    }
+                    round += 1;
+                    continue;
                 }
             };
             self.check_same_arguments(&call, other.position).await?;
@@ -120,6 +138,19 @@ impl Router {
         Err(Failure::Unavailable(format!(
             "the call with this idempotency key was lost {ROUNDS_MAX} times; hint: see snakepit pool stats"
         )))
+    }
+
+    /// The failure of a round. An earlier round may have taken effect, even if this one has not.
+    fn in_round(&self, round: u32, failure: Failure) -> Failure {
+        if round == 1 || failure.maybe_done() {
+            return failure;
+        }
+        let status = self.replica.status(failure);
+        Failure::Remote(match status.code() {
+            // Clients wait for a free worker only if the call is not done.
+            Code::ResourceExhausted => status,
+            _ => after_lost_attempt(&status),
+        })
     }
 
     /// The beginning of the request ids of a call's key.
@@ -145,6 +176,7 @@ impl Router {
         call: ToolCall,
         ids: KeyIds,
         journal: Journal,
+        user: TokenUser,
         _permit: Option<RequestPermit>,
     ) -> Result<KeyOwner, Failure> {
         // Other nodes may see the start in the log before this one gets the answer.
@@ -172,42 +204,56 @@ impl Router {
             };
             return Ok(KeyOwner::Other(Box::new(call), other));
         }
-        let response = self.run_and_hold_key(&call, &ids).await?;
-        Ok(KeyOwner::This(Box::new(response)))
+        Ok(match self.run_and_hold_key(&call, &ids, &user).await? {
+            Some(response) => KeyOwner::This(Box::new(response)),
+            None => KeyOwner::Next(Box::new(call)),
+        })
     }
 
-    /// Runs a call that has its key, and logs its end. If the call does not run, other calls get the key.
+    /// Runs a call that has its key, and logs its end. If the call does not run, other calls get the key. `None` if its
+    /// round has ended without it.
     async fn run_and_hold_key(
         self: &Arc<Self>,
         call: &ToolCall,
         ids: &KeyIds,
-    ) -> Result<ExecuteToolResponse, Failure> {
+        user: &TokenUser,
+    ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let started = Instant::now();
         let mut call_end = CallEnd::Shared(ids.commit.clone());
+        let run = async {
+            let response = self.run(call, &mut call_end).await?;
+            match ids.round {
+                1 => Ok(response),
+                _ => Box::pin(self.commit_response(call, response, &mut call_end)).await,
+            }
+        };
         let result = tokio::select! {
-            result = self.run(call, &mut call_end) => result,
+            result = run => Some(result),
+            () = self.until_access_ends(user, call.session_id()) => None,
             never = self.hold_key(call, ids) => match never {},
         };
-        if matches!(call_end, CallEnd::Written) {
-            return result;
-        }
+        let result = match result {
+            Some(result) if matches!(call_end, CallEnd::Written) => return result.map(Some),
+            Some(result) => result,
+            None => Err(cancelled()),
+        };
         let ending = ending_with_result(&result);
         let did_not_run = result.as_ref().is_err_and(|failure| !failure.maybe_done());
         if did_not_run && self.release_key(call, ids).await {
             // The next call with this key uses the other request id.
-            let logged = self.log_end(call, &end_id(&call.call_id), ending).await;
-            if let Err(failure) = logged {
-                let call_id = &call.call_id;
-                tracing::warn!(?failure, call_id, "the end of a call is not in the log");
-            }
-            return result;
+            let _ = self
+                .log_end_or_warn(call, &end_id(&call.call_id), ending)
+                .await;
+            return result.map(Some);
         }
         if started.elapsed() >= KEY_CHECK_INTERVAL {
             // The log must not forget the start before the end.
             self.renew_key(call, ids).await;
         }
-        self.log_end(call, &ids.end, ending).await?;
-        result
+        let logged = self.log_end(call, &ids.end, ending).await?;
+        let response = result?;
+        let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if outcome == LoggedOutcome::Lost.as_str());
+        Ok((!counts_as_lost || !self.is_idempotent(call)).then_some(response))
     }
 
     /// Keeps the start of a running call in the log's memory of requests, which forgets old ones.
@@ -304,12 +350,20 @@ impl Router {
                         return Ok(Waited::Ended(Box::new(response)));
                     }
                     Some(LoggedOutcome::Refused) => return Ok(Waited::Lost),
-                    _ if self.is_idempotent(call) => return Ok(Waited::Lost),
+                    _ if self.may_run_again(call).await? => return Ok(Waited::Lost),
                     _ => return Err(lost(&call_id, &outcome)),
                 },
                 None if may_run => {}
                 None if !self.has_key(call, ids, &call_id).await? => return Ok(Waited::KeyIsFree),
-                None if self.is_idempotent(call) => return Ok(Waited::Lost),
+                None if self.may_run_again(call).await? => {
+                    let lost_call = ToolCall {
+                        call_id: call_id.clone(),
+                        reads: None,
+                        ..call.clone()
+                    };
+                    // The real end may still come first. The next check finds out.
+                    self.log_end(&lost_call, &ids.end, lost_with_node()).await?;
+                }
                 None => return Err(lost(&call_id, LoggedOutcome::Lost.as_str())),
             }
             if !call.has_time_for(POLL_INTERVAL) {
@@ -317,6 +371,15 @@ impl Router {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether a lost call may start again. After the loss of a node, its tool may be unknown for a while.
+    pub(super) async fn may_run_again(&self, call: &ToolCall) -> Result<bool, Failure> {
+        if !call.is_idempotent() {
+            self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+                .await?;
+        }
+        Ok(self.is_idempotent(call))
     }
 
     /// The response to a call with an idempotency key, as the log has it.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use snakepit_machine::{Answer, Body, EndCall, Principal, RejectionKind, StartCall};
+use snakepit_machine::{Answer, Body, EndCall, ID_BYTES_MAX, Principal, RejectionKind, StartCall};
 use snakepit_pool::{CallError, CallErrorKind, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_raft::ProposeError;
@@ -59,6 +59,15 @@ pub(super) fn failed(failure: &Failure) -> EndCall {
     }
 }
 
+/// The end of a call whose node has forgotten it, or does not answer.
+pub(super) fn lost_with_node() -> EndCall {
+    EndCall {
+        outcome: LoggedOutcome::Lost.as_str().to_owned(),
+        error_type: "NodeLost".into(),
+        ..EndCall::default()
+    }
+}
+
 /// The failure of a call whose caller has gone away.
 pub(super) fn cancelled() -> Failure {
     CallError::Cancelled { maybe: true }.into()
@@ -81,6 +90,7 @@ pub(super) fn outcome_of_failure(failure: &Failure) -> LoggedOutcome {
             _ => LoggedOutcome::Refused,
         },
         Failure::Remote(status) => outcome_of_status(status),
+        _ if failure.maybe_done() => LoggedOutcome::Lost,
         _ => LoggedOutcome::Refused,
     }
 }
@@ -117,6 +127,27 @@ pub(super) fn end_command(call: &ToolCall, ending: EndCall) -> EndCall {
 
 fn clip(text: &str) -> String {
     text[..text.floor_char_boundary(ERROR_TYPE_BYTES_MAX)].to_owned()
+}
+
+/// A name that fits into the log. A longer one ends with a hash, so that different names stay different.
+pub(super) fn shortened(name: &str) -> String {
+    if name.len() <= ID_BYTES_MAX {
+        return name.to_owned();
+    }
+    let hash = blake3::hash(name.as_bytes()).to_hex();
+    let end = format!("…{}", &hash[..32]);
+    let kept = name.floor_char_boundary(ID_BYTES_MAX - end.len());
+    format!("{}{end}", &name[..kept])
+}
+
+/// Whether a proposal may succeed if it is repeated.
+pub(super) fn is_temporary(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::Propose(
+            ProposeError::NoLeader { .. } | ProposeError::Exhausted(_) | ProposeError::Unknown(_)
+        )
+    )
 }
 
 /// BLAKE3 of several parts, each with its length before it.
@@ -187,8 +218,16 @@ impl Router {
             deadline_ms: remaining.as_millis() as u64,
             attempt,
         };
-        self.propose_for(&call.principal, request_id, Body::StartCall(start))
-            .await
+        let mut context = self.replica.internal_context(&call.principal)?;
+        let origin = Arc::make_mut(&mut context.origin);
+        request_id.clone_into(&mut origin.request_id);
+        // This tells `lost_calls` that the start is not of an earlier release.
+        call.call_id.clone_into(&mut origin.call_id);
+        Ok(self
+            .replica
+            .propose(&context, Body::StartCall(start))
+            .await?
+            .1)
     }
 
     /// Logs that a call has ended, with its result.
@@ -202,20 +241,28 @@ impl Router {
         let began = Instant::now();
         let logged = loop {
             let logged = self.propose_end(call, request_id, &mut end).await;
-            let is_temporary = matches!(
-                &logged,
-                Err(Failure::Propose(
-                    ProposeError::NoLeader { .. }
-                        | ProposeError::Exhausted(_)
-                        | ProposeError::Unknown(_)
-                ))
-            );
-            if !is_temporary || call.idempotency_key.is_empty() || began.elapsed() > LOG_END_TIME {
+            let may_succeed = logged.as_ref().is_err_and(is_temporary);
+            if !may_succeed || call.idempotency_key.is_empty() || began.elapsed() > LOG_END_TIME {
                 break logged;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         };
         logged.map_err(|failure| self.not_logged(call, failure))
+    }
+
+    /// Like [`Self::log_end`], if the caller of the tool may not see the failure.
+    pub(super) async fn log_end_or_warn(
+        &self,
+        call: &ToolCall,
+        request_id: &str,
+        ending: EndCall,
+    ) -> Result<(), Failure> {
+        let logged = self.log_end(call, request_id, ending).await;
+        if let Err(failure) = &logged {
+            let call_id = &call.call_id;
+            tracing::warn!(?failure, call_id, "the end of a call is not in the log");
+        }
+        logged.map(drop)
     }
 
     /// Proposes the end of a call, without the parts that the state machine refuses.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `call` | accepts calls, and converts them for other nodes |
 //! | `catalog` | the tools of all nodes, and the pools that start |
+//! | `optional_arguments` | arguments that a tool gets only if it has such parameters |
 //! | `placement` | selects the node and the worker for a call |
 //! | `attempts` | runs a call, and retries it if that is safe |
 //! | `commit` | atomic tools: commits their changes, and runs them again after a conflict |
@@ -12,8 +13,11 @@
 //! | `streams` | calls that return a stream |
 //! | `execute` | the entry of calls with one response |
 //! | `idempotency` | calls with an idempotency key, which run once |
-//! | `journal`, `call_log`, `outcome` | the records of calls in the log |
-//! | `chunk_log`, `resume` | streams whose chunks are in the log, and their continuation |
+//! | `token_user` | ends such calls when their user loses access |
+//! | `lost_calls` | records the end of calls that were lost with their node |
+//! | `stream_worker` | where and how long a stream ran |
+//! | `journal`, `open_call`, `call_log`, `outcome` | the records of calls in the log |
+//! | `chunk_log`, `resume`, `repetition` | streams whose chunks are in the log, and their continuation |
 //! | `reads` | which variables a call has read |
 //! | `response` | the response to the caller |
 //! | `cluster_pools` | pools that are defined for the whole cluster |
@@ -30,12 +34,18 @@ mod commit;
 mod execute;
 mod idempotency;
 mod journal;
+mod lost_calls;
+mod open_call;
+mod optional_arguments;
 mod outcome;
 mod placement;
 mod reads;
+mod repetition;
 mod response;
 mod resume;
+mod stream_worker;
 mod streams;
+mod token_user;
 
 use std::sync::Arc;
 
@@ -47,6 +57,7 @@ use self::call_log::CallLog;
 pub(crate) use self::catalog::ListedTool;
 pub use self::cluster_pools::wanted_pools;
 pub(crate) use self::reads::{send_reads, send_stream_reads};
+pub(crate) use self::stream_worker::send_worker;
 use crate::peers::Peers;
 use crate::replica::Replica;
 

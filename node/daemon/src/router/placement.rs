@@ -113,7 +113,7 @@ pub(super) fn place(
 }
 
 /// The pools that may run the call, sorted by name. Those that lack workers are last.
-fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> Vec<Load> {
+pub(super) fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> Vec<Load> {
     let mut loads = directory.loads(call.tool());
     let lacks_workers = |load: &Load| load.slots == 0 && load.circuit_open;
     loads.sort_by(|one, other| {

@@ -1,5 +1,5 @@
 //! Continues a stream from a chunk number, on any node, with the chunks in the log. If the original call stopped early,
-//! an idempotent tool runs again for the missing chunks.
+//! an idempotent tool runs again for the missing chunks. It must repeat the earlier ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use super::chunk_log::batch_id;
 use super::execute::{end_id, start_id};
 use super::outcome::LoggedOutcome;
 use super::reads::note_reads;
+use super::repetition::{ChunkDigest, Repetition};
 use crate::convert::ResponseStream;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status, request_id_reused};
@@ -80,21 +81,15 @@ impl Router {
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
         let mut next = from;
-        let mut batch = 0;
+        let (mut batch, mut logged) = (0, ChunkDigest::default());
         let mut original = self.other_call(node, call_id, &call);
         loop {
             // Check this first: what the call logs before it ends is then found below.
             let may_run = self.may_run(&mut original).await;
-            while let Some(Answer::CallChunksPut {
-                position,
-                first,
-                count,
-            }) = self.logged_answer(&call, &batch_id(call_id, batch)).await?
+            while let Some(Answer::CallChunksPut { position, .. }) =
+                self.logged_answer(&call, &batch_id(call_id, batch)).await?
             {
                 batch += 1;
-                if first + count <= next {
-                    continue;
-                }
                 let payload = self.event_at(position).await?.payload;
                 let Payload::CallChunksPut(stored::CallChunksPut { chunks, .. }) = payload else {
                     return Err(request_id_reused());
@@ -102,6 +97,7 @@ impl Router {
                 for bytes in chunks {
                     let bytes = self.open(&call, call_id, bytes).await?;
                     let chunk = ToolChunk::decode(bytes.as_slice())?;
+                    logged.add(&chunk);
                     if chunk.number < next {
                         continue;
                     }
@@ -120,7 +116,11 @@ impl Router {
                     return Err(Failure::Remote(status));
                 }
                 None if may_run => {}
-                _ => return self.run_again_from(call, call_id, next, client).await,
+                _ => {
+                    return self
+                        .run_again_from(call, call_id, logged, next, client)
+                        .await;
+                }
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -134,12 +134,13 @@ impl Router {
         self: &Arc<Self>,
         call: ToolCall,
         call_id: &str,
+        logged: ChunkDigest,
         next: u64,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
-        if !self.is_idempotent(&call) {
+        if !self.may_run_again(&call).await? {
             let message = format!(
-                "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: mark the tool as idempotent, so that it runs again"
+                "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that does no harm; only a tool that yields the same chunks in each run may be marked as idempotent, and then continues"
             );
             let status = marked_status(Code::Unknown, ErrorKind::Lost, true, message);
             return Err(Failure::Remote(status));
@@ -149,8 +150,13 @@ impl Router {
             next,
             "running a lost stream again for the missing chunks"
         );
-        let mut chunks = self.stream_with_log(call, next).await?;
-        while let Some(chunk) = chunks.next().await {
+        let repetition = Repetition::new(call_id, logged, next);
+        let mut chunks = self.stream_with_log(call, repetition).await?;
+        // While the tool repeats its chunks, nothing is sent.
+        while let Some(chunk) = tokio::select! {
+            chunk = chunks.next() => chunk,
+            () = client.closed() => None,
+        } {
             if client.send(chunk).await.is_err() {
                 break;
             }

@@ -12,6 +12,8 @@ use super::call_log::CallRecorder;
 use super::journal::{outcome_of_failure, outcome_of_status};
 use super::outcome::LoggedOutcome;
 use super::reads::{note_reads, take_stream_reads};
+use super::repetition::Repetition;
+use super::stream_worker::note_worker;
 use crate::convert::ResponseStream;
 use crate::failure::Failure;
 use crate::router::Router;
@@ -25,6 +27,7 @@ impl Router {
         self: &Arc<Self>,
         mut call: ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
+        call.assignment = Some(Arc::default());
         if !call.request.resume_call_id.is_empty() {
             return self.resume(call).await;
         }
@@ -43,7 +46,7 @@ impl Router {
                     }
                 }
             }
-            Journal::Full => self.stream_with_log(call, 0).await,
+            Journal::Full => self.stream_with_log(call, Repetition::default()).await,
         }
     }
 
@@ -64,9 +67,10 @@ impl Router {
         let Some(node) = node else {
             return self.stream_here(call).await;
         };
-        let reads = call.reads.clone();
+        let (reads, assignment) = (call.reads.clone(), call.assignment.clone());
         let chunks = self.peers.execute_stream(node, to_peer(call)).await;
-        Ok(take_stream_reads(reads, chunks.map_err(Failure::Remote)?))
+        let chunks = note_worker(assignment, node, chunks.map_err(Failure::Remote)?);
+        Ok(take_stream_reads(reads, chunks))
     }
 
     /// Runs a streaming call on the workers of this node.

@@ -9,7 +9,7 @@ use super::serve::service;
 use crate::convert::ResponseStream;
 use crate::failure::Failure;
 use crate::peers::known_tools;
-use crate::router::{from_peer, send_reads, send_stream_reads};
+use crate::router::{from_peer, send_reads, send_stream_reads, send_worker};
 use crate::services::{Node, Reply, Scope};
 
 /// Serves [`calls_server::Calls`].
@@ -36,9 +36,12 @@ async fn execute(scope: Scope, request: RoutedCall) -> Reply<ExecuteToolResponse
 }
 
 async fn execute_stream(scope: Scope, request: RoutedCall) -> Reply<ResponseStream<ToolChunk>> {
-    let call = from_peer(request)?;
+    let mut call = from_peer(request)?;
     let reads = call.reads.clone();
-    let chunks = scope.node.router.stream_here(call).await?;
+    // Only a node that records the call expects chunks that are not for its caller.
+    let assignment = reads.is_some().then(Arc::default);
+    call.assignment.clone_from(&assignment);
+    let chunks = send_worker(assignment, scope.node.router.stream_here(call).await?);
     Ok((0, send_stream_reads(reads, chunks)))
 }
 

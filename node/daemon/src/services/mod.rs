@@ -22,7 +22,7 @@ pub(crate) mod sessions;
 mod users;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use hyper::HeaderMap;
@@ -60,6 +60,8 @@ pub struct Node {
     /// Sends changes of variables to clients.
     watches: watch::Hub,
     activity: activity::Activity,
+    /// The last cancelled call that was reported, so that a tool that goes on trying does not fill the log.
+    last_cancelled_call: Mutex<String>,
 }
 
 impl Node {
@@ -73,6 +75,7 @@ impl Node {
             row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
             watches,
             activity: activity::Activity::default(),
+            last_cancelled_call: Mutex::default(),
         })
     }
 
@@ -101,11 +104,29 @@ impl Node {
         let token = headers.get(headers::CALL_TOKEN);
         let call = token.map(|token| {
             let token = token.to_str().unwrap_or_default();
-            self.router.pools.context_of_token(token).ok_or_else(|| {
-                Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into())
-            })
+            let call = self.router.pools.context_of_token(token);
+            call.ok_or_else(|| self.refuse_ended_call(token))
         });
         call.transpose()
+    }
+
+    /// The error for a request of a call that has ended. Nobody gets the result of a cancelled call, so the node reports it.
+    fn refuse_ended_call(&self, token: &str) -> Failure {
+        let Some(call) = self.router.pools.cancelled_call_of_token(token) else {
+            return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
+        };
+        let last = self.last_cancelled_call.lock();
+        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        if *last != call.call_id {
+            tracing::warn!(
+                tool = ?call.tool,
+                call_id = call.call_id,
+                session_id = ?call.session_id,
+                "a cancelled call tried to use its session; hint: let its caller clean up"
+            );
+            *last = call.call_id;
+        }
+        Failure::Refused("the call that made this request has ended, because it was cancelled or its deadline has passed; hint: such a call cannot use its session, so let its caller clean up".into())
     }
 
     /// Like [`Self::context`], for requests that the node serves in any state, also with invalid headers.

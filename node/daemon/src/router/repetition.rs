@@ -1,0 +1,107 @@
+//! Checks that the second run of a lost stream repeats the first one. Otherwise its reader would get the beginning of one
+//! answer and the end of another.
+
+use snakepit_proto::bridge::ToolChunk;
+use tonic::Code;
+
+use crate::error_kind::ErrorKind;
+use crate::failure::{Failure, marked_status};
+
+/// The digest of the first chunks of a stream. It leaves out their metadata, which may have times.
+#[derive(Default)]
+pub(super) struct ChunkDigest {
+    count: u64,
+    hasher: Box<blake3::Hasher>,
+}
+
+impl ChunkDigest {
+    pub(super) fn add(&mut self, chunk: &ToolChunk) {
+        self.count += 1;
+        self.hasher.update(&(chunk.data.len() as u64).to_le_bytes());
+        self.hasher.update(&chunk.data);
+    }
+}
+
+/// What a run of a stream must repeat. By default, nothing.
+#[derive(Default)]
+pub(super) struct Repetition {
+    lost_call_id: String,
+    /// The number of the first chunk that the reader lacks.
+    from: u64,
+    logged: ChunkDigest,
+    repeated: ChunkDigest,
+}
+
+impl Repetition {
+    pub(super) fn new(lost_call_id: &str, logged: ChunkDigest, from: u64) -> Self {
+        Self {
+            lost_call_id: lost_call_id.to_owned(),
+            from,
+            logged,
+            repeated: ChunkDigest::default(),
+        }
+    }
+
+    /// Whether the reader lacks the next chunk. Fails at the last repeated chunk if the runs differ.
+    pub(super) fn is_new(&mut self, chunk: &ToolChunk) -> Result<bool, Failure> {
+        if self.repeated.count < self.logged.count {
+            self.repeated.add(chunk);
+            if self.repeated.count == self.logged.count {
+                self.check()?;
+            }
+        }
+        Ok(chunk.number >= self.from)
+    }
+
+    /// Fails unless the run has repeated all chunks.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if self.repeated.hasher.finalize() == self.logged.hasher.finalize() {
+            return Ok(());
+        }
+        let message = format!(
+            "the stream of call {} was lost before chunk {}; its tool ran again, but yielded other chunks than the first time; hint: start a new stream; the tool and its call must not be marked as idempotent",
+            self.lost_call_id, self.from
+        );
+        let status = marked_status(Code::Unknown, ErrorKind::Lost, true, message);
+        Err(Failure::Remote(status))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chunks(texts: &[&'static str]) -> Vec<ToolChunk> {
+        let chunk = |(number, text): (u64, &&'static str)| ToolChunk {
+            number,
+            data: text.as_bytes().into(),
+            ..ToolChunk::default()
+        };
+        (0..).zip(texts).map(chunk).collect()
+    }
+
+    /// The numbers that the reader gets from a second run, after it has read "ab" and "c".
+    fn continued(second_run: &[&'static str]) -> Option<Vec<u64>> {
+        let mut logged = ChunkDigest::default();
+        for chunk in chunks(&["ab", "c"]) {
+            logged.add(&chunk);
+        }
+        let mut repetition = Repetition::new("c1", logged, 2);
+        let mut numbers = Vec::new();
+        for chunk in chunks(second_run) {
+            if repetition.is_new(&chunk).ok()? {
+                numbers.push(chunk.number);
+            }
+        }
+        repetition.check().ok().map(|()| numbers)
+    }
+
+    #[test]
+    fn only_an_exact_repetition_continues() {
+        assert_eq!(continued(&["ab", "c", "d", "e"]), Some(vec![2, 3]));
+        assert_eq!(continued(&["ab", "c"]), Some(vec![]));
+        for other in [&["xy", "c", "d"][..], &["a", "bc", "d"], &["ab"], &[]] {
+            assert_eq!(continued(other), None, "{other:?}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Where and how long a stream ran, on the way from the node that runs it to the log.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use snakepit_machine::{CallRecord, EndCall};
+use snakepit_pool::{Assigned, Assignment, ToolCall};
+use snakepit_proto::bridge::ToolChunk;
+use tonic::Status;
+
+use super::outcome::LoggedOutcome;
+use crate::convert::ResponseStream;
+
+/// An encoded `CallReads` with `left_out = 0`. Nodes of all releases keep a chunk with reads from their caller.
+const NO_READS: &[u8] = &[0x10, 0];
+/// Keys in the metadata of this chunk.
+const POOL: &str = "pool";
+const WORKER: &str = "worker";
+const QUEUED_US: &str = "queued_us";
+
+/// Measures a stream on the node that records it.
+pub(super) struct StreamRun {
+    node: u64,
+    began: Instant,
+    assignment: Arc<Assignment>,
+}
+
+impl StreamRun {
+    /// Begins to measure, if the call notes its worker. `node` is this node.
+    pub(super) fn begin(call: &ToolCall, node: u64) -> Option<Self> {
+        call.assignment.clone().map(|assignment| Self {
+            node,
+            began: Instant::now(),
+            assignment,
+        })
+    }
+
+    /// Adds the worker and the times to the end of the stream.
+    pub(super) fn add_to_end(&self, end: &mut EndCall) {
+        if end.outcome == LoggedOutcome::Refused.as_str() {
+            return;
+        }
+        if let Some(assigned) = self.assignment.get() {
+            end.node = assigned.node.unwrap_or(self.node);
+            (end.pool, end.worker) = (assigned.pool, assigned.worker_id);
+            end.queued_us = assigned.queued_us;
+        }
+        let elapsed_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        end.duration_us = elapsed_us.saturating_sub(end.queued_us);
+    }
+
+    /// Like [`Self::add_to_end`], for a record.
+    pub(super) fn add_to_record(&self, record: &mut CallRecord) {
+        let mut end = EndCall {
+            outcome: record.outcome.clone(),
+            pool: record.pool.clone(),
+            ..EndCall::default()
+        };
+        self.add_to_end(&mut end);
+        (record.node, record.pool, record.worker) = (end.node, end.pool, end.worker);
+        (record.queued_us, record.duration_us) = (end.queued_us, end.duration_us);
+    }
+}
+
+/// Adds the worker to a stream for another node, before its first item. A node that dies later cannot send it any more.
+pub(crate) fn send_worker(
+    mut assignment: Option<Arc<Assignment>>,
+    chunks: ResponseStream<ToolChunk>,
+) -> ResponseStream<ToolChunk> {
+    let chunks = chunks.map(Some).chain(stream::iter([None]));
+    Box::pin(chunks.flat_map(move |item| {
+        let assigned = assignment.take().and_then(|assignment| assignment.get());
+        let first = assigned.map(|assigned| Ok(chunk_of(assigned)));
+        stream::iter(first.into_iter().chain(item))
+    }))
+}
+
+fn chunk_of(assigned: Assigned) -> ToolChunk {
+    let metadata = [
+        (POOL, assigned.pool),
+        (WORKER, assigned.worker_id),
+        (QUEUED_US, assigned.queued_us.to_string()),
+    ];
+    ToolChunk {
+        call_reads: NO_READS.into(),
+        metadata: metadata.map(|(key, text)| (key.to_owned(), text)).into(),
+        ..ToolChunk::default()
+    }
+}
+
+/// Notes the worker in the stream of another node.
+pub(super) fn note_worker<S>(
+    assignment: Option<Arc<Assignment>>,
+    node: u64,
+    chunks: S,
+) -> impl Stream<Item = Result<ToolChunk, Status>> + Send + 'static
+where
+    S: Stream<Item = Result<ToolChunk, Status>> + Send + 'static,
+{
+    chunks.inspect(move |item| {
+        if let (Some(assignment), Ok(chunk)) = (&assignment, item)
+            && chunk.call_reads == NO_READS
+        {
+            let text = |key: &str| chunk.metadata.get(key).cloned().unwrap_or_default();
+            assignment.set(Assigned {
+                node: Some(node),
+                pool: text(POOL),
+                worker_id: text(WORKER),
+                queued_us: text(QUEUED_US).parse().unwrap_or(0),
+            });
+        }
+    })
+}

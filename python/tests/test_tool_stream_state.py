@@ -106,3 +106,19 @@ def test_stream_waits_for_a_free_worker() -> None:
     with pytest.raises(errors.Exhausted):
         repeat(stream.delay_after, failure(BUSY), now)
     assert 59 < now[0] < 60
+
+
+def test_resumed_stream_waits_for_a_free_worker() -> None:
+    now = [0.0]
+    stream = new_state(now)
+    stream.record(chunk(0))
+    broken = failure(Status(CODE.UNAVAILABLE, "Socket closed"))
+    stream.delay_after(broken)
+    now[0] = 2 * RESUME_TIMEOUT_S
+    assert stream.delay_after(failure(BUSY)) > 0
+    # After the wait, it still has time to look for a node.
+    stream.delay_after(broken)
+    with pytest.raises(errors.Exhausted) as caught:
+        repeat(stream.delay_after, failure(BUSY), now)
+    assert 59 < now[0] < 60
+    assert caught.value.maybe_done

@@ -67,8 +67,9 @@ class AsyncClient:
         """Run a tool and wait for its result. Raises ToolError if the tool raises an exception.
 
         `options` has time limit, pool, idempotency and more. Without `options`, you can also give them by
-        name: ``call("train", pool="gpu", x=1)``. For arguments of the tool that have the name of an option,
-        `session` or `options`, use `call_with`.
+        name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
+        option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
+        `call_with`.
         """
         options, arguments = tools.separate_options(options, arguments)
         try:
@@ -104,9 +105,9 @@ class AsyncClient:
     ) -> AsyncToolStream:
         """The values that a streaming tool yields, as they arrive. Closing the iterator cancels the call.
 
-        `stream(...).chunks()` also gives their numbers. If a node dies, the stream continues on another node,
-        provided that the pool's journal is `full`. Raises ToolError if the tool raises an exception, after
-        the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
+        `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
+        stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
+        after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
         """
         options, arguments = tools.separate_options(options, arguments, stream=True)
         return self.stream_with(tool, arguments, session, options=options)

@@ -23,7 +23,8 @@ class ToolStream:
     """The values that a streaming tool yields, as they arrive. `close` cancels the call.
 
     If the node dies and the pool's journal is `full`, the stream continues on another node without gaps or
-    duplicates. `chunks` also gives the numbers of the values.
+    duplicates. If an idempotent tool must run again for this, and yields other values, the stream raises
+    Lost. `chunks` also gives the numbers of the values.
     """
 
     def __init__(self, endpoints: Endpoints, call: Call[ToolChunk | None], options: CallOptions) -> None:

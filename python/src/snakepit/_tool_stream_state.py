@@ -13,7 +13,7 @@ from snakepit._patience import Patience
 from snakepit._scope import Call
 from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError
 
-# How long to look for a node that continues a broken stream.
+# How long to look for a node that continues a broken stream. Waiting for a worker does not count.
 RESUME_TIMEOUT_S: Final = 10.0
 
 
@@ -71,24 +71,32 @@ class ToolStreamState:
         if self._first_error is None:
             if isinstance(error, SessionNotFoundError):
                 raise tools.explain_missing_session(error, "stream_with") from error.__cause__
-            if not self.call_id and _status.is_busy(error):
-                pause_s = self._patience.pause_s()
-                if pause_s is not None:
-                    return pause_s
+            if not self.call_id and (pause_s := self._pause_for_worker(error)) is not None:
+                return pause_s
             if not self.call_id or not _status.is_resumable(error):
                 raise error
             self._first_error = error
             self._resume_deadline = min(self._deadline, now + RESUME_TIMEOUT_S)
             self._attempt = 0
+            self._patience = Patience(self._deadline - now, self._clock)
             self.call = tools.resume(self.call, self.call_id, self.number + 1)
             return 0.0
         if isinstance(error, Invalid):
             # The log does not contain the stream, because the journal of its pool is not `full`.
             raise self._first_error
+        if (pause_s := self._pause_for_worker(error)) is not None:
+            self._resume_deadline = min(self._deadline, now + pause_s + RESUME_TIMEOUT_S)
+            return pause_s
         self._attempt += 1
         delay_s = _attempts.backoff_s(self._attempt, self._nodes)
         if not _status.is_resumable(error) or _status.is_definitive(error):
+            # Even if this request did nothing, the tool has yielded values.
+            error.maybe_done = True
             raise error
         if now + delay_s >= self._resume_deadline:
             raise self._first_error
         return delay_s
+
+    def _pause_for_worker(self, error: SnakepitError) -> float | None:
+        """The delay before the next attempt, if no worker was free and the stream may wait for one."""
+        return self._patience.pause_s() if self.call.method.waits and _status.is_busy(error) else None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, TypedDict
 
 from snakepit import _argument_types, _chunks, _methods, _tool_errors, _tool_values
+from snakepit._methods import A, Method, Q
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit.errors import Invalid, SessionNotFoundError, ToolError
@@ -48,7 +49,8 @@ class CallOptions:
     you can repeat the call after an error whose `maybe_done` is set. `correlation_id` is attached to all
     events and requests of the call. `metadata` is sent with the call; docs/bridge.md lists the keys that
     nodes know. `principal` is for whom this call is made, instead of the client's own principal. It is not
-    verified.
+    verified. With `wait=False`, the client does not repeat a call that is refused because no worker is free,
+    but raises Exhausted. The call still waits in the queue of its pool, if the pool has one.
     """
 
     timeout_s: float | None = None
@@ -59,6 +61,7 @@ class CallOptions:
     correlation_id: str = ""
     metadata: Mapping[str, str] | None = None
     principal: str = ""
+    wait: bool = True
 
     def as_metadata(self) -> dict[str, str]:
         """The metadata of a request with these options. They take precedence over `metadata`."""
@@ -82,6 +85,7 @@ class NamedOptions(TypedDict, total=False):
     correlation_id: str
     metadata: Mapping[str, str] | None
     principal: str
+    wait: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,10 +98,16 @@ class ToolChunk:
     metadata: Mapping[str, str]
 
 
+class _Arguments(dict[str, Any]):
+    """The arguments of a tool, and further ones that it gets only if it has parameters with their names."""
+
+    if_declared: dict[str, Any]
+
+
 DEFAULT_OPTIONS: Final = CallOptions()
 _REPEATABLE_CALL: Final = replace(_methods.EXECUTE_TOOL, repeatable=True)
-# The types of options that `call` accepts by name. `principal` is missing, because tools may have an argument
-# with this name.
+# The types of options that `call` accepts by name. `principal` and `wait` are missing, because tools may have
+# arguments with these names.
 _OPTION_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "timeout_s": (int, float, type(None)),
     "pool": (str, type(None)),
@@ -114,8 +124,8 @@ def separate_options(
 ) -> tuple[CallOptions, dict[str, Any]]:
     """Separate options that are given by name from the arguments of the tool.
 
-    A release without options by name sent all arguments to the tool. Its programs keep working if they use
-    `options`, or if one of these arguments cannot be an option, such as ``pool=1``.
+    Each of them can also be meant as an argument, so a tool that has a parameter with its name gets it too.
+    They are only arguments if there are `options`, or if one of them cannot be an option, such as ``pool=1``.
     """
     names = _OPTION_TYPES.keys() & arguments.keys()
     if stream:
@@ -123,10 +133,20 @@ def separate_options(
         names.discard("idempotency_key")
     if not names or options is not DEFAULT_OPTIONS:
         return options, arguments
-    if not all(isinstance(arguments[name], _OPTION_TYPES[name]) for name in names):
+    if not all(_can_be_option(name, arguments[name]) for name in names):
         return options, arguments
-    named = {name: arguments.pop(name) for name in names}
-    return CallOptions(**{name: value for name, value in named.items() if value is not None}), arguments
+    separated = _Arguments(arguments)
+    named = separated.if_declared = {name: separated.pop(name) for name in names}
+    if named.get("metadata") is not None:
+        named["metadata"] = dict(named["metadata"])
+    return CallOptions(**{name: value for name, value in named.items() if value is not None}), separated
+
+
+def _can_be_option(name: str, value: object) -> bool:
+    if not isinstance(value, _OPTION_TYPES[name]):
+        return False
+    texts = (*value.keys(), *value.values()) if isinstance(value, Mapping) else ()
+    return all(isinstance(text, (str, bytes)) for text in texts)
 
 
 def for_user_of(scope: Scope, options: CallOptions) -> CallOptions:
@@ -142,7 +162,7 @@ def call(
     """Run a tool."""
     request = _request(tool, arguments, session_id, options)
     method = _REPEATABLE_CALL if options.idempotent or options.idempotency_key else _methods.EXECUTE_TOOL
-    return _scope(options).call(method, request, _result)
+    return _scope(options).call(_waiting(method, options), request, _result)
 
 
 def stream(
@@ -153,7 +173,7 @@ def stream(
     if options.idempotency_key:
         raise Invalid("a stream cannot have an idempotency key", hint="use `call`, which can")
     request.stream = True
-    return _scope(options).call(_methods.EXECUTE_STREAMING_TOOL, request, _yielded)
+    return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
 
 
 def resume(call: Call[ToolChunk | None], call_id: str, number: int) -> Call[ToolChunk | None]:
@@ -173,6 +193,10 @@ def explain_missing_session(error: SessionNotFoundError, method: str) -> Session
 def ping(message: str) -> Call[str]:
     """Test whether a node answers."""
     return Scope().call(_methods.PING, pb.PingRequest(message=message), lambda response: response.message)
+
+
+def _waiting(method: Method[Q, A], options: CallOptions) -> Method[Q, A]:
+    return method if options.wait else replace(method, waits=False)
 
 
 def _scope(options: CallOptions) -> Scope:
@@ -195,6 +219,9 @@ def _request(
             request.binary_parameters[name] = payload
         if types := _argument_types.describe(value):
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
+    if isinstance(arguments, _Arguments):
+        for name, value in arguments.if_declared.items():
+            request.parameters_if_declared[name].CopyFrom(_tool_values.encode(value, name=name)[0])
     return request
 
 

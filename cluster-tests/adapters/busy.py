@@ -156,6 +156,15 @@ def count_again(path: str, count: int, ms: float = 0.0, fail_at: int = -1) -> It
     yield from _count(path, count, ms, fail_at)
 
 
+@tool("Count up in a stream, and wait after ten chunks; idempotent.", idempotent=True)
+def count_until(path: str, count: int, end: str) -> Iterator[StreamChunk]:
+    """Like `count_again`, but the later chunks follow only when the file `end` exists."""
+    for number, chunk in enumerate(_count(path, count, 0, -1)):
+        while number == 10 and not os.path.exists(end):
+            time.sleep(0.005)
+        yield chunk
+
+
 @tool("Return a text of this length.", idempotent=True)
 def letters(count: float) -> str:
     """The text can be larger than the log accepts."""

@@ -229,9 +229,9 @@ async fn a_stream_continues_after_its_node_was_killed() {
     // The client uses the node that runs the call, or a different one.
     for node in [2, 1] {
         let mut cluster = start(&["full"], &[2, 3]).await;
-        let lines = Lines::default();
-        let parameters = json!({"count": 60, "ms": 50});
-        let request = count("count_again", "full", lines.path(), parameters);
+        let (lines, end) = (Lines::default(), Lines::default());
+        let parameters = json!({"count": 60, "end": end.path()});
+        let request = count("count_until", "full", lines.path(), parameters);
         let client = cluster.client_from(node, ClientOptions::default());
         let mut stream = client.call_stream(request);
         let mut received = 0;
@@ -245,6 +245,7 @@ async fn a_stream_continues_after_its_node_was_killed() {
         }
         let killed = node_of_call(&cluster, "full").await;
         cluster.kill(&[killed]);
+        std::fs::write(end.path(), "").unwrap();
         let (rest, error) = read_to_end(stream, received).await;
         assert_eq!(
             (received as usize + rest.len(), error),
@@ -263,12 +264,12 @@ async fn a_stream_continues_after_its_node_was_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_after_its_worker_was_killed() {
     let cluster = start(&["full"], &[1, 2]).await;
-    let lines = Lines::default();
+    let (lines, end) = (Lines::default(), Lines::default());
     let request = count(
-        "count_again",
+        "count_until",
         "full",
         lines.path(),
-        json!({"count": 40, "ms": 50}),
+        json!({"count": 40, "end": end.path()}),
     );
     let mut stream = cluster.client().call_stream(request);
     for number in 0..5 {
@@ -281,6 +282,7 @@ async fn a_stream_continues_after_its_worker_was_killed() {
         .find(|worker| worker.running > 0)
         .expect("a worker runs the call");
     assert!(processes::signal(busy.pid, Signal::KILL));
+    std::fs::write(end.path(), "").unwrap();
     let (rest, error) = read_to_end(stream, 5).await;
     assert_eq!((rest.len(), error), (35, None));
 }

@@ -112,7 +112,7 @@ def find_sessions(pattern: str, *names: str) -> Steps[list[tuple[str, list[str]]
 def find_variable(scope: Scope, name: str) -> Steps[Variable | None]:
     """A variable, or None if it or its session does not exist."""
     try:
-        variable: Variable = yield variables.variable(scope, name, bypass_cache=True)
+        variable = yield from variables.variable(scope, name, bypass_cache=True)
     except (SessionNotFoundError, VariableNotFoundError):
         return None
     return variable

@@ -235,11 +235,12 @@ class AsyncClient:
     ) -> AsyncSession:
         """Create a session that expires `ttl_s` seconds after its last use.
 
-        The default is 30 days, or the limit of the cluster if that is lower. 0 is the default of the node. A
-        session that exists is returned unchanged. With `enable_caching`, nodes answer reads without asking
-        the leader, from data that is at most `cache_ttl_s` seconds old (0: 5 s). With `enable_telemetry`,
-        they log each request. With a `subject`, values are encrypted with that subject's key until
-        `erase_subject` destroys the key; the session's id must then begin with `sealed:`.
+        The default is 30 days or the default of the node, whichever is longer, within the limit of the
+        cluster. 0 is the default of the node. A session that exists is returned unchanged. With
+        `enable_caching`, nodes answer reads without asking the leader, from data that is at most
+        `cache_ttl_s` seconds old (0: 5 s). With `enable_telemetry`, they log each request. With a `subject`,
+        values are encrypted with that subject's key until `erase_subject` destroys the key; the session's id
+        must then begin with `sealed:`.
         """
         await self._sender.run(
             sessions.create(
@@ -292,7 +293,7 @@ class AsyncClient:
 
         Imports everything or nothing. Raises AlreadyExists if there is a session with this id.
         """
-        imported = await self._sender.send(exchange.import_session(document, session_id))
+        imported = await self._sender.run(exchange.import_session(document, session_id))
         return self.session(imported.session_id)
 
     @property

@@ -30,6 +30,8 @@ def begin(job: Job) -> Transaction | AsyncTransaction:
 def add_changes(result: Result, draft: Draft, bytes_max: int) -> None:
     """End a transaction, and add its changes to the result. Raises Conflict if it is outdated."""
     request = draft.request()
+    if result.success:
+        draft.copies.warn()
     if request is None or not result.success:
         return
     result.commit = request.SerializeToString()

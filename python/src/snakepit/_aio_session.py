@@ -16,13 +16,14 @@ from snakepit._ops.sessions import SessionInfo
 from snakepit._ops.watches import WatchState
 from snakepit._optimization import AsyncOptimization
 from snakepit._programs import AsyncPrograms
-from snakepit._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._scope import Call, Page, Scope, consistency_metadata, principal_metadata
 from snakepit._sender import AsyncSender
 from snakepit._shared_changes import AsyncSharedChanges
-from snakepit._traces import short_traces
+from snakepit._traces import short_traces, shorten
 from snakepit._variable import Registered, Variable
 from snakepit._views import AsyncViews
 from snakepit._watch import AsyncWatch
+from snakepit.errors import Exhausted, SnakepitError
 
 
 @short_traces
@@ -87,7 +88,7 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
 
     async def variable(self, name: str, *, bypass_cache: bool = False) -> Variable:
         """The variable with its version, type, metadata, access rules, dependencies and lock."""
-        return await self._sender.send(variables.variable(self._scope, name, bypass_cache=bypass_cache))
+        return await self._sender.run(variables.variable(self._scope, name, bypass_cache=bypass_cache))
 
     async def set(
         self, name: str, value: Any, *, expected_version: int = 0, metadata: Mapping[str, str] | None = None
@@ -160,16 +161,24 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
     # --- several variables ---
 
     @overload
-    async def get_many(self, *names: str, include_metadata: Literal[False] = False) -> dict[str, Any]: ...
+    async def get_many(
+        self, *names: str, include_metadata: Literal[False] = False, default: Any = ...
+    ) -> dict[str, Any]: ...
     @overload
     async def get_many(self, *names: str, include_metadata: Literal[True]) -> dict[str, Variable]: ...
-    async def get_many(self, *names: str, include_metadata: bool = False) -> dict[str, Any]:
+    @overload
+    async def get_many(
+        self, *names: str, include_metadata: Literal[True], default: Any
+    ) -> dict[str, Any]: ...
+    async def get_many(
+        self, *names: str, include_metadata: bool = False, default: Any = variables.NO_DEFAULT
+    ) -> dict[str, Any]:
         """The values of all `names`, read at the same time; with `include_metadata`, whole variables.
 
-        Raises VariableNotFoundError with the names of all missing variables.
+        A missing variable gets `default`. Without it, raises VariableNotFoundError with all missing names.
         """
-        call = batches.get_many(self._scope, names, include_metadata=include_metadata)
-        return await self._sender.send(call if include_metadata else batches.values(call))
+        steps = batches.get_many(self._scope, names, include_metadata=include_metadata, default=default)
+        return await self._sender.run(steps)
 
     @overload
     async def update(
@@ -233,11 +242,19 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
         self, pattern: str = "", *, page_size: int = variables.PAGE
     ) -> AsyncIterator[Variable]:
         """The same as `list_variables`, read in pages of `page_size` while you iterate."""
-        return self._sender.pages(variables.list_variables(self._scope, pattern, page_size=page_size))
+        return self._decode(variables.list_variables(self._scope, pattern, page_size=page_size))
+
+    async def _decode(self, call: Call[Page[Any]]) -> AsyncIterator[Variable]:
+        try:
+            async for found in self._sender.pages(call):
+                yield await self._sender.run(variables.decode(self._scope, found))
+        except SnakepitError as error:
+            shorten(error)
+            raise
 
     async def names(self, pattern: str = "") -> list[str]:
         """The names of all variables, or of those that match the glob."""
-        return [variable.name for variable in await self.list_variables(pattern)]
+        return await self._sender.run(variables.names(self._scope, pattern))
 
     # --- history and watches ---
 
@@ -260,7 +277,7 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
 
         Raises Invalid if the value violates a current constraint.
         """
-        return await self._sender.send(
+        return await self._sender.run(
             history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
         )
 
@@ -324,7 +341,7 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
 
     async def stop_optimization(self, name: str, optimization_id: str = "", *, force: bool = False) -> Any:
         """Unlock a variable, identified by its optimization's id, or by force. Returns its value."""
-        return await self._sender.send(locks.stop(self._scope, name, optimization_id, force=force))
+        return await self._sender.run(locks.stop(self._scope, name, optimization_id, force=force))
 
     # --- the session itself ---
 
@@ -341,7 +358,12 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
 
         `Client.import_session` creates a new session from it.
         """
-        return await self._sender.send(exchange.export(self._scope))
+        try:
+            return await self._sender.send(exchange.export(self._scope))
+        except Exhausted:
+            call = exchange.export_parts(self._scope)
+        parts = self._sender.transport.stream(call.method, call.request, timeout_s=self._sender.timeout_s)
+        return exchange.join([part async for part in parts])
 
     async def close(self, *, force: bool = False) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
@@ -353,6 +375,11 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
     async def delete_session(self) -> bool:
         """The same as `close` with `force`."""
         return await self.close(force=True)
+
+    async def keys(self) -> AsyncIterator[str]:
+        """All names. No values are read."""
+        for name in await self.names():
+            yield name
 
     async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
         async for variable in self.iter_variables():

@@ -32,8 +32,11 @@ class Cause:
 class Version:
     """One version of a variable, from its history.
 
-    `kind` is value_change, rollback or registered. `rolled_back_to` is the version that a rollback restored,
-    else 0. `metadata` is the metadata that this change added.
+    `kind` is value_change, rollback, registered or list_change. `rolled_back_to` is the version that a
+    rollback restored, else 0. `metadata` is the metadata that this change added.
+
+    The `value` of a list_change has only the new items. Before they were added, `removed` items were taken
+    from the end of the list. Afterwards `dropped` items were taken from its start, and `length` were left.
     """
 
     version: int
@@ -45,6 +48,9 @@ class Version:
     metadata: Mapping[str, str]
     rolled_back_to: int
     position: int
+    removed: int = 0
+    dropped: int = 0
+    length: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +59,8 @@ class Update:
 
     `kind` is initial_value, value_change, rollback, registered, constraint_change, deleted, access_change,
     dependency_change, optimization_started or optimization_stopped. `value` is the value after the change,
-    None if the variable was deleted. A watch with ``after=position`` continues after this update.
+    and None for the last five kinds. After a change of the end of a list, it is the whole list as it was when
+    the update was sent. A watch with ``after=position`` continues after this update.
     """
 
     kind: str
@@ -83,6 +90,9 @@ def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:
         metadata=dict(entry.metadata),
         rolled_back_to=entry.rolled_back_to,
         position=entry.position,
+        removed=entry.list_step.removed,
+        dropped=entry.list_step.dropped,
+        length=entry.list_step.length,
     )
 
 

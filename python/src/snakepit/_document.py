@@ -102,7 +102,7 @@ def write_document(document: Document, path: str | os.PathLike[str]) -> None:
 def read_document(path: str | os.PathLike[str]) -> Document:
     """Read an exported session from a file. Raises Invalid if it is not JSON."""
     try:
-        document = json.loads(Path(path).read_text(encoding="utf-8"))
+        document = json.loads(Path(path).read_text(encoding="utf-8-sig"))
     except ValueError as error:
         raise Invalid(f"{os.fspath(path)} is not an exported session: {error}") from error
     if not isinstance(document, dict):

@@ -1,178 +1,178 @@
-"""The reads and changes of one attempt of a transaction. Nothing here sends requests.
-
-All reads show the same moment. Each response contains the state of the session, which changes with each
-value. If it has changed since the last response, all variables are read again together. If one of them has
-changed, the attempt is outdated.
-"""
+"""The reads and changes of one attempt of a transaction. Nothing here sends requests."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from numbers import Real
+from functools import partial
+from numbers import Integral, Real
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from snakepit import _methods
+from snakepit import _lost_changes, _values
+from snakepit._ops import batches
+from snakepit._ops.variables import NO_DEFAULT
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Scope, Steps
+from snakepit._scope import Scope, Steps
+from snakepit._snapshot import Snapshot
 from snakepit._traces import is_ours
-from snakepit.errors import Conflict, Invalid, Refused, VariableNotFoundError
+from snakepit.errors import Invalid, Refused, VariableNotFoundError
 
-# A transaction that reads more variables one by one reads the whole session.
-_SEEN_MAX: Final = 256
 _MISSING: Final = object()
+# No list is longer, and the number fits into a request.
+_KEEP_MAX: Final = 2**62
+# Python can add to some of these, or iterate over them, but nodes take them neither for numbers nor lists.
+_OTHER_TYPES: Final = (type(None), bool, str, bytes, dict)
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _Written:
-    """The changes of one variable: a deletion, and at most one of `value`, `amount` and `items`."""
+    """The changes of one variable: a deletion, and then a `value`, an `amount`, or `items` and `keep`."""
 
-    at: str
+    at: str = ""
     deleted: bool = False
     value: tuple[AnyMessage, bytes | None] | None = None
     amount: AnyMessage | None = None
     items: list[AnyMessage] = field(default_factory=list)
+    keep: int | None = None
+
+    @property
+    def replaces(self) -> bool:
+        """Whether the stored value no longer matters."""
+        return self.deleted or self.value is not None
+
+    @property
+    def creates(self) -> bool:
+        """Whether the variable exists afterwards, even if it is missing before."""
+        return self.value is not None or self.amount is not None or bool(self.items)
+
+
+_NOTHING: Final = _Written()
 
 
 class Draft:
-    """What a transaction has read and changed. The methods that return steps may send requests."""
+    """What a transaction has read and changed.
 
-    __slots__ = ("_has_ended", "_scope", "_seen", "_state", "_whole", "_written", "is_outdated")
+    The methods that return steps may send requests, and must run one after the other.
+    """
+
+    __slots__ = ("_has_ended", "_scope", "_snapshot", "_written", "copies")
 
     def __init__(self, scope: Scope, values: Mapping[str, Any] | None = None) -> None:
         """With `values`, the session consists of them, and no request is necessary."""
         self._scope = scope
-        # The variables as they were read. None: there was none.
-        self._seen: dict[str, pb.Variable | None] = {}
+        self._snapshot = Snapshot(scope, values)
         self._written: dict[str, _Written] = {}
-        self._state: pb.SessionState | None = None
-        self._whole = values is not None
         self._has_ended = False
-        # Another writer was faster, so the attempt cannot be committed.
-        self.is_outdated = False
-        for name, value in (values or {}).items():
-            encoded, payload = scope.codec.encode(value, name=f"variable {name}")
-            self._seen[name] = pb.Variable(
-                id=name, name=name, value=encoded, binary_value=payload or b"", version=1
-            )
+        self.copies = _lost_changes.Copies()
 
     @property
     def scope(self) -> Scope:
         """The session."""
         return self._scope
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether another writer was faster, so that the attempt cannot be committed."""
+        return self._snapshot.is_outdated
+
+    @is_outdated.setter
+    def is_outdated(self, is_outdated: bool) -> None:
+        self._snapshot.is_outdated = is_outdated
+
     # --- reads ---
 
-    def get(self, name: str, default: Any = _MISSING) -> Steps[Any]:
+    def get(self, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
         """The value that the transaction sees. Raises VariableNotFoundError if there is no default."""
-        written = self._written.get(name)
-        if written is None or not (written.deleted or written.value):
-            yield from self._load((name,))
-        value = self._current(name, self._seen.get(name))
+        variable = None
+        if not self._written.get(name, _NOTHING).replaces:
+            variable = yield from self._snapshot.variable(name)
+        value = self._hand_out(name, variable)
         if value is not _MISSING:
             return value
-        if default is _MISSING:
+        if default is NO_DEFAULT:
             raise VariableNotFoundError(f"Variable not found: {name}")
         return default
 
-    def get_many(self, names: tuple[str, ...]) -> Steps[dict[str, Any]]:
-        """The values of all names, read together. Raises VariableNotFoundError with the missing ones."""
-        yield from self._load(names)
-        values = {name: self._current(name, self._seen.get(name)) for name in names}
-        missing = [name for name, value in values.items() if value is _MISSING]
-        if missing:
-            raise VariableNotFoundError(f"Variable not found: {', '.join(missing)}")
+    def get_many(self, names: tuple[str, ...], default: Any = NO_DEFAULT) -> Steps[dict[str, Any]]:
+        """The values of all names, read together. Without a default, all must exist."""
+        yield from self._snapshot.load(names)
+        if default is NO_DEFAULT and (missing := [name for name in names if not self._exists(name)]):
+            raise batches.not_found(dict.fromkeys(missing))
+        values: dict[str, Any] = {}
+        for name in names:
+            values[name] = yield from self.get(name, default)
         return values
 
     def peek(self, name: str, default: Any) -> Steps[Any]:
         """The value, which may change before the commit without a conflict."""
-        if self._whole or name in self._seen:
-            variable = self._seen.get(name)
-        else:
-            response: pb.BatchGetVariablesResponse = yield self._read((name,))
-            variable = response.variables.get(name)
-        value = self._current(name, variable)
+        value = self._hand_out(name, (yield from self._snapshot.peek(name)))
         return default if value is _MISSING else value
+
+    def last(self, name: str, count: int) -> Steps[list[Any]]:
+        """The last items of a list, in their order. A missing list counts as empty."""
+        if count <= 0:
+            return []
+        stored: list[Any] = []
+        if not self._written.get(name, _NOTHING).replaces:
+            stored = yield from self._snapshot.last(name, count)
+        # Another task or thread may have changed the variable meanwhile.
+        written = self._written.get(name, _NOTHING)
+        if written.amount is not None:
+            raise Invalid(f"variable {name} is a number, not a list")
+        if written.value is not None:
+            stored = _as_list(name, self._scope.codec.decode(*written.value))
+        return self._with_items([] if written.deleted and not written.value else stored, written)[-count:]
+
+    def exists(self, name: str) -> Steps[bool]:
+        """Whether the variable exists. The items of a long list are not read."""
+        if not self._written.get(name, _NOTHING).replaces:
+            yield from self._snapshot.load((name,))
+        return self._exists(name)
 
     def names(self) -> Steps[list[str]]:
         """The names of all variables, in order. Afterwards, every change of the session is a conflict."""
-        yield from self._load_all()
-        return [name for name in sorted({*self._seen, *self._written}) if self._exists(name)]
+        stored = yield from self._snapshot.names()
+        return [name for name in sorted({*stored, *self._written}) if self._exists(name)]
 
     def _exists(self, name: str) -> bool:
-        written = self._written.get(name)
-        if written is not None and (written.value or written.amount is not None or written.items):
-            return True
-        return self._seen.get(name) is not None and not (written and written.deleted)
+        written = self._written.get(name, _NOTHING)
+        return written.creates or (self._snapshot.has(name) and not written.deleted)
 
-    def _current(self, name: str, variable: pb.Variable | None) -> Any:
-        """A new copy of the value with the changes of this transaction."""
-        codec, written = self._scope.codec, self._written.get(name)
-        if written is not None and written.value is not None:
-            return codec.decode(*written.value)
-        value: Any = _MISSING
-        if variable is not None and not (written and written.deleted):
-            value = codec.decode(variable.value, variable.binary_value or None)
-        if written is None:
-            return value
-        if written.amount is not None:
-            return (0 if value is _MISSING else value) + codec.decode(written.amount)
-        if written.items:
-            return [*([] if value is _MISSING else value), *map(codec.decode, written.items)]
+    def _hand_out(self, name: str, variable: pb.Variable | None) -> Any:
+        """A new copy of the value for the program."""
+        written = self._written.get(name, _NOTHING)
+        value = self._current(name, variable, written)
+        self._watch(name, value, variable, written)
         return value
 
-    def _read(self, names: Iterable[str]) -> Call[pb.BatchGetVariablesResponse]:
-        request = pb.BatchGetVariablesRequest(
-            session_id=self._scope.id, variable_identifiers=names, bypass_cache=True
-        )
-        return self._scope.call(_methods.GET_VARIABLES, request, _with_state)
-
-    def _load(self, names: Iterable[str]) -> Steps[None]:
-        """Read variables that were not read yet."""
-        missing = [name for name in dict.fromkeys(names) if name not in self._seen]
-        if not missing or self._whole:
+    def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: _Written) -> None:
+        if type(copy) not in (list, dict):
             return
-        if len(self._seen) + len(missing) > _SEEN_MAX:
-            yield from self._load_all()
-            return
-        response: pb.BatchGetVariablesResponse = yield self._read(missing)
-        if self._state is not None and response.state != self._state:
-            response = yield self._read([*self._seen, *missing])
-            self._require_unchanged(response.variables)
-        self._state = response.state
-        self._seen.update((name, response.variables.get(name)) for name in missing)
+        source = written.value[0] if written.value else None if variable is None else variable.value
+        if source is None or len(source.value) <= _lost_changes.VALUE_BYTES_MAX:
+            self.copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
-    def _load_all(self) -> Steps[None]:
-        if self._whole:
-            return
-        variables: dict[str, pb.Variable] = {}
-        state, token = None, ""
-        while True:
-            request = pb.ListVariablesRequest(session_id=self._scope.id, page_token=token)
-            page: pb.ListVariablesResponse = yield self._scope.call(
-                _methods.LIST_VARIABLES, request, _with_state
-            )
-            if state not in (None, page.state):
-                raise self._outdated("the session")
-            state, token = page.state, page.next_page_token
-            variables.update((variable.name, variable) for variable in page.variables)
-            if not token:
-                break
-        self._require_unchanged(variables)
-        self._seen, self._state, self._whole = dict(variables), state, True
+    def _current(self, name: str, variable: pb.Variable | None, written: _Written) -> Any:
+        """A new copy of the value with the changes of this transaction."""
+        codec = self._scope.codec
+        if written.value is not None:
+            return codec.decode(*written.value)
+        value: Any = _MISSING
+        if variable is not None and not written.deleted:
+            value = codec.decode(variable.value, variable.binary_value or None)
+        if written.amount is not None:
+            return (0 if value is _MISSING else _as_number(name, value)) + codec.decode(written.amount)
+        if written.items or (written.keep is not None and value is not _MISSING):
+            return self._with_items([] if value is _MISSING else _as_list(name, value), written)
+        return value
 
-    def _require_unchanged(self, variables: Mapping[str, pb.Variable]) -> None:
-        for name, seen in self._seen.items():
-            if _identity(seen) != _identity(variables.get(name)):
-                raise self._outdated(f"variable {name}")
-
-    def _outdated(self, what: str) -> Conflict:
-        self.is_outdated = True
-        return Conflict(f"{what} has changed since the transaction read it", hint="run the transaction again")
+    def _with_items(self, stored: list[Any], written: _Written) -> list[Any]:
+        items = [*stored, *map(self._scope.codec.decode, written.items)]
+        return items if written.keep is None else items[max(0, len(items) - written.keep) :]
 
     # --- changes ---
 
@@ -180,41 +180,55 @@ class Draft:
         """Set a variable, or create it."""
         self._write(name, value=self._scope.codec.encode(value, name=f"variable {name}"))
 
+    def setdefault(self, name: str, default: Any, *, copy: bool) -> Steps[Any]:
+        """The value. A missing variable is created with `default`. Without `copy`, that is the result."""
+        if not (yield from self.exists(name)):
+            self.set(name, default)
+            if not copy:
+                self._watch(name, default, None, self._written[name])
+                return default
+        return (yield from self.get(name))
+
     def delete(self, name: str) -> Steps[None]:
         """Delete a variable. Raises VariableNotFoundError if it does not exist."""
-        yield from self._load((name,))
+        yield from self._snapshot.load((name,))
         if not self._exists(name):
             raise VariableNotFoundError(f"Variable not found: {name}")
-        if self._seen.get(name) is None:
+        self._write(name, deleted=True)
+        if not self._snapshot.has(name):
             del self._written[name]
-        else:
-            self._write(name, deleted=True)
 
     def add(self, name: str, amount: Any) -> None:
         """Add a number, without a read. A missing variable counts as 0."""
         if isinstance(amount, bool) or not isinstance(amount, Real):
             raise Invalid(f"variable {name}: only a number can be added, not {type(amount).__name__}")
-        codec, written = self._scope.codec, self._written.get(name)
-        if written is not None and written.value is not None:
-            self.set(name, codec.decode(*written.value) + amount)
-        elif written is not None and written.items:
+        codec, written = self._scope.codec, self._written.get(name, _NOTHING)
+        if written.value is not None:
+            self.set(name, _as_number(name, codec.decode(*written.value)) + amount)
+        elif written.items or written.keep is not None:
             raise Invalid(f"variable {name} is a list, so no number can be added")
         else:
-            before = 0 if written is None or written.amount is None else codec.decode(written.amount)
+            before = 0 if written.amount is None else codec.decode(written.amount)
             self._write(name, amount=codec.encode(before + amount, name=f"variable {name}")[0])
 
-    def extend(self, name: str, items: Iterable[Any]) -> None:
-        """Add items to the end of a list, without a read. A missing variable counts as an empty list."""
+    def extend(self, name: str, items: Iterable[Any], keep_last: int | None = None) -> None:
+        """Add items to the end of a list, and drop all but the last `keep_last`, without a read.
+
+        A missing variable counts as an empty list.
+        """
+        keep = None if keep_last is None else _count(name, keep_last)
         encoded = [_encode_item(self._scope, name, item) for item in items]
-        written = self._written.get(name)
-        if written is not None and written.value is not None:
-            value = self._scope.codec.decode(*written.value)
-            self.set(name, [*value, *map(self._scope.codec.decode, encoded)])
-        elif written is not None and written.amount is not None:
+        written = self._written.get(name, _NOTHING)
+        if written.value is not None:
+            value = _as_list(name, self._scope.codec.decode(*written.value))
+            self.set(name, self._with_items(value, _Written(items=encoded, keep=keep)))
+        elif written.amount is not None:
             raise Invalid(f"variable {name} is a number, so no item can be added")
-        elif encoded:
-            items_before = written.items if written else []
-            self._write(name, items=[*items_before, *encoded])
+        elif encoded or keep is not None:
+            if written.keep is not None:
+                # The earlier limit does not count the new items.
+                keep = min(written.keep + len(encoded), _KEEP_MAX if keep is None else keep)
+            self._write(name, items=[*written.items, *encoded], keep=keep)
 
     def _write(self, name: str, **change: Any) -> None:
         """Keep a change, which replaces the earlier ones of the variable, except its deletion."""
@@ -224,9 +238,9 @@ class Draft:
                 f"variable {name} was not changed, because the transaction has ended",
                 hint="wait for threads and tasks before the function returns",
             )
-        written = self._written.get(name)
-        was_deleted = written is not None and written.deleted
+        was_deleted = self._written.get(name, _NOTHING).deleted
         self._written[name] = _Written(_place(), **{"deleted": was_deleted, **change})
+        self.copies.forget(name)
 
     def request(self) -> sessions.CommitRequest | None:
         """End the transaction. Returns the request that writes all changes, or None if there are none.
@@ -235,16 +249,10 @@ class Draft:
         """
         self._has_ended = True
         if self.is_outdated:
-            raise self._outdated("the session")
+            raise self._snapshot.outdated("the session")
         if not self._written:
             return None
-        request = sessions.CommitRequest(
-            session_id=self._scope.id, state=self._state, whole=self._whole and self._state is not None
-        )
-        if not self._whole:
-            # Threads that the function has left behind may still read.
-            for name, variable in list(self._seen.items()):
-                request.seen.add(name=name, **_identity(variable))
+        request = self._snapshot.request()
         for name, written in list(self._written.items()):
             if written.deleted:
                 request.changes.add(name=name, delete=True, written_at=written.at)
@@ -255,6 +263,9 @@ class Draft:
                 change.binary = payload or b""
             elif written.amount is not None:
                 change.add.CopyFrom(written.amount)
+            elif written.keep is not None:
+                end = sessions.ListChange(items=written.items)
+                change.trimmed_list.CopyFrom(sessions.TrimmedListChange(list=end, keep_last=written.keep))
             elif written.items:
                 change.list.items.extend(written.items)
             else:
@@ -265,19 +276,29 @@ class Draft:
 
 def _encode_item(scope: Scope, name: str, item: Any) -> AnyMessage:
     encoded, payload = scope.codec.encode(item, name=f"an item of variable {name}")
-    if payload is not None:
+    if payload is None:
+        return encoded
+    if _values.is_array(encoded, payload):
         raise Invalid(f"variable {name}: an item cannot be an array", hint="add array.tolist()")
-    return encoded
+    return _values.encode_item(payload)
 
 
-def _identity(variable: pb.Variable | None) -> dict[str, Any]:
-    return {} if variable is None else {"variable_id": variable.id, "version": variable.version}
+def _count(name: str, count: Any) -> int:
+    if isinstance(count, bool) or not isinstance(count, Integral) or int(count) < 0:
+        raise Invalid(f"variable {name}: the number of items to keep is {count!r}", hint="give 0 or more")
+    return min(int(count), _KEEP_MAX)
 
 
-def _with_state(response: Any) -> Any:
-    if not response.HasField("state"):
-        raise Refused("this node cannot run transactions yet", hint="upgrade all nodes of the cluster")
-    return response
+def _as_list(name: str, value: Any) -> list[Any]:
+    if isinstance(value, (*_OTHER_TYPES, int, float)):
+        raise Invalid(f"variable {name} is not a list", hint="set it to a list first")
+    return list(value)
+
+
+def _as_number(name: str, value: Any) -> Any:
+    if isinstance(value, (*_OTHER_TYPES, list)):
+        raise Invalid(f"variable {name} is not a number", hint="set it to a number first")
+    return value
 
 
 def _place() -> str:

@@ -148,6 +148,9 @@ DELETE_PROGRAM: Final = Method(
 EXPORT_SESSION: Final = Method(
     "ExportSession", sessions.ExportSessionRequest, sessions.SessionExport, service=SESSIONS
 )
+EXPORT_PARTS: Final = Method(
+    "ExportParts", sessions.ExportSessionRequest, sessions.SessionExport, service=SESSIONS
+)
 IMPORT_SESSION: Final = Method(
     "ImportSession", sessions.ImportSessionRequest, sessions.ImportSessionResponse, service=SESSIONS
 )

@@ -94,7 +94,7 @@ class Optimization(_Base[Sender]):
     def __enter__(self) -> Self:
         self._lease = self._sender.send(self._request.start())
         try:
-            current = self._sender.send(variables.variable(self._request.scope, self.name, bypass_cache=True))
+            current = self._sender.run(variables.variable(self._request.scope, self.name, bypass_cache=True))
         except BaseException as error:
             self.__exit__(type(error), error, None)
             raise
@@ -107,7 +107,7 @@ class Optimization(_Base[Sender]):
         lease, self._lease = self._active_lease(), None
         # If the block raised an error, do not replace it with an error of unlocking.
         with contextlib.suppress(*((SnakepitError,) if kind else ())):
-            self._value = self._sender.send(locks.stop(self._request.owner_scope(lease), self.name, lease.id))
+            self._value = self._sender.run(locks.stop(self._request.owner_scope(lease), self.name, lease.id))
 
 
 @short_traces
@@ -137,8 +137,8 @@ class AsyncOptimization(_Base[AsyncSender]):
     async def __aenter__(self) -> Self:
         self._lease = await self._sender.send(self._request.start())
         try:
-            call = variables.variable(self._request.scope, self.name, bypass_cache=True)
-            current = await self._sender.send(call)
+            steps = variables.variable(self._request.scope, self.name, bypass_cache=True)
+            current = await self._sender.run(steps)
         except BaseException as error:
             await self.__aexit__(type(error), error, None)
             raise
@@ -151,5 +151,5 @@ class AsyncOptimization(_Base[AsyncSender]):
         lease, self._lease = self._active_lease(), None
         # If the block raised an error, do not replace it with an error of unlocking.
         with contextlib.suppress(*((SnakepitError,) if kind else ())):
-            call = locks.stop(self._request.owner_scope(lease), self.name, lease.id)
-            self._value = await self._sender.send(call)
+            steps = locks.stop(self._request.owner_scope(lease), self.name, lease.id)
+            self._value = await self._sender.run(steps)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from snakepit._scope import Call, Page
 from snakepit._traces import short_traces
@@ -26,9 +26,16 @@ class Items(list[T]):
 class Pages(Iterator[T]):
     """The items of a list, read in pages while the caller iterates. To show them takes none away."""
 
-    __slots__ = ("_call", "_items", "_send")
+    __slots__ = ("_call", "_convert", "_items", "_send")
 
-    def __init__(self, call: Call[Page[T]], send: Callable[[Call[Page[T]]], Page[T]]) -> None:
+    def __init__(
+        self,
+        call: Call[Page[Any]],
+        send: Callable[[Call[Page[Any]]], Page[Any]],
+        convert: Callable[[Any], T] | None = None,
+    ) -> None:
+        """`convert` runs when the caller reaches an item, so it may send requests of its own."""
+        self._convert = convert
         self._call = call
         self._send = send
         self._items = self._read()
@@ -41,10 +48,10 @@ class Pages(Iterator[T]):
         self._items = iter(())
 
     def _read(self) -> Iterator[T]:
-        next_page: Call[Page[T]] | None = self._call
+        next_page: Call[Page[Any]] | None = self._call
         while next_page is not None:
             page = self._send(next_page)
-            yield from page.items
+            yield from page.items if self._convert is None else map(self._convert, page.items)
             next_page = page.next_page
 
     def _repr_html_(self) -> str:

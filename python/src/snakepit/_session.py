@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, KeysView, Mapping
 from typing import Any, Literal, overload
 
 from snakepit._attributes import Attributes
@@ -16,6 +16,7 @@ from snakepit._ops.locks import Lease
 from snakepit._ops.sessions import SessionInfo
 from snakepit._ops.watches import WatchState
 from snakepit._optimization import Optimization
+from snakepit._pages import Pages
 from snakepit._programs import Programs
 from snakepit._scope import Scope, consistency_metadata, principal_metadata
 from snakepit._sender import Sender
@@ -24,6 +25,7 @@ from snakepit._traces import short_traces
 from snakepit._variable import Registered, Variable
 from snakepit._views import Views
 from snakepit._watch import Watch
+from snakepit.errors import Exhausted
 
 __all__ = ["Session", "SessionInfo"]
 
@@ -103,7 +105,7 @@ class Session(SharedChanges, Views):
 
     def variable(self, name: str, *, bypass_cache: bool = False) -> Variable:
         """The variable with its version, type, metadata, access rules, dependencies and lock."""
-        return self._sender.send(variables.variable(self._scope, name, bypass_cache=bypass_cache))
+        return self._sender.run(variables.variable(self._scope, name, bypass_cache=bypass_cache))
 
     def set(
         self, name: str, value: Any, *, expected_version: int = 0, metadata: Mapping[str, str] | None = None
@@ -176,16 +178,22 @@ class Session(SharedChanges, Views):
     # --- several variables ---
 
     @overload
-    def get_many(self, *names: str, include_metadata: Literal[False] = False) -> dict[str, Any]: ...
+    def get_many(
+        self, *names: str, include_metadata: Literal[False] = False, default: Any = ...
+    ) -> dict[str, Any]: ...
     @overload
     def get_many(self, *names: str, include_metadata: Literal[True]) -> dict[str, Variable]: ...
-    def get_many(self, *names: str, include_metadata: bool = False) -> dict[str, Any]:
+    @overload
+    def get_many(self, *names: str, include_metadata: Literal[True], default: Any) -> dict[str, Any]: ...
+    def get_many(
+        self, *names: str, include_metadata: bool = False, default: Any = variables.NO_DEFAULT
+    ) -> dict[str, Any]:
         """The values of all `names`, read at the same time; with `include_metadata`, whole variables.
 
-        Raises VariableNotFoundError with the names of all missing variables.
+        A missing variable gets `default`. Without it, raises VariableNotFoundError with all missing names.
         """
-        call = batches.get_many(self._scope, names, include_metadata=include_metadata)
-        return self._sender.send(call if include_metadata else batches.values(call))
+        steps = batches.get_many(self._scope, names, include_metadata=include_metadata, default=default)
+        return self._sender.run(steps)
 
     @overload
     def update(
@@ -247,11 +255,14 @@ class Session(SharedChanges, Views):
 
     def iter_variables(self, pattern: str = "", *, page_size: int = variables.PAGE) -> Iterator[Variable]:
         """The same as `list_variables`, read in pages of `page_size` while you iterate."""
-        return self._sender.pages(variables.list_variables(self._scope, pattern, page_size=page_size))
+        call = variables.list_variables(self._scope, pattern, page_size=page_size)
+        return Pages(
+            call, self._sender.send, lambda found: self._sender.run(variables.decode(self._scope, found))
+        )
 
     def names(self, pattern: str = "") -> list[str]:
         """The names of all variables, or of those that match the glob."""
-        return [variable.name for variable in self.list_variables(pattern)]
+        return self._sender.run(variables.names(self._scope, pattern))
 
     # --- history and watches ---
 
@@ -274,7 +285,7 @@ class Session(SharedChanges, Views):
 
         Raises Invalid if the value violates a current constraint.
         """
-        return self._sender.send(
+        return self._sender.run(
             history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
         )
 
@@ -336,7 +347,7 @@ class Session(SharedChanges, Views):
 
     def stop_optimization(self, name: str, optimization_id: str = "", *, force: bool = False) -> Any:
         """Unlock a variable, identified by its optimization's id, or by force. Returns its value."""
-        return self._sender.send(locks.stop(self._scope, name, optimization_id, force=force))
+        return self._sender.run(locks.stop(self._scope, name, optimization_id, force=force))
 
     # --- the session itself ---
 
@@ -353,7 +364,12 @@ class Session(SharedChanges, Views):
 
         `Client.import_session` creates a new session from it.
         """
-        return self._sender.send(exchange.export(self._scope))
+        try:
+            return self._sender.send(exchange.export(self._scope))
+        except Exhausted:
+            call = exchange.export_parts(self._scope)
+        parts = self._sender.transport.stream(call.method, call.request, timeout_s=self._sender.timeout_s)
+        return exchange.join(list(parts))
 
     def close(self, *, force: bool = False) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
@@ -368,8 +384,12 @@ class Session(SharedChanges, Views):
 
     # --- mapping methods ---
 
+    def keys(self) -> KeysView[str]:
+        """All names. No values are read."""
+        return dict.fromkeys(self.names()).keys()
+
     def __getitem__(self, name: str) -> Any:
-        return self._sender.send(variables.value_of(self._scope, name))
+        return self._sender.run(variables.get(self._scope, name))
 
     def __setitem__(self, name: str, value: Any) -> None:
         self.put(name, value)

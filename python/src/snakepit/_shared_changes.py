@@ -37,16 +37,31 @@ class SharedChanges:
         """Add a number to a variable, and return the sum. A missing variable counts as 0."""
         return self._sender.send(commits.add(self._scope, name, amount))
 
-    def append(self, name: str, item: Any) -> int:
-        """Add an item to the end of a list, and return its new length. A missing list counts as empty."""
-        return self.extend(name, (item,))
+    def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
+        """Add an item to the end of a list, and return its new length. A missing list counts as empty.
 
-    def extend(self, name: str, items: Iterable[Any], *, expected_length: int | None = None) -> int:
-        """Add items to the end of a list, and return its new length.
+        With `keep_last`, the same change drops the oldest items, so that at most this many stay.
+        """
+        return self.extend(name, (item,), keep_last=keep_last)
+
+    def extend(
+        self,
+        name: str,
+        items: Iterable[Any],
+        *,
+        expected_length: int | None = None,
+        keep_last: int | None = None,
+    ) -> int:
+        """Add items to the end of a list, and return its new length. See `append` for `keep_last`.
 
         With `expected_length`, raises Conflict if the list has a different length before.
         """
-        return self._sender.send(commits.extend(self._scope, name, items, expected_length=expected_length))
+        call = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return self._sender.send(call)
+
+    def keep_last(self, name: str, count: int) -> int:
+        """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
+        return self.extend(name, (), keep_last=count)
 
     def last(self, name: str, count: int) -> list[Any]:
         """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
@@ -105,18 +120,31 @@ class AsyncSharedChanges:
         """Add a number to a variable, and return the sum. A missing variable counts as 0."""
         return await self._sender.send(commits.add(self._scope, name, amount))
 
-    async def append(self, name: str, item: Any) -> int:
-        """Add an item to the end of a list, and return its new length. A missing list counts as empty."""
-        return await self.extend(name, (item,))
+    async def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
+        """Add an item to the end of a list, and return its new length. A missing list counts as empty.
 
-    async def extend(self, name: str, items: Iterable[Any], *, expected_length: int | None = None) -> int:
-        """Add items to the end of a list, and return its new length.
+        With `keep_last`, the same change drops the oldest items, so that at most this many stay.
+        """
+        return await self.extend(name, (item,), keep_last=keep_last)
+
+    async def extend(
+        self,
+        name: str,
+        items: Iterable[Any],
+        *,
+        expected_length: int | None = None,
+        keep_last: int | None = None,
+    ) -> int:
+        """Add items to the end of a list, and return its new length. See `append` for `keep_last`.
 
         With `expected_length`, raises Conflict if the list has a different length before.
         """
-        return await self._sender.send(
-            commits.extend(self._scope, name, items, expected_length=expected_length)
-        )
+        call = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return await self._sender.send(call)
+
+    async def keep_last(self, name: str, count: int) -> int:
+        """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
+        return await self.extend(name, (), keep_last=count)
 
     async def last(self, name: str, count: int) -> list[Any]:
         """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""

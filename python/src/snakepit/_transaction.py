@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Final, Self, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 from snakepit._attributes import Attributes
 from snakepit._draft import Draft
-from snakepit._scope import Scope
+from snakepit._ops.variables import NO_DEFAULT
+from snakepit._scope import Scope, Steps
 from snakepit._sender import AsyncSender, Sender
 from snakepit._traces import short_traces
+
+R = TypeVar("R")
 
 
 class _Base:
@@ -36,13 +42,20 @@ class _Base:
         """Add a number without reading the variable, so that this never conflicts. 0 if it is missing."""
         self._draft.add(name, amount)
 
-    def append(self, name: str, item: Any) -> None:
-        """Add an item to the end of a list without reading it. A missing list counts as empty."""
-        self._draft.extend(name, (item,))
+    def append(self, name: str, item: Any, *, keep_last: int | None = None) -> None:
+        """Add an item to the end of a list without reading it. A missing list counts as empty.
 
-    def extend(self, name: str, items: Iterable[Any]) -> None:
+        With `keep_last`, the oldest items are dropped, so that at most this many stay.
+        """
+        self._draft.extend(name, (item,), keep_last)
+
+    def extend(self, name: str, items: Iterable[Any], *, keep_last: int | None = None) -> None:
         """Add several items to the end of a list."""
-        self._draft.extend(name, items)
+        self._draft.extend(name, items, keep_last)
+
+    def keep_last(self, name: str, count: int) -> None:
+        """Drop all but the last `count` items of a list, without reading it."""
+        self._draft.extend(name, (), count)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._draft.scope.session_id!r})"
@@ -56,35 +69,50 @@ class Transaction(_Base, MutableMapping[str, Any]):
     with another caller. Functions get one from `Session.transact`, which does the same, and blocks from
     `Session.transaction`. After an exception, nothing is written.
 
-    It is a mapping. Reading all its items, or its length, makes every change of the session a conflict. For a
+    It is a mapping. Reading all its items, or its length, makes every change of the session a conflict. Each
+    read returns a copy, so ``session.setdefault("todo", []).append(x)`` stores no item: use `append`. For a
     test without a node, `Transaction({"x": 1})` has these variables.
     """
 
-    __slots__ = ("_sender",)
+    __slots__ = ("_lock", "_sender")
 
     def __init__(self, values: Mapping[str, Any] | None = None) -> None:
         self._draft = Draft(Scope("test"), dict(values or {}))
         self._sender = Sender(None)  # type: ignore[arg-type]
+        self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
     def begin(cls, sender: Sender, scope: Scope) -> Self:
         """Begin one attempt. Sends no request."""
         self = cls.__new__(cls)
-        self._draft, self._sender = Draft(scope), sender
+        self._draft, self._sender, self._lock = Draft(scope), sender, threading.Lock()
         return self
+
+    def _read(self, steps: Steps[R]) -> R:
+        # Each read is checked against all earlier ones, so two must not overlap.
+        with self._lock:
+            return self._sender.run(steps)
 
     @property
     def v(self) -> Attributes:
         """The variables as attributes: ``session.v.x = 1``."""
         return Attributes(self)
 
-    def get_many(self, *names: str) -> dict[str, Any]:
-        """The values of all `names`, in one request."""
-        return self._sender.run(self._draft.get_many(names))
+    def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
+        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        return self._read(self._draft.get_many(names, default))
+
+    def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return self._read(self._draft.last(name, count))
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """The value. If the variable does not exist, it is created with `default`."""
+        return self._read(self._draft.setdefault(key, default, copy=False))
 
     def peek(self, name: str, default: Any = None) -> Any:
         """The value, without a conflict if it changes before the end of the transaction."""
-        return self._sender.run(self._draft.peek(name, default))
+        return self._read(self._draft.peek(name, default))
 
     @overload  # type: ignore[override]
     def update(self, values: Mapping[str, Any], /) -> None: ...
@@ -98,21 +126,24 @@ class Transaction(_Base, MutableMapping[str, Any]):
         if function is None:
             super().update(values, **options)
             return None
-        value = function(self._sender.run(self._draft.get(values, **options)))
+        value = function(self._read(self._draft.get(values, **options)))
         self[values] = value
         return value
 
     def __getitem__(self, name: str) -> Any:
-        return self._sender.run(self._draft.get(name))
+        return self._read(self._draft.get(name))
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self._read(self._draft.exists(name))
 
     def __delitem__(self, name: str) -> None:
-        self._sender.run(self._draft.delete(name))
+        self._read(self._draft.delete(name))
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._sender.run(self._draft.names()))
+        return iter(self._read(self._draft.names()))
 
     def __len__(self) -> int:
-        return len(self._sender.run(self._draft.names()))
+        return len(self._read(self._draft.names()))
 
     def __bool__(self) -> bool:
         """Always True, without a request."""
@@ -121,60 +152,70 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
 @short_traces
 class AsyncTransaction(_Base):
-    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` sends nothing."""
+    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` sends nothing.
 
-    __slots__ = ("_sender",)
+    Reads that begin at the same time run one after the other. `get_many` is faster.
+    """
+
+    __slots__ = ("_lock", "_sender")
 
     def __init__(self, values: Mapping[str, Any] | None = None) -> None:
         self._draft = Draft(Scope("test"), dict(values or {}))
         self._sender = AsyncSender(None)  # type: ignore[arg-type]
+        self._lock: contextlib.AbstractAsyncContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
     def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
         """Begin one attempt. Sends no request."""
         self = cls.__new__(cls)
-        self._draft, self._sender = Draft(scope), sender
+        self._draft, self._sender, self._lock = Draft(scope), sender, asyncio.Lock()
         return self
+
+    async def _read(self, steps: Steps[R]) -> R:
+        # Each read is checked against all earlier ones, so two must not overlap.
+        async with self._lock:
+            return await self._sender.run(steps)
 
     async def get(self, name: str, default: Any = None) -> Any:
         """The value, or `default` if the variable does not exist."""
-        return await self._sender.run(self._draft.get(name, default))
+        return await self._read(self._draft.get(name, default))
 
-    async def get_many(self, *names: str) -> dict[str, Any]:
-        """The values of all `names`, in one request. Raises VariableNotFoundError if one does not exist."""
-        return await self._sender.run(self._draft.get_many(names))
+    async def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
+        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        return await self._read(self._draft.get_many(names, default))
+
+    async def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return await self._read(self._draft.last(name, count))
 
     async def peek(self, name: str, default: Any = None) -> Any:
         """The value, without a conflict if it changes before the end of the transaction."""
-        return await self._sender.run(self._draft.peek(name, default))
+        return await self._read(self._draft.peek(name, default))
 
     async def exists(self, name: str) -> bool:
         """Whether the variable exists."""
-        missing = object()
-        return await self._sender.run(self._draft.get(name, missing)) is not missing
+        return await self._read(self._draft.exists(name))
 
     async def setdefault(self, name: str, default: Any = None) -> Any:
         """The value. If the variable does not exist, it is created with `default`."""
-        if not await self.exists(name):
-            self[name] = default
-        return await self.get(name)
+        return await self._read(self._draft.setdefault(name, default, copy=True))
 
     async def update(self, name: str, function: Callable[[Any], Any], /, **options: Any) -> Any:
         """Change one variable with a function, and return its new value.
 
         With `default`, the function gets this value if the variable does not exist.
         """
-        value = function(await self._sender.run(self._draft.get(name, **options)))
+        value = function(await self._read(self._draft.get(name, **options)))
         self[name] = value
         return value
 
     async def delete(self, name: str) -> None:
         """Delete a variable. Raises VariableNotFoundError if it does not exist."""
-        await self._sender.run(self._draft.delete(name))
+        await self._read(self._draft.delete(name))
 
     async def names(self) -> list[str]:
         """The names of all variables. Afterwards, every change of the session is a conflict."""
-        return await self._sender.run(self._draft.names())
+        return await self._read(self._draft.names())
 
     async def items(self) -> AsyncIterator[tuple[str, Any]]:
         """All names with their values. Afterwards, every change of the session is a conflict."""

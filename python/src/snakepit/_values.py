@@ -105,6 +105,12 @@ def encode_json(value: object, *, name: str = "value") -> bytes:
         raise error.as_invalid(name) from error.__cause__
 
 
+def encode_item(item: object) -> Any:
+    """Encode an item of a list. It has no payload, so bytes are marked, as they are in the whole list."""
+    encoded, payload = encode(item)
+    return encoded if payload is None else Any(type_url=URL_PREFIX + "map", value=encode_json(payload))
+
+
 def _encode_top_level(value: object) -> tuple[str, str]:
     if value is None:
         return "null", "null"

@@ -27,7 +27,7 @@ class ResumableStream(Generic[T]):
     thread, and ends a `next` that is waiting.
     """
 
-    __slots__ = ("_closed", "_ready", "_sender", "_state", "_stream")
+    __slots__ = ("_closed", "_message", "_ready", "_sender", "_state", "_stream")
 
     def __init__(self, sender: Sender, state: WatchState | LogState) -> None:
         self._sender = sender
@@ -35,6 +35,8 @@ class ResumableStream(Generic[T]):
         self._ready: deque[T] = deque()
         self._closed = threading.Event()
         self._stream: Any = None
+        # The message whose list is being read. It is kept in case the caller interrupts this.
+        self._message: Any = None
         # Open the stream now, so that it includes changes before the first read.
         self._open()
 
@@ -85,7 +87,12 @@ class ResumableStream(Generic[T]):
                 self._ready.extend(self._sender.run(self._state.missing_initial_values()))
             self._open()
             return None
-        item: T | None = self._state.accept(next(self._stream))
+        if self._message is None:
+            self._message = next(self._stream)
+        if (steps := self._state.missing_items(self._message)) is not None:
+            self._sender.run(steps)
+        message, self._message = self._message, None
+        item: T | None = self._state.accept(message)
         return item
 
     def _open(self) -> None:
@@ -98,7 +105,9 @@ class ResumableStream(Generic[T]):
 
     def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Wait before the stream is opened again. Raises the error if a retry cannot help."""
-        self._stream = None
+        if self._message is not None:
+            self._stream.close()
+        self._stream = self._message = None
         if not self._closed.is_set():
             self._closed.wait(self._state.delay_after(error))
 
@@ -132,7 +141,7 @@ class AsyncResumableStream(Generic[T]):
     It opens the stream when it is entered or first read.
     """
 
-    __slots__ = ("_closed", "_ready", "_sender", "_state", "_stream")
+    __slots__ = ("_closed", "_message", "_ready", "_sender", "_state", "_stream")
 
     def __init__(self, sender: AsyncSender, state: WatchState | LogState) -> None:
         self._sender = sender
@@ -140,6 +149,8 @@ class AsyncResumableStream(Generic[T]):
         self._ready: deque[T] = deque()
         self._closed = False
         self._stream: Any = None
+        # The message whose list is being read. It is kept in case the caller interrupts this.
+        self._message: Any = None
 
     @property
     def position(self) -> int:
@@ -190,7 +201,12 @@ class AsyncResumableStream(Generic[T]):
                 self._ready.extend(await self._sender.run(self._state.missing_initial_values()))
             await self._open()
             return None
-        item: T | None = self._state.accept(await anext(self._stream))
+        if self._message is None:
+            self._message = await anext(self._stream)
+        if (steps := self._state.missing_items(self._message)) is not None:
+            await self._sender.run(steps)
+        message, self._message = self._message, None
+        item: T | None = self._state.accept(message)
         return item
 
     async def _open(self) -> None:
@@ -201,7 +217,9 @@ class AsyncResumableStream(Generic[T]):
 
     async def _wait_to_reopen(self, error: SnakepitError | None) -> None:
         """Wait before the stream is opened again. Raises the error if a retry cannot help."""
-        self._stream = None
+        if self._message is not None:
+            await self._stream.aclose()
+        self._stream = self._message = None
         if not self._closed:
             await asyncio.sleep(self._state.delay_after(error))
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit_bridge import _wire
+from snakepit_bridge import _reads, _wire
 from snakepit_bridge._cache import Cache
 from snakepit_bridge.types import TypeValidator
 
@@ -88,11 +88,7 @@ class Batch:
         return converted
 
     def _kinds(self, names: Iterable[str]) -> dict[str, str]:
-        identifiers = list(names)
-        if not identifiers:
-            return {}
-        request = pb.BatchGetVariablesRequest(session_id=self._session_id, variable_identifiers=identifiers)
-        response = self._send_request("GetVariables", request)
-        for name, variable in response.variables.items():
+        found = _reads.many(self._send_request, self._session_id, list(names))
+        for name, variable in found.items():
             self._cache.set_type(name, variable.type)
-        return {name: variable.type for name, variable in response.variables.items()}
+        return {name: variable.type for name, variable in found.items()}

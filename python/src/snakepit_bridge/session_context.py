@@ -11,9 +11,10 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from snakepit._ops.lists import is_unsent
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit.errors import Invalid, NotFound, SessionNotFoundError, VariableNotFoundError
-from snakepit_bridge import _calls, _errors, _wire
+from snakepit_bridge import _calls, _errors, _reads, _wire
 from snakepit_bridge._batch import Batch
 from snakepit_bridge._cache import Cache, CachedVariable
 from snakepit_bridge._proxies import BatchUpdater, VariableNamespace, VariableProxy
@@ -129,7 +130,7 @@ class SessionContext:
 
     def get_variable(self, identifier: str) -> Any:
         """The value of a variable, identified by name or id. Raises VariableNotFoundError."""
-        return _value(self._variable(identifier))
+        return _value(self._variable(identifier, with_items=True))
 
     def update_variable(
         self, identifier: str, new_value: Any, metadata: Mapping[str, Any] | None = None
@@ -168,6 +169,7 @@ class SessionContext:
             )
             response = self._send_request("ListVariables", request)
             for variable in response.variables:
+                _reads.complete(self._send_request, self.session_id, variable)
                 self._cache.put(variable, requested_at=requested_at)
                 result.append(_describe(variable))
             token = response.next_page_token
@@ -182,19 +184,17 @@ class SessionContext:
         missing = [identifier for identifier, variable in variables.items() if variable is None]
         if missing:
             requested_at = time.monotonic()
-            request = pb.BatchGetVariablesRequest(
-                session_id=self.session_id, variable_identifiers=missing, include_metadata=True
-            )
-            response = self._send_request("GetVariables", request)
-            if response.missing_variables:
-                raise VariableNotFoundError(f"Variable not found: {', '.join(response.missing_variables)}")
-            for identifier, variable in response.variables.items():
+            found = _reads.many(self._send_request, self.session_id, missing, include_metadata=True)
+            if missing := [identifier for identifier in missing if identifier not in found]:
+                raise VariableNotFoundError(f"Variable not found: {', '.join(missing)}")
+            for identifier, variable in found.items():
+                _reads.complete(self._send_request, self.session_id, variable)
                 self._cache.put(variable, identifier, requested_at=requested_at)
                 variables[identifier] = variable
         values: dict[str, Any] = {}
-        for identifier, variable in variables.items():
-            if variable is not None:
-                values[identifier] = values[variable.name] = _value(variable)
+        for identifier, known in variables.items():
+            if known is not None:
+                values[identifier] = values[known.name] = _value(known)
         return values
 
     def update_variables(
@@ -327,14 +327,20 @@ class SessionContext:
             raise Invalid("this call has no session, so it has no variables", hint="call with a session")
         return _calls.send(self.stub, name, request, correlation=self.correlation_id)
 
-    def _variable(self, identifier: str) -> pb.Variable:
+    def _variable(self, identifier: str, *, with_items: bool = False) -> pb.Variable:
+        """Without `with_items`, a long list can lack its value."""
         cached = self._cache.get(identifier)
         if cached is not None:
             return cached
         requested_at = time.monotonic()
-        request = pb.GetVariableRequest(session_id=self.session_id, variable_identifier=identifier)
+        request = pb.GetVariableRequest(
+            session_id=self.session_id, variable_identifier=identifier, allow_unsent=True
+        )
         variable: pb.Variable = self._send_request("GetVariable", request).variable
-        self._cache.put(variable, identifier, requested_at=requested_at)
+        if with_items:
+            _reads.complete(self._send_request, self.session_id, variable)
+        if not is_unsent(variable):
+            self._cache.put(variable, identifier, requested_at=requested_at)
         return variable
 
     def _set(self, identifier: str, value: Any, kind: str, metadata: Mapping[str, Any] | None) -> None:

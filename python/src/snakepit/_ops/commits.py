@@ -8,15 +8,16 @@ from typing import Any, Final
 
 from snakepit import _methods
 from snakepit._draft import Draft
-from snakepit._ops import variables
+from snakepit._ops import lists, variables
 from snakepit._pauses import pauses
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._scope import Call, Scope, Steps
-from snakepit._variable import Variable
 from snakepit.errors import Conflict, VariableNotFoundError
 
 # Transactions are given up after this running time in all attempts together.
 RUNNING_MAX_S: Final = 5.0
+# How often `last` begins, if the list changes while a node of an earlier release sends its parts.
+_READS_MAX: Final = 8
 
 
 class Attempts:
@@ -42,6 +43,7 @@ class Attempts:
 def commit(draft: Draft) -> Steps[None]:
     """Write all changes of a transaction, or raise Conflict."""
     request = draft.request()
+    draft.copies.warn()
     if request is not None:
         try:
             yield draft.scope.call(_methods.COMMIT, request, lambda response: response)
@@ -57,35 +59,35 @@ def add(scope: Scope, name: str, amount: float) -> Call[Any]:
     return _change(draft, name, lambda changed: scope.decode(changed.sum, b""))
 
 
-def extend(scope: Scope, name: str, items: Iterable[Any], *, expected_length: int | None = None) -> Call[int]:
-    """Add items to the end of a list. Returns its length."""
+def extend(
+    scope: Scope,
+    name: str,
+    items: Iterable[Any],
+    *,
+    expected_length: int | None = None,
+    keep_last: int | None = None,
+) -> Call[int]:
+    """Add items to the end of a list, and drop all but the last `keep_last`. Returns its length."""
     draft = Draft(scope)
-    draft.extend(name, items)
+    draft.extend(name, items, keep_last)
     return _change(draft, name, lambda changed: changed.length, expected_length=expected_length)
 
 
 def last(scope: Scope, name: str, count: int) -> Steps[list[Any]]:
-    """The last items of a list, in their order. One response may not have room for all of them."""
-    newest: list[Any] = []
-    version = 0
-    while len(newest) < count:
-        request = sessions.ReadListRequest(
-            session_id=scope.id, variable_identifier=name, limit=count - len(newest), newest_first=True
-        )
-        setattr(request, "from", len(newest))
+    """The last items of a list, in their order."""
+    attempts = _READS_MAX
+    while count > 0:
         try:
-            part: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
+            tail = yield from lists.tail(scope, name, count)
         except VariableNotFoundError:
-            return []
-        if newest and part.version != version:
-            # The list has changed since the first part was read.
-            newest.clear()
-            continue
-        version = part.version
-        newest.extend(scope.decode(item, b"") for item in part.items)
-        if len(newest) >= part.length:
             break
-    return newest[::-1]
+        except Conflict:
+            attempts -= 1
+            if not attempts:
+                raise
+        else:
+            return [scope.decode(item, b"") for item in tail.items]
+    return []
 
 
 def pop_last(scope: Scope, name: str) -> Call[list[Any]]:
@@ -114,7 +116,9 @@ def _change(
     if not request.changes:
         request.changes.add(name=name).list.SetInParent()
     if expected_length is not None:
-        request.changes[0].list.expected_length = expected_length
+        change = request.changes[0]
+        end = change.trimmed_list.list if change.HasField("trimmed_list") else change.list
+        end.expected_length = expected_length
     return draft.scope.call(_methods.COMMIT, request, lambda response: read(response.changed[name]))
 
 
@@ -122,7 +126,7 @@ def setdefault(scope: Scope, name: str, value: Any) -> Steps[Any]:
     """The value. If the variable does not exist, create it."""
     while True:
         try:
-            current: Variable = yield variables.variable(scope, name, bypass_cache=True)
+            current = yield from variables.variable(scope, name, bypass_cache=True)
             return current.value
         except VariableNotFoundError:
             pass

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import contextlib
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
-from snakepit import _document, _methods
+from snakepit import _document, _export_parts, _methods
+from snakepit._channels import MESSAGE_BYTES_MAX
 from snakepit._document import Document
+from snakepit._ops import sessions
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Call, Scope
+from snakepit._scope import Call, Scope, Steps
+from snakepit.errors import Exhausted, Invalid, SnakepitError
+
+# What a request needs besides its export.
+_REQUEST_BYTES: Final = 4 << 10
+_PART_BYTES_MAX: Final = 4 << 20
+# How a node with a lower limit for messages refuses a request.
+_MESSAGE_LIMIT: Final = re.compile(r"(?:the limit of a message|message_bytes_max) is (\d+)")
 
 
 class Imported(NamedTuple):
@@ -19,15 +31,54 @@ class Imported(NamedTuple):
 
 
 def export(scope: Scope) -> Call[Document]:
-    """Export a session, read at one moment."""
-    return scope.call(_methods.EXPORT_SESSION, pb.ExportSessionRequest(session_id=scope.id), _document.render)
+    """Export a session, read at one moment. Raises Exhausted if it needs `export_parts`."""
+    request = pb.ExportSessionRequest(session_id=scope.id)
+    return scope.call(_methods.EXPORT_SESSION, request, lambda whole: join([whole]))
 
 
-def import_session(document: Document, session_id: str) -> Call[Imported]:
+def export_parts(scope: Scope) -> Call[pb.SessionExport]:
+    """The request for a stream with the parts of a session that is too large for one message."""
+    return scope.call(_methods.EXPORT_PARTS, pb.ExportSessionRequest(session_id=scope.id), lambda part: part)
+
+
+def join(parts: Sequence[pb.SessionExport]) -> Document:
+    """The document of all parts of an export."""
+    return _document.render(_export_parts.join(parts))
+
+
+def import_session(document: Document, session_id: str) -> Steps[Imported]:
     """Create a session from a document. The default id is that of the document."""
-    request = pb.ImportSessionRequest(session_id=session_id, export=_document.parse(document))
+    export = _document.parse(document)
+    bytes_max = MESSAGE_BYTES_MAX
+    if export.ByteSize() < bytes_max - _REQUEST_BYTES:
+        try:
+            imported: Imported = yield _import(export, session_id)
+        except (Invalid, Exhausted) as error:
+            limit = _MESSAGE_LIMIT.search(error.message)
+            if limit is None or error.maybe_done:
+                raise
+            bytes_max = int(limit[1])
+        else:
+            return imported
+    first, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))
+    imported = yield _import(first, session_id)
+    try:
+        for part in others:
+            more: Imported = yield _import(part, session_id)
+            imported = Imported(
+                more.session_id, imported.variables + more.variables, imported.programs + more.programs
+            )
+    except SnakepitError:
+        # If this fails too, the incomplete session ends by itself.
+        with contextlib.suppress(SnakepitError):
+            yield sessions.close(Scope(imported.session_id), force=True)
+        raise
+    return imported
+
+
+def _import(export: pb.SessionExport, session_id: str) -> Call[Imported]:
     return Scope().call(
         _methods.IMPORT_SESSION,
-        request,
+        pb.ImportSessionRequest(session_id=session_id, export=export),
         lambda response: Imported(response.session_id, response.variables, response.programs),
     )

@@ -7,9 +7,10 @@ from typing import Final
 
 from snakepit import _methods
 from snakepit._change import Version, decode_version
+from snakepit._ops import variables
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Page, Scope, or_empty, require_success
-from snakepit._variable import Variable, decode_variable
+from snakepit._scope import Call, Page, Scope, Steps, or_empty, require_success
+from snakepit._variable import Variable
 
 # Entries per page.
 PAGE: Final = 100
@@ -34,7 +35,7 @@ def history(scope: Scope, name: str, *, limit: int | None, before: int) -> Call[
 
 def rollback(
     scope: Scope, name: str, version: int, *, expected_version: int, metadata: Mapping[str, str] | None
-) -> Call[Variable]:
+) -> Steps[Variable]:
     """Restore the value of an old version as a new version."""
     request = pb.RollbackVariableRequest(
         session_id=scope.id,
@@ -43,8 +44,5 @@ def rollback(
         expected_version=expected_version,
         metadata=or_empty(metadata),
     )
-    return scope.call(
-        _methods.ROLLBACK_VARIABLE,
-        request,
-        lambda response: decode_variable(require_success(response).variable, scope.codec),
-    )
+    response = yield scope.call(_methods.ROLLBACK_VARIABLE, request, require_success)
+    return (yield from variables.decode(scope, response.variable))

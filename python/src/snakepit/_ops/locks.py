@@ -9,10 +9,11 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from snakepit import _methods
+from snakepit._ops import variables
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Scope, or_empty, require_success
+from snakepit._scope import Call, Scope, Steps, or_empty, require_success
 from snakepit._variable import to_datetime
-from snakepit.errors import Refused
+from snakepit.errors import Denied, Refused
 
 
 class Lease(NamedTuple):
@@ -67,15 +68,18 @@ def start(
     )
 
 
-def stop(scope: Scope, name: str, optimization_id: str, *, force: bool = False) -> Call[Any]:
-    """Unlock a variable. Returns its value."""
+def stop(scope: Scope, name: str, optimization_id: str, *, force: bool = False) -> Steps[Any]:
+    """Unlock a variable. Returns its value, or None if the caller may not read it."""
     request = pb.StopOptimizationRequest(
         session_id=scope.id, variable_identifier=name, force=force, optimization_id=optimization_id
     )
-
-    def read(response: pb.StopOptimizationResponse) -> Any:
-        if not response.success:
-            raise Refused(f"the optimization of {name} could not be stopped", hint="give its id, or force")
+    response = yield scope.call(_methods.STOP_OPTIMIZATION, request, lambda response: response)
+    if not response.success:
+        raise Refused(f"the optimization of {name} could not be stopped", hint="give its id, or force")
+    if response.HasField("final_value"):
         return scope.decode(response.final_value, response.final_binary_value)
-
-    return scope.call(_methods.STOP_OPTIMIZATION, request, read)
+    try:
+        # A long list does not fit into the response.
+        return (yield from variables.get(scope, name))
+    except Denied:
+        return None

@@ -174,6 +174,9 @@ class LogState:
     def stream_opened(self, index: int) -> None:
         """Called when a node accepts the request."""
 
+    def missing_items(self, message: cluster.StoredEvent) -> None:
+        """Events are always complete; see `WatchState`."""
+
     def accept(self, message: cluster.StoredEvent) -> LogEvent | None:
         """The event to pass on; None if it was passed on before."""
         self._attempt = 0

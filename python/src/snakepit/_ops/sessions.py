@@ -16,8 +16,8 @@ from snakepit._variable import to_datetime
 from snakepit.errors import Invalid
 
 PAGE: Final = 1000
-# How long after its last use a session ends if its creator does not say it. Nodes have a default of one hour,
-# because programs of the bridge protocol expect it.
+# How long after its last use a session ends if its creator does not say it, and the node's default is not
+# longer. That is usually one hour, because programs of the bridge protocol expect it.
 TTL_S: Final = 30 * 24 * 3600
 # The longest time to live that the cluster allows, in its refusal of a longer one.
 _TTL_MAX: Final = re.compile(r"the ttl is \d+ ms, it must be \d+ to (\d+) ms")
@@ -67,7 +67,11 @@ def create(
         ttl_seconds=TTL_S if ttl_s is None else ttl_s,
     )
     request = pb.InitializeSessionRequest(
-        session_id=session_id, metadata=or_empty(metadata), config=config, subject=subject
+        session_id=session_id,
+        metadata=or_empty(metadata),
+        config=config,
+        subject=subject,
+        ttl_is_minimum=ttl_s is None,
     )
     call = Scope().call(
         _methods.INITIALIZE_SESSION, request, lambda response: require_success(response).created
@@ -78,7 +82,7 @@ def create(
         limit = _TTL_MAX.match(error.message)
         if ttl_s is not None or limit is None:
             raise
-    request.config.ttl_seconds = int(limit[1]) // 1000
+    request.config.ttl_seconds, request.ttl_is_minimum = int(limit[1]) // 1000, False
     return bool((yield call))
 
 

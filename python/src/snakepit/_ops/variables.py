@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from snakepit import _codec, _methods
+from snakepit._ops import lists
 from snakepit._pages import Items
 from snakepit._pauses import pauses
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -21,40 +22,43 @@ NO_DEFAULT: Final[Any] = object()
 _NOT_SUPPORTED: Final = (SnakepitError, Refused)
 
 
-def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Call[Variable]:
+def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
     """Read a variable with its properties."""
-    request = pb.GetVariableRequest(session_id=scope.id, variable_identifier=name, bypass_cache=bypass_cache)
-    return scope.call(
-        _methods.GET_VARIABLE, request, lambda response: decode_variable(response.variable, scope.codec)
-    )
+    return (yield from decode(scope, (yield _read(scope, name, bypass_cache=bypass_cache))))
 
 
-def value_of(scope: Scope, name: str) -> Call[Any]:
-    """Read a variable, and decode only its value. Its properties would take much longer."""
-    request = pb.GetVariableRequest(session_id=scope.id, variable_identifier=name)
-
-    def read(response: pb.GetVariableResponse) -> Any:
-        found = response.variable
-        return scope.decode(found.value, found.binary_value)
-
-    return scope.call(_methods.GET_VARIABLE, request, read)
+def decode(scope: Scope, found: pb.Variable) -> Steps[Variable]:
+    """Decode a variable of a response. If it is a long list, read its items."""
+    return decode_variable((yield from lists.complete(scope, found)), scope.codec)
 
 
-def get(scope: Scope, name: str, default: Any) -> Steps[Any]:
-    """The value, or the default if the variable does not exist."""
+def get(scope: Scope, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
+    """The value, or the default if the variable does not exist. Its properties would take much longer."""
     try:
-        return (yield value_of(scope, name))
+        found: pb.Variable = yield _read(scope, name)
     except VariableNotFoundError:
+        if default is NO_DEFAULT:
+            raise
         return default
+    if found.unsent_items:
+        yield from lists.complete(scope, found)
+    return scope.decode(found.value, found.binary_value)
 
 
 def exists(scope: Scope, name: str) -> Steps[bool]:
     """Whether the variable exists."""
     try:
-        yield value_of(scope, name)
+        yield _read(scope, name)
     except VariableNotFoundError:
         return False
     return True
+
+
+def _read(scope: Scope, name: str, *, bypass_cache: bool = False) -> Call[pb.Variable]:
+    request = pb.GetVariableRequest(
+        session_id=scope.id, variable_identifier=name, bypass_cache=bypass_cache, allow_unsent=True
+    )
+    return scope.call(_methods.GET_VARIABLE, request, lambda response: response.variable)
 
 
 def set_value(
@@ -114,7 +118,7 @@ def change(
     for remaining, pause_s in zip(range(attempts - 1, -1, -1), pauses(), strict=False):
         try:
             # After a conflict, a cache could return the old version again.
-            current: Variable = yield variable(scope, name, bypass_cache=True)
+            current = yield from variable(scope, name, bypass_cache=True)
         except VariableNotFoundError:
             if default is NO_DEFAULT:
                 raise
@@ -123,9 +127,11 @@ def change(
         else:
             value = yield Apply(function, current.value)
             write = set_value(scope, name, value, expected_version=current.version, metadata=metadata)
+            # A variable that was deleted and created again can have the same version, but has another id.
+            write.request.variable_identifier = current.id
         try:
             yield write
-        except Conflict:
+        except (Conflict, VariableNotFoundError):
             if not remaining:
                 raise
             yield Pause(pause_s)
@@ -178,19 +184,18 @@ def delete(scope: Scope, name: str) -> Call[None]:
 
 
 def list_variables(
-    scope: Scope, pattern: str = "", *, page_size: int = PAGE, token: str = ""
-) -> Call[Page[Variable]]:
-    """The variables whose whole name matches the pattern."""
+    scope: Scope, pattern: str = "", *, page_size: int = PAGE, token: str = "", values: bool = True
+) -> Call[Page[pb.Variable]]:
+    """The variables whose whole name matches the pattern. Each of them needs `decode`."""
     request = pb.ListVariablesRequest(
-        session_id=scope.id, pattern=pattern, page_size=page_size, page_token=token
+        session_id=scope.id, pattern=pattern, page_size=page_size, page_token=token, without_values=not values
     )
 
-    def read(response: pb.ListVariablesResponse) -> Page[Variable]:
-        items = [decode_variable(variable, scope.codec) for variable in response.variables]
-        token = response.next_page_token
-        return Page(
-            items, list_variables(scope, pattern, page_size=page_size, token=token) if token else None
-        )
+    def read(response: pb.ListVariablesResponse) -> Page[pb.Variable]:
+        items, token = list(response.variables), response.next_page_token
+        if not token:
+            return Page(items, None)
+        return Page(items, list_variables(scope, pattern, page_size=page_size, token=token, values=values))
 
     return scope.call(_methods.LIST_VARIABLES, request, read)
 
@@ -198,9 +203,25 @@ def list_variables(
 def list_all_variables(scope: Scope, pattern: str = "") -> Steps[list[Variable]]:
     """All variables whose whole name matches the pattern."""
     result: list[Variable] = Items()
-    next_page: Call[Page[Variable]] | None = list_variables(scope, pattern)
+    for found in (yield from _all_pages(list_variables(scope, pattern))):
+        result.append((yield from decode(scope, found)))  # noqa: PERF401
+    return result
+
+
+def list_without_values(scope: Scope, pattern: str = "") -> Steps[list[pb.Variable]]:
+    """The same, for callers that need no values."""
+    return _all_pages(list_variables(scope, pattern, values=False))
+
+
+def names(scope: Scope, pattern: str = "") -> Steps[list[str]]:
+    """The names that match the pattern."""
+    return [found.name for found in (yield from list_without_values(scope, pattern))]
+
+
+def _all_pages(next_page: Call[Page[pb.Variable]] | None) -> Steps[list[pb.Variable]]:
+    result: list[pb.Variable] = []
     while next_page is not None:
-        page: Page[Variable] = yield next_page
+        page: Page[pb.Variable] = yield next_page
         result.extend(page.items)
         next_page = page.next_page
     return result

@@ -16,13 +16,15 @@ from typing import Final
 from snakepit import _attempts, _methods, _status
 from snakepit._attempts import ATTEMPT_TIMEOUT_S
 from snakepit._change import Update, Version, decode_update
-from snakepit._ops import history, variables
+from snakepit._ops import history, lists, variables
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._scope import Call, Page, Scope, Steps
-from snakepit._variable import Variable
+from snakepit._variable import Variable, decode_variable
 from snakepit.errors import Denied, FellBehind, SnakepitError, Unavailable, VariableNotFoundError
 
 INITIAL: Final = "initial_value"
+# The kinds of updates that have a value.
+_WITH_VALUE: Final = frozenset((INITIAL, "value_change", "rollback", "registered", "constraint_change"))
 
 
 class WatchState:
@@ -85,6 +87,12 @@ class WatchState:
             self._index = self._index or index
             self._known_index = max(self._known_index, index)
 
+    def missing_items(self, message: pb.VariableUpdate) -> Steps[pb.Variable] | None:
+        """The steps that must run before `accept`, if the update lacks the items of a long list."""
+        if message.update_type in _WITH_VALUE and lists.is_unsent(message.variable):
+            return lists.complete(self._scope, message.variable)
+        return None
+
     def accept(self, message: pb.VariableUpdate) -> Update | None:
         """The update to pass on; None if it was passed on before."""
         self._reset_failures()
@@ -126,14 +134,13 @@ class WatchState:
     def missing_initial_values(self) -> Steps[list[Update]]:
         """The initial values that the broken stream did not deliver, as they were when it began."""
         updates: list[Update] = []
-        all_variables: list[Variable] = yield from variables.list_all_variables(self._scope)
-        for variable in all_variables:
+        for found in (yield from variables.list_without_values(self._scope)):
+            variable = decode_variable(found, self._scope.codec)
             is_watched = not self._names or variable.name in self._names or variable.id in self._names
             if not is_watched or variable.id in self._delivered:
                 continue
             version = yield from self._version_at_start(variable)
             if version is not None:
-                self._delivered[variable.id] = version.version
                 updates.append(_initial(variable, version, self._position))
         # From now on, the stream contains only changes.
         self._initial = False

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Protocol
 
 from google.protobuf.any_pb2 import Any as Encoded
 
@@ -26,6 +26,8 @@ class Stored:
     created_at: datetime
     variables: dict[str, pb.Variable] = field(default_factory=dict)
     history: dict[str, list[pb.VariableHistoryEntry]] = field(default_factory=dict)
+    # The new items and the other effects of the versions that changed the end of a list, by position.
+    list_steps: dict[int, tuple[Encoded, pb.ListStep]] = field(default_factory=dict)
     revision: int = 1
 
 
@@ -62,6 +64,7 @@ def commit(memory: Memory, request: sessions.CommitRequest, cause: pb.ChangeCaus
     _require_unchanged(session, request)
     before = {name: pb.Variable.FromString(v.SerializeToString()) for name, v in session.variables.items()}
     history = {key: list(entries) for key, entries in session.history.items()}
+    revision = session.revision
     response = sessions.CommitResponse()
     try:
         for change in request.changes:
@@ -72,7 +75,7 @@ def commit(memory: Memory, request: sessions.CommitRequest, cause: pb.ChangeCaus
                 else:
                     response.changed[change.name].CopyFrom(_apply(memory, session, change, cause))
     except errors.SnakepitError:
-        session.variables, session.history = before, history
+        session.variables, session.history, session.revision = before, history, revision
         raise
     return response
 
@@ -108,25 +111,49 @@ def _apply(
             raise errors.Invalid(f"variable {change.name} is not a number")
         value = (_values.encode(current + _values.decode(change.add))[0], b"")
         changed.sum.CopyFrom(value[0])
-    elif change.HasField("list"):
-        items = _change_list(change, [] if variable is None else _values.decode(variable.value), changed)
-        value = (_values.encode(items)[0], b"")
-        changed.length = len(items)
+    elif not change.HasField("set"):
+        return _change_list(memory, session, change, cause)
     stored = memory.put(session, change.name, value, cause)
     changed.variable_id, changed.version = stored.id, stored.version
     return changed
 
 
-def _change_list(change: sessions.Change, items: Any, changed: sessions.Changed) -> list[Any]:
-    wanted = change.list
+def _change_list(
+    memory: Memory, session: Stored, change: sessions.Change, cause: pb.ChangeCause
+) -> sessions.Changed:
+    is_trimmed = change.HasField("trimmed_list")
+    wanted = change.trimmed_list.list if is_trimmed else change.list
+    variable = session.variables.get(change.name)
+    items = [] if variable is None else _values.decode(variable.value, variable.binary_value or None)
     if not isinstance(items, list):
         raise errors.Invalid(f"variable {change.name} is not a list")
     if wanted.HasField("expected_length") and wanted.expected_length != len(items):
         raise errors.Conflict(f"the list {change.name} has {len(items)} items, not {wanted.expected_length}")
     kept = max(0, len(items) - wanted.remove_last)
+    added = [_values.decode(item) for item in wanted.items]
+    dropped = max(0, kept + len(added) - change.trimmed_list.keep_last) if is_trimmed else 0
+    step = pb.ListStep(removed=len(items) - kept, dropped=dropped, length=kept + len(added) - dropped)
+    changed = sessions.Changed(length=step.length)
     if wanted.return_removed:
-        changed.removed.extend(map(_encode_item, items[kept:]))
-    return [*items[:kept], *map(_values.decode, wanted.items)]
+        changed.removed.extend(map(_values.encode_item, items[kept:]))
+    if added or step.removed or dropped:
+        value = _values.encode([*items[:kept], *added][dropped:])[0]
+        stored = memory.put(session, change.name, (value, b""), cause)
+        session.list_steps[session.history[stored.id][-1].position] = (_values.encode(added)[0], step)
+        changed.variable_id, changed.version = stored.id, stored.version
+    return changed
+
+
+def shown_version(session: Stored, entry: pb.VariableHistoryEntry) -> pb.VariableHistoryEntry:
+    """An entry of a history as nodes send it. After a change of a list's end, it has only the new items."""
+    if entry.position not in session.list_steps:
+        return entry
+    added, step = session.list_steps[entry.position]
+    shown = pb.VariableHistoryEntry.FromString(entry.SerializeToString())
+    shown.update_type = "list_change"
+    shown.value.CopyFrom(added)
+    shown.list_step.CopyFrom(step)
+    return shown
 
 
 def read_list(variable: pb.Variable, request: sessions.ReadListRequest) -> sessions.ReadListResponse:
@@ -137,13 +164,8 @@ def read_list(variable: pb.Variable, request: sessions.ReadListRequest) -> sessi
     first: int = getattr(request, "from")
     part = (items[::-1] if request.newest_first else items)[first : first + (request.limit or _PAGE_SIZE)]
     return sessions.ReadListResponse(
-        items=map(_encode_item, part), length=len(items), version=variable.version
+        items=map(_values.encode_item, part),
+        length=len(items),
+        version=variable.version,
+        variable_id=variable.id,
     )
-
-
-def _encode_item(item: object) -> Encoded:
-    """An item of a list as nodes send it: bytes are marked, as they are in the whole list."""
-    encoded, payload = _values.encode(item)
-    if payload is None:
-        return encoded
-    return Encoded(type_url=f"{_values.URL_PREFIX}map", value=_values.encode_json(item))

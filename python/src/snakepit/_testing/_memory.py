@@ -229,10 +229,11 @@ class Memory:
         self, request: pb.GetVariableHistoryRequest, _: object
     ) -> pb.GetVariableHistoryResponse:
         variable = self._variable(request.session_id, request.variable_identifier)
-        entries = self.find(request.session_id).history[variable.id]
+        session = self.find(request.session_id)
+        entries = session.history[variable.id]
         before = request.before_version or variable.version + 1
         found = [entry for entry in reversed(entries) if entry.version < before]
-        page = found[: request.limit or None]
+        page = [_commits.shown_version(session, entry) for entry in found[: request.limit or None]]
         has_more = len(page) < len(found)
         return pb.GetVariableHistoryResponse(
             entries=page, next_before_version=page[-1].version if has_more else 0

@@ -127,7 +127,7 @@ class AsyncClient:
 
     async def tools(self) -> list[ToolInfo]:
         """The tools of all pools of the cluster, sorted by name, with the JSON Schemas of their arguments."""
-        return await self._sender.send(catalog.list_tools())
+        return await self._sender.run(catalog.list_tools())
 
     async def ping(self, message: str = "") -> str:
         """Send a message to a node and return its response."""

@@ -141,7 +141,7 @@ class Client:
 
     def tools(self) -> list[ToolInfo]:
         """The tools of all pools of the cluster, sorted by name, with the JSON Schemas of their arguments."""
-        return self._sender.send(catalog.list_tools())
+        return self._sender.run(catalog.list_tools())
 
     def ping(self, message: str = "") -> str:
         """Send a message to a node and return its response."""

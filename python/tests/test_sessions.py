@@ -399,3 +399,8 @@ def test_programs_are_a_mapping(node: FakeNode) -> None:
             del programs["p"]
         with pytest.raises(errors.Invalid):
             client.session("").programs  # noqa: B018
+
+
+def test_a_document_can_begin_with_a_byte_order_mark(tmp_path: Path) -> None:
+    (tmp_path / "s.json").write_text('{"format": 1}', encoding="utf-8-sig")
+    assert snakepit.read_document(tmp_path / "s.json") == {"format": 1}

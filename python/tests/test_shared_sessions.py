@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 import threading
 import uuid
 from collections.abc import Iterator
@@ -10,7 +12,7 @@ from typing import Any
 import pytest
 
 import snakepit.testing
-from snakepit import LocalCluster, Transaction, errors
+from snakepit import AsyncSession, LocalCluster, Transaction, _lost_changes, errors
 
 
 @pytest.fixture(params=["nodes", "memory"])
@@ -110,3 +112,86 @@ def test_no_caller_loses_an_update(session: Any) -> None:
     for thread in threads:
         thread.join()
     assert (session["purse"], session["bank"]) == (60, 40)
+
+
+def test_items_can_be_bytes(session: Any) -> None:
+    items = [b"\x00\xff", b"", {"__snakepit_bytes__": "AA=="}]
+    session.extend("chat", items)
+    assert session["chat"] == session.last("chat", 3) == items
+    assert [session.pop_last("chat") for _ in items] == items[::-1]
+
+
+def test_get_many_has_a_default(session: Any) -> None:
+    session["state"] = "running"
+    assert session.get_many("state", "error", default=None) == {"state": "running", "error": None}
+    assert session.get_many("error", include_metadata=True, default=None) == {"error": None}
+    with pytest.raises(errors.VariableNotFoundError, match="error") as caught:
+        session.get_many("state", "error")
+    assert "default" in caught.value.hint
+
+
+def test_update_notices_a_variable_that_was_created_again(session: Any) -> None:
+    def add_one(n: int) -> int:
+        if n == 1:
+            del session["n"]
+            session["n"] = 10
+        return n + 1
+
+    session["n"] = 1
+    assert session.update("n", add_one) == session["n"] == 11
+
+
+def test_a_missing_session_is_no_missing_variable(session: Any) -> None:
+    session.close()
+    for read in (
+        lambda t: t.get("x"),
+        lambda t: "x" in t,
+        lambda t: t.pop("x", 0),
+        lambda t: t.setdefault("x"),
+    ):
+        with pytest.raises(errors.SessionNotFoundError):
+            session.transact(read)
+
+
+def test_changes_of_copies_are_reported(session: Any, caplog: pytest.LogCaptureFixture) -> None:
+    _lost_changes._warn.cache_clear()
+    session["map"], session["list"], session["read"] = {"a": [1]}, [1], [math.nan]
+    for _ in range(2):
+        with session.transaction() as t:
+            t.pop("todo", None)
+            t.setdefault("todo", []).append("lost")
+            t.get("map")["a"].append("lost")
+            t["list"] += [2]
+            assert len(t["read"]) == 1
+    assert session.get_many("todo", "map", "list") == {"todo": [], "map": {"a": [1]}, "list": [1, 2, 2]}
+    assert [message.split("'")[1] for message in caplog.messages] == ["todo", "map"]
+    assert all(message.startswith("test_shared_sessions.py:") for message in caplog.messages)
+
+
+def test_reads_at_once_hide_no_new_variable(cluster: LocalCluster) -> None:
+    """Another caller takes the last seat after the names were read, and before the limit is."""
+
+    async def run() -> None:
+        async with cluster.connect_async() as client:
+            other = await client.create_session(f"s-{uuid.uuid4()}", ttl_s=600)
+            await other.put("limit", 1)
+            inner, has_listed = client._sender.transport, asyncio.Event()
+
+            class Transport:
+                async def unary(self, method: Any, request: Any, **options: Any) -> Any:
+                    if method.name in ("GetVariables", "Commit"):
+                        await has_listed.wait()
+                        await other.setdefault("seat/other", 1)
+                    response = await inner.unary(method, request, **options)
+                    has_listed.set()
+                    return response
+
+            async def book() -> None:
+                async with AsyncSession(Transport(), other.id).transaction() as t:  # type: ignore[arg-type]
+                    assert await asyncio.gather(t.names(), t.get("limit")) == [["limit"], 1]
+                    t["seat/mine"] = 1
+
+            with pytest.raises(errors.Conflict):
+                await book()
+
+    asyncio.run(run())

@@ -91,3 +91,32 @@ def test_changes_become_one_request():
     ]
     assert request.changes[2].written_at.startswith("test_transaction.py:")
     assert Transaction({"a": 1})._draft.request() is None
+
+
+def test_lists_are_shortened_and_read_from_their_end():
+    session = Transaction({"l": [1, 2, 3], "n": 1})
+    session.append("l", b"\x00\xff", keep_last=3)
+    session.append("l", 5)
+    assert session["l"] == [2, 3, b"\x00\xff", 5]
+    assert session.last("l", 2) == [b"\x00\xff", 5]
+    session.keep_last("missing", 2)
+    assert "missing" not in session
+    assert session.last("missing", 2) == session.last("l", 0) == []
+    assert session.get_many("n", "missing", default=0) == {"n": 1, "missing": 0}
+    with pytest.raises(errors.Invalid, match="not a list"):
+        session.last("n", 1)
+    for count in (-1, 1.5, True):
+        with pytest.raises(errors.Invalid, match="number of items to keep"):
+            session.keep_last("l", count)
+
+
+@pytest.mark.parametrize("value", ["ab", {"a": 1}, b"ab", True, None])
+def test_other_values_are_neither_lists_nor_numbers(value):
+    for change in (Transaction.append, Transaction.add):
+        session = Transaction({"stored": value})
+        session["set"] = value
+        with pytest.raises(errors.Invalid, match="is not a"):
+            change(session, "set", 1)
+        change(session, "stored", 1)
+        with pytest.raises(errors.Invalid, match="is not a"):
+            session["stored"]

@@ -22,6 +22,8 @@ from snakepit._traces import is_ours
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
 
 _MISSING: Final = object()
+# The file of the methods that a transaction inherits as a mapping.
+_MIXINS: Final = Mapping.items.__code__.co_filename
 # No list is longer, and the number fits into a request.
 _KEEP_MAX: Final = 2**62
 # Python can add to some of these, or iterate over them, but nodes take them neither for numbers nor lists.
@@ -304,6 +306,8 @@ def _as_number(name: str, value: Any) -> Any:
 def _place() -> str:
     """The line of the program that makes a change, for errors."""
     frame = sys._getframe(1)
-    while frame.f_back is not None and is_ours(frame.f_code.co_filename):
+    while frame.f_back is not None and (
+        is_ours(frame.f_code.co_filename) or frame.f_code.co_filename == _MIXINS
+    ):
         frame = frame.f_back
     return f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}"

@@ -25,6 +25,8 @@ def fields_of(message: Message) -> dict[str, Any]:
 
 def _decode(field: Any, content: Any) -> Any:
     if field.name.endswith(_JSON):
+        if field.is_repeated:
+            return [_values.decode_json(text.encode()) for text in content]
         return _values.decode_json(content.encode()) if content else {}
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         # The other maps contain texts.

@@ -13,7 +13,7 @@ from snakepit import _methods, _status
 from snakepit._codec import Codec
 from snakepit._forms import MisfitError, form
 from snakepit._methods import A, Metadata, Method, Q
-from snakepit.errors import Invalid
+from snakepit.errors import Exhausted, Invalid
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -116,6 +116,15 @@ def require_success(response: Any) -> Any:
     if not response.success:
         raise _status.from_refusal(response.error_message)
     return response
+
+
+def require_all(left_out: int, what: str) -> None:
+    """Raise Exhausted if a node has shortened a list that has no pages."""
+    if left_out:
+        raise Exhausted(
+            f"{left_out} {what} do not fit into a response; the limit is message_bytes_max",
+            hint="remove some, or raise the limit",
+        )
 
 
 def to_json(settings: Mapping[str, Any], name: str) -> str:

@@ -98,6 +98,19 @@ class Transaction(_Base, MutableMapping[str, Any]):
         """The variables as attributes: ``session.v.x = 1``."""
         return Attributes(self)
 
+    # The inherited `get` and `pop` would take a missing session, also a KeyError, for a missing variable.
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """The value, or `default` if the variable does not exist."""
+        return self._read(self._draft.get(key, default))
+
+    def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
+        """Delete a variable, and return its value. Without `default`, it must exist."""
+        value = self.get(key, default)
+        if key in self:
+            del self[key]
+        return value
+
     def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
         """The values of all `names`, in one request. Without `default`, all variables must exist."""
         return self._read(self._draft.get_many(names, default))

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from snakepit import _argument_types
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._scope import require_all
 from snakepit_bridge import _calls, _errors, _wire
 
 # Metadata that applies only to the caller's own call, and not to the calls that its tool makes.
@@ -92,6 +93,7 @@ class RemoteTools(Mapping[str, RemoteTool]):
         if self._cached is None:
             request = pb.GetExposedElixirToolsRequest(session_id=self._session_id)
             response = _calls.send(self._stub, "GetExposedElixirTools", request)
+            require_all(response.tools_left_out, "tools")
             self._cached = {spec.name: RemoteTool(self, spec) for spec in response.tools}
         return self._cached
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Scope
+from snakepit._scope import Scope, Steps
 
 SessionUse = Literal["none", "optional", "required"]
 
@@ -36,11 +36,18 @@ class ToolInfo:
     nodes: Sequence[int]
 
 
-def list_tools() -> Call[list[ToolInfo]]:
+def list_tools() -> Steps[list[ToolInfo]]:
     """The tools of all pools, sorted by name."""
-    return Scope().call(
-        _methods.LIST_TOOLS, cluster.ListToolsRequest(), lambda response: list(map(_tool, response.tools))
-    )
+    # A node of an earlier release ignores the token, and sends all tools again.
+    tools: dict[str, ToolInfo] = {}
+    token = ""
+    while True:
+        request = cluster.ListToolsRequest(page_token=token)
+        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda page: page)
+        tools.update((tool.spec.name, _tool(tool)) for tool in page.tools)
+        token = page.next_page_token
+        if not token:
+            return list(tools.values())
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:

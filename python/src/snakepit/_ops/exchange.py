@@ -13,7 +13,7 @@ from snakepit._document import Document
 from snakepit._ops import sessions
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._scope import Call, Scope, Steps
-from snakepit.errors import Exhausted, Invalid, SnakepitError
+from snakepit.errors import Conflict, Exhausted, Invalid, Refused, SnakepitError
 
 # What a request needs besides its export.
 _REQUEST_BYTES: Final = 4 << 10
@@ -52,33 +52,29 @@ def import_session(document: Document, session_id: str) -> Steps[Imported]:
     bytes_max = MESSAGE_BYTES_MAX
     if export.ByteSize() < bytes_max - _REQUEST_BYTES:
         try:
-            imported: Imported = yield _import(export, session_id)
+            whole = yield _import(export, session_id)
         except (Invalid, Exhausted) as error:
             limit = _MESSAGE_LIMIT.search(error.message)
             if limit is None or error.maybe_done:
                 raise
             bytes_max = int(limit[1])
         else:
-            return imported
-    first, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))
-    imported = yield _import(first, session_id)
+            return Imported(whole.session_id, whole.variables, whole.programs)
+    part, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))
+    first: pb.ImportSessionResponse = yield _import(part, session_id)
     try:
         for part in others:
-            more: Imported = yield _import(part, session_id)
-            imported = Imported(
-                more.session_id, imported.variables + more.variables, imported.programs + more.programs
-            )
-    except SnakepitError:
-        # If this fails too, the incomplete session ends by itself.
-        with contextlib.suppress(SnakepitError):
-            yield sessions.close(Scope(imported.session_id), force=True)
+            yield _import(part, session_id, first.import_id)
+    except SnakepitError as error:
+        # After these errors, the session may be complete, or that of another import. If it is incomplete, it
+        # ends by itself.
+        if not (error.maybe_done or isinstance(error, (Refused, Conflict))):
+            with contextlib.suppress(SnakepitError):
+                yield sessions.close(Scope(first.session_id), force=True)
         raise
-    return imported
+    return Imported(first.session_id, len(export.variables), len(export.programs))
 
 
-def _import(export: pb.SessionExport, session_id: str) -> Call[Imported]:
-    return Scope().call(
-        _methods.IMPORT_SESSION,
-        pb.ImportSessionRequest(session_id=session_id, export=export),
-        lambda response: Imported(response.session_id, response.variables, response.programs),
-    )
+def _import(export: pb.SessionExport, session_id: str, import_id: int = 0) -> Call[pb.ImportSessionResponse]:
+    request = pb.ImportSessionRequest(session_id=session_id, export=export, import_id=import_id)
+    return Scope().call(_methods.IMPORT_SESSION, request, lambda response: response)

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2 as pb
-from snakepit._scope import Call, Scope, to_json
+from snakepit._scope import Call, Scope, require_all, to_json
 from snakepit.errors import Invalid, SnakepitError
 
 Action = Literal["restart", "drain", "kill"]
@@ -92,9 +92,12 @@ class WorkerInfo:
 
 def list_pools() -> Call[list[Pool]]:
     """All pools."""
-    return Scope().call(
-        _methods.LIST_POOLS, pb.ListPoolsRequest(), lambda response: [_pool(pool) for pool in response.pools]
-    )
+
+    def read(response: pb.ListPoolsResponse) -> list[Pool]:
+        require_all(response.left_out, "pools")
+        return [_pool(pool) for pool in response.pools]
+
+    return Scope().call(_methods.LIST_POOLS, pb.ListPoolsRequest(), read)
 
 
 def put(name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool) -> Call[int]:
@@ -117,11 +120,12 @@ def remove(name: str) -> Call[bool]:
 
 def workers() -> Call[list[WorkerInfo]]:
     """The workers of the node that answers."""
-    return Scope().call(
-        _methods.LIST_WORKERS,
-        pb.ListWorkersRequest(),
-        lambda response: [_worker(worker) for worker in response.workers],
-    )
+
+    def read(response: pb.ListWorkersResponse) -> list[WorkerInfo]:
+        require_all(response.left_out, "workers")
+        return [_worker(worker) for worker in response.workers]
+
+    return Scope().call(_methods.LIST_WORKERS, pb.ListWorkersRequest(), read)
 
 
 def control(action: Action, *, worker_id: str, pool: str) -> Call[list[str]]:

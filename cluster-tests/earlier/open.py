@@ -143,8 +143,19 @@ def compare(expected: Path, answers: Path, left_out: set[str], written: tuple[st
             old, new = (
                 essential(read(folder / file.name), file.name, written) for folder in (expected, answers)
             )
+            if file.name == "variables.json.gz":
+                add_long_lists(old, read(expected / "exports.json.gz"))
             differences += [f"{file.name}{place}" for place in lost(old, new)][:5]
     return differences
+
+
+def add_long_lists(variables: Any, exports: Any) -> None:
+    """Correct a wrong answer: `var ls` showed a long list as null. The recorded export has its items."""
+    for session, listed in variables.items():
+        for variable in listed if isinstance(listed, list) else ():
+            if variable["type"] == "list" and variable["value"] is None:
+                exported = {each["name"]: each["value"] for each in exports[session]["variables"]}
+                variable["value"] = exported[variable["name"]]["json"]
 
 
 def read(file: Path) -> Any:

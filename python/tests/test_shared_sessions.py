@@ -121,6 +121,15 @@ def test_items_can_be_bytes(session: Any) -> None:
     assert [session.pop_last("chat") for _ in items] == items[::-1]
 
 
+def test_a_change_that_changes_nothing_returns_the_length(session: Any) -> None:
+    session.extend("chat", "abc")
+    assert session.extend("chat", []) == session.extend("chat", [], expected_length=3) == 3
+    assert session.keep_last("chat", 5) == 3
+    assert session.variable("chat").version == 1
+    assert session.keep_last("missing", 5) == 0
+    assert "missing" not in session
+
+
 def test_get_many_has_a_default(session: Any) -> None:
     session["state"] = "running"
     assert session.get_many("state", "error", default=None) == {"state": "running", "error": None}

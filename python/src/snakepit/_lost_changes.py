@@ -7,6 +7,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from snakepit import _running
+
 # Each watched value is decoded a second time, so only the first small ones are watched.
 _VALUES_MAX: Final = 64
 VALUE_BYTES_MAX: Final = 64 << 10
@@ -31,7 +33,7 @@ class Copies:
             self._copies = [copy for copy in self._copies if copy[0] != name]
 
     def warn(self) -> None:
-        """Log each copy that was changed."""
+        """Report each copy that was changed."""
         for name, copy, original, place in self._copies:
             # The program may have added objects that cannot be compared.
             with contextlib.suppress(Exception):
@@ -43,12 +45,14 @@ class Copies:
 # With the cache, a line that runs again and again is reported once.
 @lru_cache(maxsize=256)
 def _warn(name: str, place: str) -> None:
+    text = (
+        f"{place}: the value of variable {name!r} was changed but not written, because each read returns a "
+        "copy; hint: assign it to the variable, or use append"
+    )
+    if (call := _running.current.get()) is not None:
+        call.write("stderr", f"{text}\n")
+        return
     import logging
 
     # This is no `warnings.warn`, which ends programs that treat warnings as errors.
-    logging.getLogger("snakepit.transaction").warning(
-        "%s: the value of variable %r was changed but not written, because each read returns a copy; "
-        "hint: assign it to the variable, or use append",
-        place,
-        name,
-    )
+    logging.getLogger("snakepit.transaction").warning(text)

@@ -35,7 +35,7 @@ class SharedChanges:
 
     def add(self, name: str, amount: float = 1) -> Any:
         """Add a number to a variable, and return the sum. A missing variable counts as 0."""
-        return self._sender.send(commits.add(self._scope, name, amount))
+        return self._sender.run(commits.add(self._scope, name, amount))
 
     def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
         """Add an item to the end of a list, and return its new length. A missing list counts as empty.
@@ -56,8 +56,8 @@ class SharedChanges:
 
         With `expected_length`, raises Conflict if the list has a different length before.
         """
-        call = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
-        return self._sender.send(call)
+        steps = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return self._sender.run(steps)
 
     def keep_last(self, name: str, count: int) -> int:
         """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
@@ -118,7 +118,7 @@ class AsyncSharedChanges:
 
     async def add(self, name: str, amount: float = 1) -> Any:
         """Add a number to a variable, and return the sum. A missing variable counts as 0."""
-        return await self._sender.send(commits.add(self._scope, name, amount))
+        return await self._sender.run(commits.add(self._scope, name, amount))
 
     async def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
         """Add an item to the end of a list, and return its new length. A missing list counts as empty.
@@ -139,8 +139,8 @@ class AsyncSharedChanges:
 
         With `expected_length`, raises Conflict if the list has a different length before.
         """
-        call = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
-        return await self._sender.send(call)
+        steps = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return await self._sender.run(steps)
 
     async def keep_last(self, name: str, count: int) -> int:
         """Drop all but the last `count` items of a list, without reading it. Returns its new length."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from snakepit import _methods
@@ -52,11 +52,12 @@ def commit(draft: Draft) -> Steps[None]:
             raise
 
 
-def add(scope: Scope, name: str, amount: float) -> Call[Any]:
+def add(scope: Scope, name: str, amount: float) -> Steps[Any]:
     """Add a number to a variable. Returns the sum."""
     draft = Draft(scope)
     draft.add(name, amount)
-    return _change(draft, name, lambda changed: scope.decode(changed.sum, b""))
+    changed = yield _change(draft, name)
+    return scope.decode(changed[name].sum, b"")
 
 
 def extend(
@@ -66,11 +67,15 @@ def extend(
     *,
     expected_length: int | None = None,
     keep_last: int | None = None,
-) -> Call[int]:
+) -> Steps[int]:
     """Add items to the end of a list, and drop all but the last `keep_last`. Returns its length."""
     draft = Draft(scope)
     draft.extend(name, items, keep_last)
-    return _change(draft, name, lambda changed: changed.length, expected_length=expected_length)
+    changed = yield _change(draft, name, expected_length=expected_length)
+    if name in changed:
+        return int(changed[name].length)
+    # Nodes of earlier releases say nothing about a list that has not changed.
+    return (yield from lists.length(scope, name)) if expected_length is None else expected_length
 
 
 def last(scope: Scope, name: str, count: int) -> Steps[list[Any]]:
@@ -110,8 +115,8 @@ def only_item(name: str, items: list[Any]) -> Any:
 
 
 def _change(
-    draft: Draft, name: str, read: Callable[[Any], Any], *, expected_length: int | None = None
-) -> Call[Any]:
+    draft: Draft, name: str, *, expected_length: int | None = None
+) -> Call[Mapping[str, sessions.Changed]]:
     request = draft.request() or sessions.CommitRequest(session_id=draft.scope.id)
     if not request.changes:
         request.changes.add(name=name).list.SetInParent()
@@ -119,7 +124,7 @@ def _change(
         change = request.changes[0]
         end = change.trimmed_list.list if change.HasField("trimmed_list") else change.list
         end.expected_length = expected_length
-    return draft.scope.call(_methods.COMMIT, request, lambda response: read(response.changed[name]))
+    return draft.scope.call(_methods.COMMIT, request, lambda response: response.changed)
 
 
 def setdefault(scope: Scope, name: str, value: Any) -> Steps[Any]:

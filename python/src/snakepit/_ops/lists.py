@@ -60,6 +60,14 @@ def tail(scope: Scope, name: str, count: int) -> Steps[Tail]:
     return Tail(first.variable_id, first.version, items)
 
 
+def length(scope: Scope, name: str) -> Steps[int]:
+    """The number of items of a list; 0 if it is missing."""
+    try:
+        return int((yield scope.call(_methods.READ_LIST, _request(scope, name, 1), lambda part: part.length)))
+    except VariableNotFoundError:
+        return 0
+
+
 def _request(scope: Scope, identifier: str, count: int) -> sessions.ReadListRequest:
     return sessions.ReadListRequest(
         session_id=scope.id,

@@ -67,3 +67,15 @@ def test_session_id_must_match_the_subject(cluster: LocalCluster) -> None:
             assert subject in names
 
     asyncio.run(run())
+
+
+def test_an_assignment_converts_as_in_other_sessions(cluster: LocalCluster) -> None:
+    subject = _new_name()
+    with snakepit.connect(cluster.endpoints) as client:
+        for session in (
+            client.create_session(subject),
+            client.create_session(f"sealed:{subject}", subject=subject),
+        ):
+            session["c"] = 0.0
+            session["c"] = 5
+            assert repr(session["c"]) == "5.0", session

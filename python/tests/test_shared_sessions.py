@@ -40,6 +40,14 @@ def test_variables_take_values_of_all_types(session: Any) -> None:
         session["y"] = 1.5
 
 
+def test_only_an_assignment_outside_of_a_transaction_keeps_a_float(session: Any) -> None:
+    session["c"] = 0.0
+    session["c"] = 5
+    assert repr(session["c"]) == "5.0"
+    session.transact(lambda t: t.update({"c": 6}))
+    assert repr(session["c"]) == "6"
+
+
 def test_small_changes(session: Any) -> None:
     assert session.add("n") == 1
     assert session.add("n", 2.5) == 3.5

@@ -219,7 +219,8 @@ class Memory:
             self._store(session, variable, value, metadata={}, cause=cause, kind="registered")
         else:
             constraints = json.loads(variable.constraints_json or "{}") or {}
-            value = _convert(variable, value, constraints)
+            # Nodes store the value of a commit as it is, if the type is free.
+            value = value if variable.free_type else _convert(variable, value, constraints)
             self._store(session, variable, value, metadata={}, cause=cause)
         return variable
 

@@ -32,6 +32,17 @@ KINDS = ("book", "book_tool", "leave", "pay", "earn", "say", "reply", "audit", "
 PATIENCE_S = 0.3
 
 
+class UnevenLink:
+    """Delays some requests, so that other callers can change the session between two reads at once."""
+
+    def __init__(self, inner: Any, chance: random.Random) -> None:
+        self.inner, self.chance = inner, chance
+
+    async def unary(self, method: Any, request: Any, **options: Any) -> Any:
+        await asyncio.sleep(self.chance.choice([0, 0, 0.04]))
+        return await self.inner.unary(method, request, **options)
+
+
 class Callers:
     """Runs operations through all nodes, and records them."""
 
@@ -65,7 +76,8 @@ class Callers:
         if kind == "leave":
             blocking = self.blocking.session(SESSION).with_options(principal=tag)
             return asyncio.to_thread(blocking.transact, function, tag)
-        session = self.clients[node].session(SESSION).with_options(principal=tag)
+        link: Any = UnevenLink(self.clients[node]._sender.transport, self.random)
+        session = snakepit.AsyncSession(link, SESSION).with_options(principal=tag)
         return (
             session.transact(function, tag) if kind in ("book", "reply", "audit") else function(session, tag)
         )

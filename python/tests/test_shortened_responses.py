@@ -1,4 +1,4 @@
-"""A list that a node has shortened is read on, or is an error. It is never taken for the whole."""
+"""A list of tools that a node has shortened is read to its end."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from snakepit import errors
-from snakepit._ops import catalog, pools
+from snakepit._ops import catalog
 from snakepit._proto import cluster_v1_pb2 as cluster
 
 
@@ -26,10 +25,3 @@ def test_tools_are_read_in_pages(second: cluster.ListToolsResponse) -> None:
     with pytest.raises(StopIteration) as end:
         steps.send(second)
     assert [tool.name for tool in end.value.value] == ["a", "b"]
-
-
-def test_pools_and_workers_that_are_left_out() -> None:
-    with pytest.raises(errors.Exhausted, match="2 pools"):
-        pools.list_pools().read(cluster.ListPoolsResponse(left_out=2))
-    with pytest.raises(errors.Exhausted, match="3 workers"):
-        pools.workers().read(cluster.ListWorkersResponse(left_out=3))

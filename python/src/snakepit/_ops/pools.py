@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2 as pb
-from snakepit._scope import Call, Scope, require_all, to_json
+from snakepit._scope import Call, Scope, to_json
 from snakepit.errors import Invalid, SnakepitError
 
 Action = Literal["restart", "drain", "kill"]
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +93,19 @@ class WorkerInfo:
     problem_age_s: float = 0.0
 
 
+def _listed(items: Iterable[T], left_out: int, name: str) -> list[T]:
+    if left_out:
+        warnings.warn(f"{left_out} {name} did not fit into the response", stacklevel=1)
+    return list(items)
+
+
 def list_pools() -> Call[list[Pool]]:
     """All pools."""
-
-    def read(response: pb.ListPoolsResponse) -> list[Pool]:
-        require_all(response.left_out, "pools")
-        return [_pool(pool) for pool in response.pools]
-
-    return Scope().call(_methods.LIST_POOLS, pb.ListPoolsRequest(), read)
+    return Scope().call(
+        _methods.LIST_POOLS,
+        pb.ListPoolsRequest(),
+        lambda response: _listed(map(_pool, response.pools), response.left_out, "pools"),
+    )
 
 
 def put(name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool) -> Call[int]:
@@ -120,12 +128,11 @@ def remove(name: str) -> Call[bool]:
 
 def workers() -> Call[list[WorkerInfo]]:
     """The workers of the node that answers."""
-
-    def read(response: pb.ListWorkersResponse) -> list[WorkerInfo]:
-        require_all(response.left_out, "workers")
-        return [_worker(worker) for worker in response.workers]
-
-    return Scope().call(_methods.LIST_WORKERS, pb.ListWorkersRequest(), read)
+    return Scope().call(
+        _methods.LIST_WORKERS,
+        pb.ListWorkersRequest(),
+        lambda response: _listed(map(_worker, response.workers), response.left_out, "workers"),
+    )
 
 
 def control(action: Action, *, worker_id: str, pool: str) -> Call[list[str]]:

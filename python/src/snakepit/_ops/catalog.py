@@ -47,7 +47,7 @@ def list_tools() -> Steps[list[ToolInfo]]:
         tools.update((tool.spec.name, _tool(tool)) for tool in page.tools)
         token = page.next_page_token
         if not token:
-            return list(tools.values())
+            return [tools[name] for name in sorted(tools)]
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:

@@ -38,14 +38,16 @@ class ToolInfo:
 
 def list_tools() -> Steps[list[ToolInfo]]:
     """The tools of all pools, sorted by name."""
-    tools: list[ToolInfo] = []
-    request = cluster.ListToolsRequest()
+    # A node of an earlier release ignores the token, and sends all tools again.
+    tools: dict[str, ToolInfo] = {}
+    token = ""
     while True:
-        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda response: response)
-        tools += map(_tool, page.tools)
-        if not page.next_page_token:
-            return sorted(tools, key=lambda tool: tool.name)
-        request = cluster.ListToolsRequest(page_token=page.next_page_token)
+        request = cluster.ListToolsRequest(page_token=token)
+        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda page: page)
+        tools.update((tool.spec.name, _tool(tool)) for tool in page.tools)
+        token = page.next_page_token
+        if not token:
+            return [tools[name] for name in sorted(tools)]
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:

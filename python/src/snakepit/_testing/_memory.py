@@ -219,7 +219,8 @@ class Memory:
             self._store(session, variable, value, metadata={}, cause=cause, kind="registered")
         else:
             constraints = json.loads(variable.constraints_json or "{}") or {}
-            value = _convert(variable, value, constraints)
+            # Nodes store the value of a commit as it is, if the type is free.
+            value = value if variable.free_type else _convert(variable, value, constraints)
             self._store(session, variable, value, metadata={}, cause=cause)
         return variable
 
@@ -229,10 +230,11 @@ class Memory:
         self, request: pb.GetVariableHistoryRequest, _: object
     ) -> pb.GetVariableHistoryResponse:
         variable = self._variable(request.session_id, request.variable_identifier)
-        entries = self.find(request.session_id).history[variable.id]
+        session = self.find(request.session_id)
+        entries = session.history[variable.id]
         before = request.before_version or variable.version + 1
         found = [entry for entry in reversed(entries) if entry.version < before]
-        page = found[: request.limit or None]
+        page = [_commits.shown_version(session, entry) for entry in found[: request.limit or None]]
         has_more = len(page) < len(found)
         return pb.GetVariableHistoryResponse(
             entries=page, next_before_version=page[-1].version if has_more else 0

@@ -1,0 +1,27 @@
+"""A list of tools that a node has shortened is read to its end."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from snakepit._ops import catalog
+from snakepit._proto import cluster_v1_pb2 as cluster
+
+
+def _page(*names: str, token: str = "") -> cluster.ListToolsResponse:
+    page = cluster.ListToolsResponse(next_page_token=token)
+    for name in names:
+        page.tools.add().spec.name = name
+    return page
+
+
+@pytest.mark.parametrize("second", [_page("b"), _page("a", "b")], ids=["rest", "earlier release"])
+def test_tools_are_read_in_pages(second: cluster.ListToolsResponse) -> None:
+    steps: Any = catalog.list_tools()
+    assert next(steps).request.page_token == ""
+    assert steps.send(_page("a", token="a")).request.page_token == "a"
+    with pytest.raises(StopIteration) as end:
+        steps.send(second)
+    assert [tool.name for tool in end.value.value] == ["a", "b"]

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import functools
 import os
 import random
 import uuid
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from fnmatch import fnmatch
 from typing import Any, ParamSpec
 
-from snakepit import LocalCluster
+import pytest
+
+from snakepit import LocalCluster, Node
 
 P = ParamSpec("P")
 
@@ -54,3 +58,20 @@ def log_bytes(cluster: LocalCluster, prefix: str) -> int:
         ids = [info.id for info in client.sessions(f"{prefix}*")]
         assert ids
         return sum(len(event.data) for session_id in ids for event in client.log(session=session_id))
+
+
+def names_in(cluster: LocalCluster, prefix: str, pattern: str) -> list[str]:
+    """The matching variables of all sessions with this prefix."""
+    with cluster.connect() as client:
+        ids = [info.id for info in client.sessions(f"{prefix}*")]
+        return [name for session_id in ids for name in client.session(session_id) if fnmatch(name, pattern)]
+
+
+@contextlib.contextmanager
+def node_with(**limits: int) -> Iterator[Node]:
+    """One node, which stores the same as three and needs less processor time."""
+    if not os.environ.get("SNAKEPIT_BIN"):
+        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
+    settings = {f"SNAKEPIT_LIMITS__{name.upper()}": str(limit) for name, limit in limits.items()}
+    with Node(environment=settings) as node:
+        yield node

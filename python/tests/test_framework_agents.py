@@ -56,7 +56,7 @@ async def test_limits_pop_and_clear(cluster: LocalCluster) -> None:
         await session.add_items(messages(1, 2, 3))
         assert (await client.session(f"{prefix}openai-agents/chat").info()).ttl_s == 600
         found = [await session.get_items(limit) for limit in (None, 9, 2, 0, -1)]
-        assert found == [messages(1, 2, 3), messages(1, 2, 3), messages(2, 3), [], []]
+        assert found == [messages(1, 2, 3), messages(1, 2, 3), messages(2, 3), [], messages(1, 2, 3)]
         limited = SnakepitSession("chat", client, prefix=prefix, session_settings={"limit": 1})
         assert (await limited.get_items(), await limited.get_items(2)) == (messages(3), messages(2, 3))
         assert [await session.pop_item() for _ in range(4)] == [*messages(3, 2, 1), None]
@@ -83,8 +83,8 @@ async def test_history_is_larger_than_a_value(cluster: LocalCluster) -> None:
         session = SnakepitSession("chat", client, prefix=new_prefix())
         await session.add_items(items[:3500])
         await session.add_items(items[3500:])
-        with pytest.raises(errors.SnakepitError, match="value_bytes_max"):
-            await session.add_items(messages("small", "x" * 5_000_000))
+        with pytest.raises(errors.Invalid, match="an item of items"):
+            await session.add_items([*messages("small"), {"content": object()}])
         assert await session.get_items() == items
 
 

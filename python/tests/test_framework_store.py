@@ -16,7 +16,7 @@ import fastmcp
 import pytest
 from key_value.aio.errors import InvalidTTLError, SerializationError
 
-from snakepit import LocalCluster, errors
+from snakepit import LocalCluster
 from snakepit.integrations.fastmcp import SnakepitStore
 from tests.frameworks import ODD_IDS, in_loop, new_prefix, text_of
 from tests.waiting import WAIT_S, wait_until
@@ -35,8 +35,6 @@ async def test_values_of_all_kinds(cluster: LocalCluster) -> None:
         await store.put("key", {})
         with pytest.raises(SerializationError):
             await store.put("key", {"value": datetime.now(UTC)})
-        with pytest.raises(errors.SnakepitError, match="value_bytes_max"):
-            await store.put("key", {"value": "x" * 5_000_000})
         assert await store.get("key") == {}
         assert [await store.delete("key"), await store.delete("key")] == [True, False]
 

@@ -5,16 +5,19 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
+
+from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit import _methods
 from snakepit._aio_client import AsyncClient
-from snakepit._ops import sessions, variables
+from snakepit._ops import commits, sessions, variables
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Call, Page, Scope, Steps
+from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
+from snakepit._scope import Call, Page, Pause, Scope, Steps
 from snakepit._variable import Variable
-from snakepit.errors import Invalid, SessionNotFoundError, VariableNotFoundError
+from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
 
 T = TypeVar("T")
 
@@ -66,7 +69,7 @@ def within_ttl_limits(ttl_s: int, write: Callable[[int], Steps[T]]) -> Steps[T]:
     return (yield from write(min(max(ttl_s, shortest_s), longest_s)))
 
 
-def create_session(scope: Scope, ttl_s: int | None, ids: Mapping[str, str]) -> Steps[bool]:
+def create_session(scope: Scope, ttl_s: int | None, ids: Mapping[str, Any]) -> Steps[bool]:
     """Create a session, unless it exists. Without `ttl_s`, it lives as long as the cluster allows.
 
     Its metadata has the `ids` of the framework as JSON, because they can contain any characters.
@@ -86,6 +89,33 @@ def create_session(scope: Scope, ttl_s: int | None, ids: Mapping[str, str]) -> S
     return within_ttl_limits(TTL_MAX_S, create) if ttl_s is None else create(ttl_s)
 
 
+def apply_ttl(scope: Scope, ttl_s: int | None) -> Steps[None]:
+    """Give this time to live to a session that may have been created with another one."""
+    if ttl_s:
+        request = HeartbeatRequest(session_id=scope.id, ttl_seconds=ttl_s)
+        yield scope.call(_methods.HEARTBEAT, request, lambda response: response)
+
+
+def without_use(scope: Scope) -> Scope:
+    """The same session, for reads that do not extend its life."""
+    return scope.with_metadata((("x-snakepit-use", "no"),))
+
+
+def despite_conflicts(operation: Callable[[], Steps[T]]) -> Steps[T]:
+    """Repeat an operation after each conflict, as often as a transaction."""
+    attempts = commits.Attempts()
+    is_first = True
+    while True:
+        attempts.begin()
+        try:
+            return (yield from operation())
+        except Conflict as conflict:
+            # One attempt with large values can take longer than all attempts of a transaction.
+            pause_s = 0.0 if is_first else attempts.pause_s(conflict)
+        is_first = False
+        yield Pause(pause_s)
+
+
 def write_or_create(write: Call[T], create: Steps[bool]) -> Steps[T]:
     """Send a write. If its session does not exist, create the session first."""
     try:
@@ -96,17 +126,33 @@ def write_or_create(write: Call[T], create: Steps[bool]) -> Steps[T]:
     return result
 
 
-def find_sessions(pattern: str, *names: str) -> Steps[list[tuple[str, list[str]]]]:
-    """The id of each matching session that has the metadata `names`, with the ids that they contain."""
-    found: list[tuple[str, list[str]]] = []
+def all_sessions(pattern: str) -> Steps[list[sessions.SessionInfo]]:
+    """The sessions whose id matches the pattern."""
+    found: list[sessions.SessionInfo] = []
     call: Call[Page[sessions.SessionInfo]] | None = sessions.list_sessions(sessions.SessionFilter(pattern))
     while call is not None:
         page: Page[sessions.SessionInfo] = yield call
-        for info in page.items:
-            if all(name in info.metadata for name in names):
-                found.append((info.id, [json.loads(info.metadata[name]) for name in names]))  # noqa: PERF401
+        found += page.items
         call = page.next_page
     return found
+
+
+def find_sessions(pattern: str, *names: str) -> Steps[list[tuple[str, list[Any]]]]:
+    """The id of each matching session that has the metadata `names`, with the ids that they contain."""
+    found = yield from all_sessions(pattern)
+    return [
+        (info.id, [json.loads(info.metadata[name]) for name in names])
+        for info in found
+        if all(name in info.metadata for name in names)
+    ]
+
+
+def find_variables(scope: Scope, pattern: str) -> Steps[list[Variable]]:
+    """The variables whose name matches the pattern. A session that does not exist has none."""
+    try:
+        return (yield from variables.list_all_variables(scope, pattern))
+    except SessionNotFoundError:
+        return []
 
 
 def find_variable(scope: Scope, name: str) -> Steps[Variable | None]:
@@ -134,33 +180,52 @@ def read_list(scope: Scope, name: str, start: int, end: int = _ALL_ITEMS) -> Ste
 
 
 class Commit:
-    """Changes that are written together. Unlike a transaction, it can rely on reads of any age."""
+    """Changes that are written together. Unlike a transaction, it can rely on reads of any age.
+
+    Values are JSON, or already encoded.
+    """
 
     def __init__(self, scope: Scope, *seen: pb.Seen) -> None:
         """The commit raises Conflict if one of the variables is no longer as it was `seen`."""
         self._scope = scope
         self._request = pb.CommitRequest(session_id=scope.id, seen=seen)
 
+    def require(self, condition: pb.Seen) -> Commit:
+        """Add a condition."""
+        self._request.seen.append(condition)
+        return self
+
     def set(self, name: str, value: Any) -> Commit:
-        """Set a variable to a JSON value."""
-        self._request.changes.add(name=name, set=self._scope.codec.encode(value, name=name)[0])
+        """Set a variable."""
+        self._request.changes.add(name=name, set=self._encode(value, name))
+        return self
+
+    def delete(self, *names: str) -> Commit:
+        """Delete variables. The commit raises VariableNotFoundError if one does not exist."""
+        for name in names:
+            self._request.changes.add(name=name, delete=True)
         return self
 
     def extend(self, name: str, items: Iterable[Any]) -> Commit:
-        """Add JSON values to a list."""
-        encoded = [self._scope.codec.encode(item, name=f"an item of {name}")[0] for item in items]
-        self._request.changes.add(name=name, list=pb.ListChange(items=encoded))
+        """Add items to a list."""
+        return self.change_list(name, pb.ListChange(), items)
+
+    def change_list(self, name: str, change: pb.ListChange, items: Iterable[Any] = ()) -> Commit:
+        """Change the end of a list, and then add items."""
+        change.items.extend(self._encode(item, f"an item of {name}") for item in items)
+        self._request.changes.add(name=name, list=change)
         return self
 
     def clear(self, name: str, *, expected_length: int | None = None) -> Commit:
         """Remove all items of a list."""
-        change = pb.ListChange(remove_last=_ALL_ITEMS, expected_length=expected_length)
-        self._request.changes.add(name=name, list=change)
-        return self
+        return self.change_list(name, pb.ListChange(remove_last=_ALL_ITEMS, expected_length=expected_length))
 
     def call(self) -> Call[Mapping[str, pb.Changed]]:
         """The request. Its result describes each changed variable."""
         return self._scope.call(_methods.COMMIT, self._request, lambda response: response.changed)
+
+    def _encode(self, value: Any, name: str) -> AnyMessage:
+        return value if isinstance(value, AnyMessage) else self._scope.codec.encode(value, name=name)[0]
 
 
 def seen(name: str, variable: Variable | pb.Changed | None) -> pb.Seen:
@@ -169,3 +234,17 @@ def seen(name: str, variable: Variable | pb.Changed | None) -> pb.Seen:
         return pb.Seen(name=name)
     variable_id = variable.id if isinstance(variable, Variable) else variable.variable_id
     return pb.Seen(name=name, variable_id=variable_id, version=variable.version)
+
+
+def batches(items: Iterable[T], sizes: Iterable[int], size_max: int) -> Iterator[list[T]]:
+    """Divide items into groups of at most this size. A larger item is a group by itself."""
+    batch: list[T] = []
+    total = 0
+    for item, size in zip(items, sizes, strict=True):
+        if batch and total + size > size_max:
+            yield batch
+            batch, total = [], 0
+        batch.append(item)
+        total += size
+    if batch:
+        yield batch

@@ -3,10 +3,10 @@
 A session of ADK is a session of the cluster with these variables:
 
 - `events`: the list of its events.
-- `state`: the number of events, and the time of the last change. Each write changes it.
-- `state/<key>`: one key of the state, with its value.
+- `state`: the length of this list, and the time of the last change. Each write changes it.
+- The keys of its state, as `_adk_state` describes.
 
-The keys of a user and those of an app have sessions of their own, with only the last kind of variable.
+The keys of a user and those of an app have sessions of their own.
 """
 
 from __future__ import annotations
@@ -14,27 +14,32 @@ from __future__ import annotations
 import asyncio
 import copy
 import json
+import sys
 import time
 import uuid
 import weakref
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+from urllib.parse import unquote
 
-from snakepit import errors
-from snakepit._ops import sessions, variables
+from snakepit import _connection_string, errors
+from snakepit._ops import sessions
 from snakepit._scope import Scope, Steps
+from snakepit.integrations import _adk_state, _parts
+from snakepit.integrations._adk_state import HEAD, Layout
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._storage import (
     Cluster,
     Commit,
     Connection,
+    apply_ttl,
     create_session,
+    despite_conflicts,
     find_sessions,
-    find_variable,
     name_for,
     read_list,
     seen,
-    write_or_create,
+    without_use,
 )
 
 with needs_extra("google-adk"):
@@ -44,13 +49,18 @@ with needs_extra("google-adk"):
     from google.adk.events import Event, EventActions
     from google.adk.sessions import BaseSessionService, Session, State
     from google.adk.sessions.base_session_service import GetSessionConfig, ListSessionsResponse
+    from pydantic_core import PydanticSerializationError, to_jsonable_python
 
 __all__ = ["SnakepitSessionService"]
 
+T = TypeVar("T")
+R = TypeVar("R")
+
 _EVENTS: Final = "events"
-_HEAD: Final = "state"
 _SHARED: Final = (State.APP_PREFIX, State.USER_PREFIX)
 _TICK_S: Final = 1e-6
+# The number of requests that `list_sessions` sends at the same time.
+_READS_MAX: Final = 32
 
 
 class SnakepitSessionService(BaseSessionService):
@@ -59,9 +69,24 @@ class SnakepitSessionService(BaseSessionService):
     `cluster` is an `AsyncClient`, or the endpoints for a new one. A session ends `ttl_s` seconds after its
     last use; the default is the longest time that the cluster allows. The state of users and apps always
     lives that long.
+
+    ADK gives `uri` and `agents_dir` to a class that `services.yaml` names. `uri` is a connection string with
+    any scheme, and can have the options `prefix` and `ttl_s`.
     """
 
-    def __init__(self, cluster: Cluster = "", *, prefix: str = "", ttl_s: int | None = None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster = "",
+        *,
+        prefix: str = "",
+        ttl_s: int | None = None,
+        uri: str = "",
+        agents_dir: str | None = None,  # noqa: ARG002
+    ) -> None:
+        if uri:
+            if cluster:
+                raise errors.Invalid("both cluster and uri name a cluster; give only one of them")
+            cluster, prefix, ttl_s = _parse_uri(uri, prefix, ttl_s)
         self._connection = Connection(cluster)
         self._prefix = prefix
         self._ttl_s = ttl_s
@@ -76,13 +101,14 @@ class SnakepitSessionService(BaseSessionService):
         session_id: str | None = None,
     ) -> Session:
         """Create a session. Raises AlreadyExistsError if the user has one with this id."""
+        delta = _to_json_state(state or {})
+        session_id = await self._stored_id(app_name, user_id, session_id or "")
         session = Session(
             app_name=app_name,
             user_id=user_id,
             id=session_id or str(uuid.uuid4()),
             last_update_time=time.time(),
         )
-        delta = _delta(_to_json(Event(author="user", actions=EventActions(state_delta=state or {}))))
         await self._connection.run(self._create(session, delta))
         session.state = _own(delta) | await self._shared_state(app_name, user_id)
         return session
@@ -91,41 +117,40 @@ class SnakepitSessionService(BaseSessionService):
         self, *, app_name: str, user_id: str, session_id: str, config: GetSessionConfig | None = None
     ) -> Session | None:
         """The session with its events, or None if it does not exist."""
-        read = self._read(app_name, user_id, session_id, config or GetSessionConfig())
-        session: Session | None = await self._connection.run(read)
+        ids = app_name, user_id, await self._stored_id(app_name, user_id, session_id)
+        session = await self._read(self._scope(*ids), ids, config or GetSessionConfig())
         if session is not None:
             session.state |= await self._shared_state(app_name, user_id)
         return session
 
     async def list_sessions(self, *, app_name: str, user_id: str | None = None) -> ListSessionsResponse:
-        """The sessions of a user, or of all users, without events. The one that changed last is last."""
+        """The sessions of a user, or of all users, without events. The one that changed last is last.
+
+        This does not extend their lives.
+        """
         users = "*" if user_id is None else name_for(user_id)
         pattern = f"{self._scope(app_name).id}/{users}/*"
         no_events = GetSessionConfig(num_recent_events=0)
-        shared: dict[str, dict[str, Any]] = {}
-        found = []
-        for name, (user, session_id) in await self._connection.run(
-            find_sessions(pattern, "user_id", "session_id")
-        ):
-            # The pattern also matches the sessions of a service whose prefix is longer.
-            if name != self._scope(app_name, user, session_id).id:
-                continue
-            session = await self._connection.run(self._read(app_name, user, session_id, no_events))
-            if session is not None:
-                if user not in shared:
-                    shared[user] = await self._shared_state(app_name, user)
-                session.state |= copy.deepcopy(shared[user])
-                found.append(session)
+        listed = await self._connection.run(find_sessions(pattern, "user_id", "session_id"))
+        # The pattern also matches the sessions of a service whose prefix is longer.
+        own = [(app_name, *ids) for name, ids in listed if name == self._scope(app_name, *ids).id]
+        read = await _in_parallel(lambda ids: self._read(without_use(self._scope(*ids)), ids, no_events), own)
+        found = [session for session in read if session is not None]
+        owners = [(app_name,), *{(app_name, session.user_id) for session in found}]
+        shared = dict(zip(owners, await _in_parallel(lambda ids: self._state_of(*ids), owners), strict=True))
+        for session in found:
+            session.state |= copy.deepcopy(shared[app_name,] | shared[app_name, session.user_id])
         found.sort(key=lambda session: (session.last_update_time, session.user_id, session.id))
         return ListSessionsResponse(sessions=found)
 
     async def delete_session(self, *, app_name: str, user_id: str, session_id: str) -> None:
         """Delete a session, if it exists. The state of its user and its app stays."""
+        session_id = await self._stored_id(app_name, user_id, session_id)
         await self._connection.send(sessions.close(self._scope(app_name, user_id, session_id), force=False))
 
     async def get_user_state(self, *, app_name: str, user_id: str) -> dict[str, Any]:
         """The state of a user. Its keys do not begin with `user:`."""
-        _, state = await self._connection.run(_read_state(self._scope(app_name, user_id)))
+        state = await self._state_of(app_name, user_id)
         return {key.removeprefix(State.USER_PREFIX): value for key, value in state.items()}
 
     async def append_event(self, session: Session, event: Event) -> Event:
@@ -154,67 +179,69 @@ class SnakepitSessionService(BaseSessionService):
         """The session of an app, of one of its users, or of one of this user's sessions."""
         return Scope(f"{self._prefix}adk/{'/'.join(map(name_for, ids))}")
 
+    async def _stored_id(self, app_name: str, user_id: str, session_id: str) -> str:
+        """ADK's services remove spaces around an id, unless a session is stored with them."""
+        if session_id != session_id.strip():
+            layout = await self._connection.run(Layout.read(self._scope(app_name, user_id, session_id)))
+            if layout.head is None:
+                return session_id.strip()
+        return session_id
+
+    async def _state_of(self, *ids: str) -> dict[str, Any]:
+        _, state = await self._connection.run(despite_conflicts(lambda: _adk_state.read(self._scope(*ids))))
+        return state
+
     async def _shared_state(self, app_name: str, user_id: str) -> dict[str, Any]:
-        (_, of_app), (_, of_user) = await asyncio.gather(
-            self._connection.run(_read_state(self._scope(app_name))),
-            self._connection.run(_read_state(self._scope(app_name, user_id))),
-        )
+        of_app, of_user = await asyncio.gather(self._state_of(app_name), self._state_of(app_name, user_id))
         return of_app | of_user
+
+    async def _read(self, scope: Scope, ids: tuple[str, ...], config: GetSessionConfig) -> Session | None:
+        return await self._connection.run(despite_conflicts(lambda: _read_session(scope, ids, config)))
 
     def _create(self, session: Session, delta: Mapping[str, Any]) -> Steps[None]:
         scope = self._scope(session.app_name, session.user_id, session.id)
         ids = {"app_name": session.app_name, "user_id": session.user_id, "session_id": session.id}
-        commit = Commit(scope, seen(_HEAD, None)).set(_HEAD, {"events": 0, "time": session.last_update_time})
-        write = _set_state(commit, _own(delta)).call()
+
+        def build(upload: _parts.Upload) -> Steps[Commit]:
+            commit = Commit(scope, seen(HEAD, None)).set(
+                HEAD, {"events": 0, "time": session.last_update_time}
+            )
+            return Layout(scope).change(upload, commit, _own(delta))
+
         try:
-            yield from write_or_create(write, create_session(scope, self._ttl_s, ids))
+            yield from _parts.write(scope, build, lambda: create_session(scope, self._ttl_s, ids))
         except errors.Conflict:
             raise AlreadyExistsError(
                 f"session {session.id!r} exists already; read it with get_session, or use another id"
             ) from None
         yield from self._write_shared(session, delta)
 
-    def _read(
-        self, app_name: str, user_id: str, session_id: str, config: GetSessionConfig
-    ) -> Steps[Session | None]:
-        scope = self._scope(app_name, user_id, session_id)
-        head, state = yield from _read_state(scope)
-        if head is None:
-            return None
-        # Later events are left out, because the state does not have their changes.
-        end = head["events"]
-        count = end if config.num_recent_events is None else config.num_recent_events
-        # The times of events come from several clocks, so any event can be after a given time.
-        start = max(0, end - count) if config.after_timestamp is None or count == 0 else 0
-        stored = yield from read_list(scope, _EVENTS, start, end)
-        if config.after_timestamp is not None:
-            stored = [event for event in stored if event["timestamp"] >= config.after_timestamp][-count:]
-        return Session(
-            app_name=app_name,
-            user_id=user_id,
-            id=session_id,
-            state=state,
-            events=[Event.model_validate_json(json.dumps(event)) for event in stored],
-            last_update_time=head["time"],
-        )
-
     def _append(self, session: Session, events: list[Event]) -> Steps[float]:
         """Returns the new time of the session."""
         scope = self._scope(session.app_name, session.user_id, session.id)
-        stored = [_to_json(event) for event in events]
-        delta = {key: value for event in stored for key, value in _delta(event).items()}
-        head = yield from find_variable(scope, _HEAD)
+        stored = [_parts.pack(_to_json(event), "an event") for event in events]
+        delta: dict[str, Any] = {}
+        for event in events:
+            delta |= _to_json_state(event.actions.state_delta)
+        layout = yield from Layout.read(scope)
+        head = layout.head
         if head is None:
             raise _not_found(session)
         if head.value["time"] > session.last_update_time:
             raise _stale(session)
         # The time tells whether an object is stale, so it must grow even if a clock is behind.
         new_time = max(events[-1].timestamp, head.value["time"] + _TICK_S)
-        commit = Commit(scope, seen(_HEAD, head)).extend(_EVENTS, stored)
-        commit.set(_HEAD, {"events": head.value["events"] + len(stored), "time": new_time})
+
+        def build(upload: _parts.Upload) -> Steps[Commit]:
+            commit = yield from layout.change(upload, Commit(scope, seen(HEAD, head)), _own(delta))
+            entries = yield from upload.fit(stored)
+            commit.set(HEAD, {"events": head.value["events"] + len(entries), "time": new_time})
+            return commit.extend(_EVENTS, entries)
+
+        yield from apply_ttl(scope, self._ttl_s)
         yield from self._write_shared(session, delta)
         try:
-            yield _set_state(commit, _own(delta)).call()
+            yield from _parts.write(scope, build)
         except errors.Conflict:
             raise _stale(session) from None
         except errors.SessionNotFoundError:
@@ -226,43 +253,99 @@ class SnakepitSessionService(BaseSessionService):
         for prefix, ids in ((State.APP_PREFIX, app), (State.USER_PREFIX, app | {"user_id": session.user_id})):
             changes = {key: value for key, value in delta.items() if key.startswith(prefix)}
             if changes:
-                scope = self._scope(*ids.values())
-                write = _set_state(Commit(scope), changes).call()
-                yield from write_or_create(write, create_session(scope, None, ids))
+                yield from _adk_state.write_shared(self._scope(*ids.values()), ids, changes)
 
 
-def _to_json(event: Event) -> dict[str, Any]:
-    """An event as it is stored: without the temporary keys of the state."""
-    delta = event.actions.state_delta
-    lasting = {key: value for key, value in delta.items() if not key.startswith(State.TEMP_PREFIX)}
-    event = event.model_copy(update={"actions": event.actions.model_copy(update={"state_delta": lasting})})
-    stored: dict[str, Any] = json.loads(event.model_dump_json(exclude_none=True, by_alias=False))
-    return stored
+def _parse_uri(uri: str, prefix: str, ttl_s: int | None) -> tuple[str, str, int | None]:
+    """The cluster, the prefix and the time to live. Errors do not repeat `uri`, which can have a token."""
+    address, _, query = uri.partition("://")[2].partition("?")
+    others = []
+    for option in filter(None, query.split("&")):
+        name, _, text = option.partition("=")
+        if name == "prefix":
+            prefix = unquote(text)
+        elif name != "ttl_s":
+            others.append(option)
+        elif text.isdecimal():
+            ttl_s = int(text)
+        else:
+            raise errors.Invalid("ttl_s in the uri is not a number; give whole seconds, as in ttl_s=3600")
+    if "://" in uri and address in ("", "/") and not others:
+        return "", prefix, ttl_s
+    return f"{_connection_string.SCHEME}{address}?{'&'.join(others)}".removesuffix("?"), prefix, ttl_s
 
 
-def _delta(stored_event: Mapping[str, Any]) -> dict[str, Any]:
-    return dict(stored_event["actions"]["state_delta"])
+async def _in_parallel(read: Callable[[T], Awaitable[R]], arguments: Iterable[T]) -> list[R]:
+    """The results for all arguments, in their order."""
+    pending, results = list(arguments), []
+    for start in range(0, len(pending), _READS_MAX):
+        results += await asyncio.gather(*map(read, pending[start : start + _READS_MAX]))
+    return results
+
+
+def _read_session(scope: Scope, ids: tuple[str, ...], config: GetSessionConfig) -> Steps[Session | None]:
+    head, state = yield from _adk_state.read(scope)
+    if head is None:
+        return None
+    # Later events are left out, because the state does not have their changes.
+    end = head["events"]
+    count = sys.maxsize if config.num_recent_events is None else config.num_recent_events
+    # The times of events come from several clocks, so any event can be after a given time.
+    needed = count if config.after_timestamp is None or count == 0 else sys.maxsize
+    start = max(0, end - needed)
+    entries = yield from read_list(scope, _EVENTS, start, end)
+    if len(entries) < end - start:
+        raise errors.Conflict(f"session {scope.id} was deleted while it was read", hint="read again")
+    stored = yield from _parts.read_last(scope, entries, needed)
+    if config.after_timestamp is not None:
+        stored = [event for event in stored if event["timestamp"] >= config.after_timestamp][-count:]
+    app_name, user_id, session_id = ids
+    return Session(
+        app_name=app_name,
+        user_id=user_id,
+        id=session_id,
+        state=state,
+        events=[_from_json(event) for event in stored],
+        last_update_time=head["time"],
+    )
+
+
+def _lasting(delta: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in delta.items() if not key.startswith(State.TEMP_PREFIX)}
 
 
 def _own(delta: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in delta.items() if not key.startswith(_SHARED)}
 
 
-def _set_state(commit: Commit, changes: Mapping[str, Any]) -> Commit:
-    for key, value in changes.items():
-        commit.set(f"{_HEAD}/{name_for(key)}", {"key": key, "value": value})
-    return commit
-
-
-def _read_state(scope: Scope) -> Steps[tuple[dict[str, Any] | None, dict[str, Any]]]:
-    """The variable `state` if there is one, and the keys of the state with their values."""
+def _to_json(event: Event) -> dict[str, Any]:
+    """An event as it is stored: without the temporary keys of the state."""
+    actions = event.actions.model_copy(update={"state_delta": _lasting(event.actions.state_delta)})
+    event = event.model_copy(update={"actions": actions})
     try:
-        found = yield from variables.list_all_variables(scope, f"{_HEAD}*")
-    except errors.SessionNotFoundError:
-        return None, {}
-    values = {variable.name: variable.value for variable in found}
-    head = values.pop(_HEAD, None)
-    return head, {entry["key"]: entry["value"] for entry in values.values()}
+        stored: dict[str, Any] = json.loads(event.model_dump_json(exclude_none=True, by_alias=False))
+    except PydanticSerializationError:
+        # Pydantic's JSON cannot have half of a surrogate pair, but its objects can.
+        stored = event.model_dump(mode="json", exclude_none=True, by_alias=False)
+    return stored
+
+
+def _from_json(stored: Mapping[str, Any]) -> Event:
+    try:
+        return Event.model_validate_json(json.dumps(stored))
+    except ValueError:
+        return Event.model_validate(stored)
+
+
+def _to_json_state(delta: Mapping[str, Any]) -> dict[str, Any]:
+    """Changes of the state as ADK's databases store them: models keep their fields that are None."""
+    lasting = _lasting(delta)
+    try:
+        state: dict[str, Any] = to_jsonable_python(lasting)
+    except (PydanticSerializationError, ValueError):
+        # This class has ADK's rules for bytes that are not text, and for objects without a JSON form.
+        state = EventActions(state_delta=lasting).model_dump(mode="json", by_alias=True)["stateDelta"]
+    return state
 
 
 def _stale(session: Session) -> StaleSessionError:

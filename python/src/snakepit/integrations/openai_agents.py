@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
+from collections.abc import Mapping
 from typing import Any, Final
 
+from snakepit import _methods
 from snakepit._ops import commits, sessions
-from snakepit._scope import Scope
-from snakepit.errors import SessionNotFoundError
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._scope import Scope, Steps
+from snakepit.errors import Conflict, SessionNotFoundError, VariableNotFoundError
+from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._parts import Packed, Upload
 from snakepit.integrations._storage import (
     Cluster,
     Commit,
     Connection,
+    apply_ttl,
     create_session,
+    despite_conflicts,
+    find_variable,
     name_for,
-    write_or_create,
+    seen,
 )
 
 with needs_extra("openai-agents"):
@@ -31,6 +38,8 @@ with needs_extra("openai-agents"):
 __all__ = ["SnakepitSession"]
 
 _ITEMS: Final = "items"
+# This variable changes whenever the list gets a reference to parts. Most chats do not have it.
+_HAS_PARTS: Final = "has_parts"
 
 
 class SnakepitSession:
@@ -59,29 +68,24 @@ class SnakepitSession:
         self._ttl_s = ttl_s
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
-        """The last `limit` items, the oldest first. The default is the limit of the settings, or all."""
+        """The last `limit` items, the oldest first. The default is the limit of the settings, or all.
+
+        A negative limit means all, as in `SQLiteSession`.
+        """
         limit = resolve_session_limit(limit, self.session_settings)
-        count = sys.maxsize if limit is None else limit
-        try:
-            return await self._connection.run(commits.last(self._scope, _ITEMS, count))
-        except SessionNotFoundError:
-            return []
+        count = sys.maxsize if limit is None or limit < 0 else limit
+        return await self._connection.run(despite_conflicts(lambda: self._last(count)))
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
-        """Add all items to the end, or none."""
+        """Add all items to the end, or none. They can have any size."""
         if items:
-            write = Commit(self._scope).extend(_ITEMS, items).call()
-            create = create_session(self._scope, self._ttl_s, {"session_id": self.session_id})
-            await await_session_mutation(self._connection.run(write_or_create(write, create)))
+            packed = [_parts.pack(item, f"an item of {_ITEMS}") for item in items]
+            await await_session_mutation(self._connection.run(despite_conflicts(lambda: self._add(packed))))
 
     async def pop_item(self) -> TResponseInputItem | None:
         """Remove the last item and return it. Returns None if there is none."""
-        removed: list[TResponseInputItem] = []
-        with contextlib.suppress(SessionNotFoundError):
-            removed = await await_session_mutation(
-                self._connection.send(commits.pop_last(self._scope, _ITEMS))
-            )
-        return removed[0] if removed else None
+        item: TResponseInputItem | None = await await_session_mutation(self._connection.run(self._pop()))
+        return item
 
     async def clear_session(self) -> None:
         """Remove all items. This deletes the session, so that it no longer counts for the limit."""
@@ -90,3 +94,68 @@ class SnakepitSession:
     async def close(self) -> None:
         """Close the client, if this object has created it. The items stay in the cluster."""
         await self._connection.close()
+
+    def _last(self, count: int) -> Steps[list[Any]]:
+        try:
+            entries = yield from commits.last(self._scope, _ITEMS, count)
+        except SessionNotFoundError:
+            return []
+        return (yield from _parts.read_last(self._scope, entries, count))
+
+    def _add(self, items: list[Packed]) -> Steps[None]:
+        yield from apply_ttl(self._scope, self._ttl_s)
+        yield from _parts.write(
+            self._scope,
+            lambda upload: self._change(upload, pb.ListChange(), items),
+            lambda: create_session(self._scope, self._ttl_s, {"session_id": self.session_id}),
+        )
+
+    def _change(self, upload: Upload, change: pb.ListChange, items: list[Packed]) -> Steps[Commit]:
+        commit = Commit(self._scope).change_list(_ITEMS, change, (yield from upload.fit(items)))
+        return commit.set(_HAS_PARTS, value=True) if upload.has_parts else commit
+
+    def _pop(self) -> Steps[Any]:
+        try:
+            try:
+                return (yield from self._pop_plain(seen(_HAS_PARTS, None), None))
+            except Conflict:
+                return (yield from despite_conflicts(self._pop_any))
+        except SessionNotFoundError:
+            return None
+
+    def _pop_plain(self, has_parts: pb.Seen, length: int | None) -> Steps[Any]:
+        """Remove the last entry, which is no reference as long as both conditions hold."""
+        change = pb.ListChange(remove_last=1, return_removed=True, expected_length=length)
+        commit = Commit(self._scope, has_parts).change_list(_ITEMS, change)
+        changed: Mapping[str, pb.Changed] = yield commit.call()
+        removed = changed[_ITEMS].removed
+        return _parts.unpack(self._scope.decode(removed[0], b"")) if removed else None
+
+    def _pop_any(self) -> Steps[Any]:
+        scope = self._scope
+        has_parts = seen(_HAS_PARTS, (yield from find_variable(scope, _HAS_PARTS)))
+        request = pb.ReadListRequest(
+            session_id=scope.id, variable_identifier=_ITEMS, limit=1, newest_first=True
+        )
+        try:
+            end: pb.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda end: end)
+        except VariableNotFoundError:
+            return None
+        entries = [scope.decode(item, b"") for item in end.items]
+        lists = _parts.lists_of(entries)
+        if not lists:
+            return (yield from self._pop_plain(has_parts, end.length))
+        *others, last = yield from _parts.read(scope, entries)
+
+        def replace(upload: Upload) -> Steps[Commit]:
+            change = pb.ListChange(remove_last=1, expected_length=end.length)
+            commit = yield from self._change(upload, change, [_parts.pack(item) for item in others])
+            return commit.require(has_parts).delete(*lists)
+
+        try:
+            yield from _parts.write(scope, replace)
+        except VariableNotFoundError as error:
+            raise Conflict(
+                f"another process has removed the last item of {scope.id}", hint="retry"
+            ) from error
+        return last

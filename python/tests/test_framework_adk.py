@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import pytest
+from google.adk.cli import service_registry
 from google.adk.errors import StaleSessionError
 from google.adk.errors.already_exists_error import AlreadyExistsError
 from google.adk.errors.session_not_found_error import SessionNotFoundError
@@ -15,9 +17,12 @@ from google.adk.events import Event, EventActions
 from google.adk.sessions import Session
 from google.adk.sessions.base_session_service import GetSessionConfig
 from google.genai.types import Content, Part
+from pydantic_core import PydanticSerializationError
 
 from snakepit import LocalCluster, errors
+from snakepit._sender import AsyncSender
 from snakepit.integrations.google_adk import SnakepitSessionService
+from tests.examples import Block, examples_of
 from tests.frameworks import ODD_IDS, in_loop, new_prefix
 
 ANN: dict[str, Any] = {"app_name": "shop", "user_id": "ann"}
@@ -135,8 +140,10 @@ async def test_refused_events_change_nothing(cluster: LocalCluster) -> None:
         await service.append_event(session, event("first", timestamp=1))
         with pytest.raises(StaleSessionError):
             await service.append_event(stale, event("stale", {"a": 1, "user:b": 1}))
-        with pytest.raises(errors.SnakepitError, match="value_bytes_max"):
-            await service.append_events(session, [event("small", {"a": 1}), event("x" * 5_000_000)])
+        with pytest.raises(PydanticSerializationError):
+            await service.append_events(
+                session, [event("small", {"a": 1}), event("odd", custom_metadata={"a": object()})]
+            )
         assert await read(service, session) == session
         assert (texts(session), session.state, stale.events) == (["first"], {}, [])
 
@@ -167,3 +174,60 @@ async def test_two_writers_lose_nothing(cluster: LocalCluster) -> None:
     assert (texts(found), found.state) == ([str(number) for number in range(1, 24)], {"count": 20})
     for service in services:
         await service.close()
+
+
+@in_loop
+async def test_half_of_a_surrogate_pair(cluster: LocalCluster) -> None:
+    async with new_service(cluster) as service:
+        session = await service.create_session(**ANN, state={"user:file": "caf\udce9"})
+        cut = event("cut \ud83d", {"last": ["\ud83d"]})
+        cut.content.parts.append(Part.from_bytes(data=b"\xfb\xff", mime_type="image/png"))
+        await service.append_event(session, cut)
+        assert await read(service, session) == session
+
+
+@in_loop
+async def test_sessions_are_listed_at_the_same_time(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send, running, most = AsyncSender.send, 0, 0
+
+    async def counted(sender: AsyncSender, call: Any) -> Any:
+        nonlocal running, most
+        running += 1
+        most = max(most, running)
+        try:
+            return await send(sender, call)
+        finally:
+            running -= 1
+
+    async with new_service(cluster) as service:
+        await asyncio.gather(*(service.create_session(**ANN, state={"n": n}) for n in range(40)))
+        monkeypatch.setattr(AsyncSender, "send", counted)
+        listed = (await service.list_sessions(**ANN)).sessions
+    assert sorted(session.state["n"] for session in listed) == list(range(40))
+    assert most == 32
+
+
+@examples_of("docs/frameworks.md", language="yaml")
+def test_services_yaml(
+    examples: list[Block], cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "services.yaml").write_text(examples[0].text)
+    monkeypatch.syspath_prepend(tmp_path)
+    service_registry.load_services_module(str(tmp_path))
+    registry, prefix = service_registry.get_service_registry(), new_prefix()
+
+    async def create(uri: str, session_id: str) -> None:
+        service = registry.create_session_service(uri, agents_dir=str(tmp_path))
+        await service.create_session(**ANN, session_id=session_id)
+        await service.close()
+
+    asyncio.run(create(f"snakepit://{','.join(cluster.endpoints)}/?ttl_s=600&prefix={prefix}", "named"))
+    monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
+    asyncio.run(create(f"snakepit://?prefix={prefix}&ttl_s=700", "default"))
+    with cluster.connect() as client:
+        ttls = {info.id.removeprefix(prefix): info.ttl_s for info in client.sessions(f"{prefix}*")}
+    assert ttls == {"adk/shop/ann/named": 600, "adk/shop/ann/default": 700}
+    with pytest.raises(errors.Invalid, match="whole seconds"):
+        SnakepitSessionService(uri="snakepit://?ttl_s=soon")

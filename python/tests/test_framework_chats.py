@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import operator
 import os
 import re
 import runpy
@@ -12,7 +13,7 @@ import sys
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 import agents
 import pytest
@@ -60,6 +61,27 @@ async def langgraph_chat(endpoints: Endpoints, prefix: str, limit: int | None = 
 
     async with SnakepitSaver(endpoints, prefix=prefix) as saver:
         graph = StateGraph(MessagesState).add_node(answer).add_edge(START, "answer").compile(saver)
+        yield say
+
+
+class PlainMessages(TypedDict):
+    messages: Annotated[list[dict[str, str]], operator.add]
+
+
+@contextlib.asynccontextmanager
+async def langgraph_plain_chat(
+    endpoints: Endpoints, prefix: str, limit: int | None = None
+) -> AsyncIterator[Say]:
+    async def answer(state: PlainMessages) -> Any:
+        return {"messages": [{"role": "assistant", "content": answer_to(len(state["messages"]))}]}
+
+    async def say(text: str) -> int:
+        messages = [{"role": "user", "content": text}]
+        state = await graph.ainvoke({"messages": messages}, {"configurable": {"thread_id": "t"}})
+        return count_in(state["messages"][-1]["content"])
+
+    async with SnakepitSaver(endpoints, prefix=prefix) as saver:
+        graph = StateGraph(PlainMessages).add_node(answer).add_edge(START, "answer").compile(saver)
         yield say
 
 
@@ -114,7 +136,7 @@ def single_node() -> Iterator[Node]:
 
 
 @needs_nodes
-@pytest.mark.parametrize("chat", CHATS)
+@pytest.mark.parametrize("chat", [*CHATS, langgraph_plain_chat])
 @in_loop
 async def test_300_turns_of_1_kb(single_node: Node, chat: Any) -> None:
     prefix = new_prefix()
@@ -122,7 +144,7 @@ async def test_300_turns_of_1_kb(single_node: Node, chat: Any) -> None:
         # A limit for reads saves time in the frameworks that have one, and does not change what they write.
         async with chat(single_node.endpoint, prefix, limit=4) as say:
             for turn in range(first, first + 99):
-                await say(text_of(1000 + turn, 500))
+                await say(text_of(1000 + turn, 500) if turn else "hi")
         async with chat(single_node.endpoint, prefix) as say:
             assert await say(text_of(1099 + first, 500)) == 2 * (first + 99) + 1
     size = log_bytes(single_node, prefix)
@@ -167,7 +189,7 @@ def test_manual(
 ) -> None:
     """The blocks have the language `py`, so that test_pages.py need not install the frameworks again."""
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
-    assert len(examples) == 4
+    assert len(examples) == 5
     for block in (example.text for example in examples):
         exec(compile(block, "docs/frameworks.md", "exec"), {"__name__": "manual"})
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)

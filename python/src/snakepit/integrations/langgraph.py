@@ -1,12 +1,10 @@
-"""A checkpointer for LangGraph. `_checkpoints` describes how it stores a thread."""
+"""A checkpointer and a store for LangGraph. `_checkpoints` and `_memories` describe what they store."""
 
 from __future__ import annotations
 
-import builtins
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Final, Self
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Self
 
 from snakepit._aio_client import AsyncClient
 from snakepit._client import Client
@@ -22,35 +20,22 @@ with needs_extra("langgraph"):
         Checkpoint,
         CheckpointMetadata,
         CheckpointTuple,
+        DeltaChannelHistory,
         get_checkpoint_id,
         get_checkpoint_metadata,
     )
     from langgraph.checkpoint.serde.base import SerializerProtocol
+    from langgraph.store.base import BaseStore, Op, Result
 
-from snakepit.integrations._checkpoints import records, rewrite
+from snakepit.integrations._checkpoints import delta, records, rewrite
+from snakepit.integrations._checkpoints.listing import Listing
 from snakepit.integrations._checkpoints.lists import Entry, Lists
 from snakepit.integrations._checkpoints.records import Query
+from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
+from snakepit.integrations._memories import Memories
 
-__all__ = ["SnakepitSaver"]
-
-# The number of checkpoints that `list` reads at once.
-_PAGE: Final = 64
-
-
-@dataclass(slots=True)
-class _Listing:
-    """What remains of one call of `list`. `thread_ids` is None until all threads are listed."""
-
-    query: Query
-    thread_ids: list[str] | None
-    remaining: int
-    # The query for the rest of the last thread, if a part of it was read.
-    rest: Query | None = None
-
-    @property
-    def has_more(self) -> bool:
-        return self.remaining > 0 and self.thread_ids != []
+__all__ = ["SnakepitSaver", "SnakepitStore"]
 
 
 class SnakepitSaver(BaseCheckpointSaver[int]):
@@ -92,10 +77,19 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> Iterator[CheckpointTuple]:
-        """The checkpoints of a thread, the newest first. Without a thread: those of one after the other."""
-        listing = _listing(config, filter, before, limit)
+        """The checkpoints of a thread, or of all threads, the newest first.
+
+        A search over all threads does not extend their lives.
+        """
+        listing = self._listing(config, filter, before, limit)
         while listing.has_more:
-            yield from self._run(self._next_page(listing))
+            yield from self._run(listing.next_page())
+
+    def get_delta_channel_history(
+        self, *, config: RunnableConfig, channels: Sequence[str]
+    ) -> Mapping[str, DeltaChannelHistory]:
+        """For each channel, its last stored value before a checkpoint, and the writes since then."""
+        return self._run(self._delta_history(config, channels))
 
     def put(
         self,
@@ -158,10 +152,16 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
         limit: int | None = None,
     ) -> AsyncIterator[CheckpointTuple]:
         """See `list`."""
-        listing = _listing(config, filter, before, limit)
+        listing = self._listing(config, filter, before, limit)
         while listing.has_more:
-            for found in await self._run_async(self._next_page(listing)):
+            for found in await self._run_async(listing.next_page()):
                 yield found
+
+    async def aget_delta_channel_history(
+        self, *, config: RunnableConfig, channels: Sequence[str]
+    ) -> Mapping[str, DeltaChannelHistory]:
+        """See `get_delta_channel_history`."""
+        return await self._run_async(self._delta_history(config, channels))
 
     async def aput(
         self,
@@ -215,48 +215,60 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
 
     def _newest(self, lists: Lists, thread_id: str, query: Query) -> Steps[CheckpointTuple | None]:
         """Read a checkpoint, and remember where its values are."""
-        found = yield from records.find(lists, self.serde, query, 1)
+        serializer = Serializer(self.serde)
+        found = yield from records.find(lists, serializer, query, 1)
         lists.was_read = True
         key = next(iter(found.checkpoints), None)
-        return None if key is None else found.load(key, thread_id, self.serde, lists.places)
+        return None if key is None else found.load(key, thread_id, serializer, lists.places)
 
-    def _next_page(self, listing: _Listing) -> Steps[Iterator[CheckpointTuple]]:
-        if listing.thread_ids is None:
-            listing.thread_ids = yield from self._threads.ids()
-            return iter(())
-        thread_id, query = listing.thread_ids[-1], listing.rest or listing.query
-        count = _PAGE if query.metadata else min(_PAGE, listing.remaining)
-        found = yield from self._threads.read(
-            thread_id, lambda lists: records.find(lists, self.serde, query, count)
+    def _listing(
+        self,
+        config: RunnableConfig | None,
+        metadata: dict[str, Any] | None,
+        before: RunnableConfig | None,
+        limit: int | None,
+    ) -> Listing:
+        configurable = (config or {}).get("configurable", {})
+        before_id = get_checkpoint_id(before) if before else None
+        query = Query(
+            namespace=configurable.get("checkpoint_ns"),
+            checkpoint_id=configurable.get("checkpoint_id") or None,
+            before=(before_id, "") if before_id else None,
+            metadata=metadata,
         )
-        listing.rest = replace(query, before=found.next_before) if found and found.next_before else None
-        if listing.rest is None:
-            listing.thread_ids.pop()
-        if found is None:
-            return iter(())
-        keys = builtins.list(found.checkpoints)[: listing.remaining]
-        listing.remaining -= len(keys)
-        # Each checkpoint has its own copy of the whole state, so only one is created at a time.
-        return (found.load(key, thread_id, self.serde, None) for key in keys)
+        thread_id = None if configurable.get("thread_id") is None else str(configurable["thread_id"])
+        count = sys.maxsize if limit is None else limit
+        return Listing(self._threads, Serializer(self.serde), thread_id, query, count)
+
+    def _delta_history(
+        self, config: RunnableConfig, channels: Sequence[str]
+    ) -> Steps[Mapping[str, DeltaChannelHistory]]:
+        if not channels:
+            return {}
+        thread_id, namespace = _thread_and_namespace(config)
+        query = Query(namespace, get_checkpoint_id(config) or None)
+        found = yield from self._threads.read(
+            thread_id, lambda lists: delta.history(lists, Serializer(self.serde), query, channels)
+        )
+        return found or {channel: {"writes": []} for channel in channels}
 
     def _put(
         self, config: RunnableConfig, checkpoint: Checkpoint, metadata: CheckpointMetadata
     ) -> Steps[RunnableConfig]:
         thread_id, namespace = _thread_and_namespace(config)
-        metadata = get_checkpoint_metadata(config, metadata)
+        store = records.prepare_checkpoint(
+            Serializer(self.serde),
+            checkpoint,
+            get_checkpoint_metadata(config, metadata),
+            namespace=namespace,
+            parent_id=get_checkpoint_id(config),
+        )
 
         def put(lists: Lists) -> Steps[None]:
             if not lists.was_read:
                 # Without the places of the stored messages, all of them would be stored again.
                 yield from while_in_use(lists, self._newest(lists, thread_id, Query(namespace)))
-            yield from records.put_checkpoint(
-                lists,
-                self.serde,
-                checkpoint,
-                metadata,
-                namespace=namespace,
-                parent_id=get_checkpoint_id(config),
-            )
+            yield from store(lists)
 
         yield from self._threads.write(thread_id, put)
         return records.to_config(thread_id, namespace, checkpoint["id"])
@@ -266,19 +278,21 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
     ) -> Steps[None]:
         thread_id, namespace = _thread_and_namespace(config)
         entry = Entry(namespace, config["configurable"]["checkpoint_id"])
-        return self._threads.write(
-            thread_id,
-            lambda lists: records.put_writes(
-                lists, self.serde, writes, entry=entry, task_id=task_id, task_path=task_path
-            ),
+        store = records.prepare_writes(
+            Serializer(self.serde), writes, entry=entry, task_id=task_id, task_path=task_path
         )
+        return self._threads.write(thread_id, store)
 
     def _delete_for_runs(self, run_ids: Sequence[str]) -> Steps[None]:
         # Checkpoints without a run have an empty id.
         wanted = set(map(str, run_ids)) - {""}
         if wanted:
-            for thread_id in (yield from self._threads.ids()):
-                yield from self._threads.change(thread_id, lambda lists: rewrite.remove_runs(lists, wanted))
+            search = self._threads.without_use()
+            for thread_id in (yield from search.ids()):
+                if (yield from search.read(thread_id, lambda lists: rewrite.has_runs(lists, wanted))):
+                    yield from self._threads.change(
+                        thread_id, lambda lists: rewrite.remove_runs(lists, wanted)
+                    )
 
     def _copy(self, source_id: str, target_id: str) -> Steps[None]:
         if source_id == target_id:
@@ -297,8 +311,57 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
                 yield from self._threads.delete(thread_id)
             else:
                 yield from self._threads.change(
-                    thread_id, lambda lists: rewrite.keep_latest(lists, self.serde)
+                    thread_id, lambda lists: rewrite.keep_latest(lists, Serializer(self.serde))
                 )
+
+
+class SnakepitStore(BaseStore):
+    """Memory across threads, for sync and async graphs. It has no search by meaning, and items do not expire.
+
+    Each namespace is the session `<prefix>langgraph-store/<labels>`. `endpoints`, `principal` and `timeout_s`
+    are those of `snakepit.connect`. Values are JSON of any size.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] = "",
+        *,
+        prefix: str = "",
+        principal: str = "",
+        timeout_s: float | None = None,
+    ) -> None:
+        self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
+        self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
+        self._memories = Memories(prefix)
+
+    def batch(self, ops: Iterable[Op]) -> list[Result]:
+        """Run the reads, and then the writes. After an error, some of the writes can have been made."""
+        return self._client._sender.run(self._memories.batch(ops))
+
+    async def abatch(self, ops: Iterable[Op]) -> list[Result]:
+        """See `batch`."""
+        return await self._async_client._sender.run(self._memories.batch(ops))
+
+    def close(self) -> None:
+        """Close the connections of the sync methods. `aclose` closes all."""
+        self._client.close()
+
+    async def aclose(self) -> None:
+        """Close all connections. The items stay in the cluster."""
+        self.close()
+        await self._async_client.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
 
 
 def _thread_and_namespace(config: RunnableConfig) -> tuple[str, str]:
@@ -306,23 +369,3 @@ def _thread_and_namespace(config: RunnableConfig) -> tuple[str, str]:
     if configurable.get("thread_id") is None:
         raise Invalid('the config names no thread; give {"configurable": {"thread_id": …}}')
     return str(configurable["thread_id"]), configurable.get("checkpoint_ns") or ""
-
-
-def _listing(
-    config: RunnableConfig | None,
-    metadata: dict[str, Any] | None,
-    before: RunnableConfig | None,
-    limit: int | None,
-) -> _Listing:
-    configurable = (config or {}).get("configurable", {})
-    before_id = get_checkpoint_id(before) if before else None
-    query = Query(
-        namespace=configurable.get("checkpoint_ns"),
-        checkpoint_id=configurable.get("checkpoint_id") or None,
-        before=(before_id, "") if before_id else None,
-        metadata=metadata,
-    )
-    thread_id = configurable.get("thread_id")
-    return _Listing(
-        query, None if thread_id is None else [str(thread_id)], sys.maxsize if limit is None else limit
-    )

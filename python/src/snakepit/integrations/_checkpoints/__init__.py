@@ -6,7 +6,7 @@ is in lists that only grow. So writers need no locks, and cannot replace what an
 - `records` has one item for each checkpoint, and one for the writes of each task.
 - `index` has a short entry for each record, at the same position. A reader keeps the entries, and later
   reads only the new ones.
-- Lists with a number as their name have the items of channels, such as messages, and `values` has other
+- Lists with a number as their name have the pieces of channels, such as messages, and `values` has other
   large values. Records contain positions in these lists, so a message is not stored for each checkpoint.
 
 All lists exist on two sides, `a/` and `b/`, and the variable `side` names the one that is in use. To remove

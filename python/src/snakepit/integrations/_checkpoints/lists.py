@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._scope import Scope, Steps
 from snakepit.errors import Conflict
-from snakepit.integrations._storage import Commit, read_list
-
-T = TypeVar("T")
+from snakepit.integrations._storage import Commit, batches, read_list
 
 SIDE: Final = "side"
 INDEX: Final = "index"
@@ -69,12 +67,14 @@ class Lists:
     # Writes raise Conflict unless these variables are unchanged. The first one is `side`.
     conditions: tuple[pb.Seen, ...]
     entries: list[Entry] = field(default_factory=list)
-    # Where the parts of stored values are, by the hash of the value.
+    # Where the parts of stored values are, by the key of the value.
     places: dict[bytes, list[Place]] = field(default_factory=dict)
-    # The hashes of values that are being stored.
+    # The keys of values that are being stored.
     arriving: set[bytes] = field(default_factory=set)
     # Whether `places` has the values of a checkpoint.
     was_read: bool = False
+    # Whether the session has got the time to live of this checkpointer.
+    has_ttl: bool = False
 
     def variable(self, name: str) -> str:
         """The full name of a list."""
@@ -108,31 +108,17 @@ class Lists:
         """Add items to a list of values. Returns their positions."""
         positions: list[int] = []
         variable = self.variable(name)
-        for batch in _batches(texts, map(len, texts)):
+        for batch in batches(texts, map(len, texts), REQUEST_BYTES):
             changed: Mapping[str, pb.Changed] = yield self.commit().extend(variable, batch).call()
             positions.extend(range(changed[variable].length - len(batch), changed[variable].length))
         return positions
 
     def add_records(self, records: Sequence[tuple[Entry, Record]]) -> Steps[None]:
         """Add records, each together with its entry."""
-        for batch in _batches(records, (len(json.dumps(record)) for record in records)):
+        for batch in batches(records, (len(json.dumps(record)) for record in records), REQUEST_BYTES):
             commit = self.commit().extend(self.variable(INDEX), (list(entry) for entry, _ in batch))
             yield commit.extend(self.variable(RECORDS), (record for _, record in batch)).call()
 
     def commit(self) -> Commit:
         """A commit that is refused if these lists are no longer in use."""
         return Commit(self.scope, *self.conditions)
-
-
-def _batches(items: Iterable[T], sizes: Iterable[int]) -> Iterator[list[T]]:
-    """Divide items into groups that fit into a request."""
-    batch: list[T] = []
-    total = 0
-    for item, size in zip(items, sizes, strict=True):
-        if batch and total + size > REQUEST_BYTES:
-            yield batch
-            batch, total = [], 0
-        batch.append(item)
-        total += size
-    if batch:
-        yield batch

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,11 +15,12 @@ from langgraph.checkpoint.base import (
     CheckpointTuple,
     writes_sort_key,
 )
-from langgraph.checkpoint.serde.base import SerializerProtocol
 
 from snakepit._scope import Steps
 from snakepit.integrations._checkpoints import values
 from snakepit.integrations._checkpoints.lists import Entry, Lists, Place, Record
+from snakepit.integrations._checkpoints.pieces import Divided, divide
+from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.values import Form, Parts, Writer
 
 # The id of a checkpoint, and its namespace.
@@ -33,50 +34,80 @@ def to_config(thread_id: str, namespace: str, checkpoint_id: str) -> RunnableCon
     }
 
 
-def put_checkpoint(
-    lists: Lists,
-    serde: SerializerProtocol,
+def prepare_checkpoint(
+    serializer: Serializer,
     checkpoint: Checkpoint,
     metadata: CheckpointMetadata,
     *,
     namespace: str,
     parent_id: str | None,
-) -> Steps[None]:
-    """Store a checkpoint. Its record comes last, so that readers never see a part of it."""
-    writer = Writer(lists, serde)
-    forms = {}
-    for channel, value in checkpoint["channel_values"].items():
-        forms[channel] = yield from writer.store(channel, value, is_state=True)
+) -> Callable[[Lists], Steps[None]]:
+    """Serialize a checkpoint now, before the next step can change its values. The result stores it."""
+    divided = {name: divide(serializer, name, value) for name, value in checkpoint["channel_values"].items()}
     rest = {name: value for name, value in checkpoint.items() if name not in ("channel_values", "id")}
-    record = {"parent": parent_id, "header": values.dumps(serde, [rest, metadata]), "values": forms}
+    header = serializer.to_plain([rest, metadata])
     entry = Entry(namespace, checkpoint["id"], str(metadata.get("run_id") or ""))
-    yield from lists.add_records([(entry, record)])
+
+    def put(lists: Lists) -> Steps[None]:
+        writer = Writer(lists, serializer)
+        forms = {}
+        for channel, value in divided.items():
+            forms[channel] = yield from writer.store(channel, value, is_state=True)
+        record = {"parent": parent_id, "header": (yield from writer.store_header(header)), "values": forms}
+        # The record comes last, so that readers never see a part of the checkpoint.
+        yield from lists.add_records(
+            [(entry, record | {"proofs": writer.proofs} if writer.proofs else record)]
+        )
+
+    return put
 
 
-def put_writes(
-    lists: Lists,
-    serde: SerializerProtocol,
-    writes: Sequence[tuple[str, Any]],
-    *,
-    entry: Entry,
-    task_id: str,
-    task_path: str,
-) -> Steps[None]:
-    """Store the writes of a task. They can arrive before their checkpoint."""
-    writer = Writer(lists, serde)
-    stored = []
-    for number, (channel, value) in enumerate(writes):
-        form = yield from writer.store(channel, value, is_state=False)
-        stored.append([WRITES_IDX_MAP.get(channel, number), channel, form])
-    yield from lists.add_records([(entry, {"task": task_id, "path": task_path, "writes": stored})])
+def prepare_writes(
+    serializer: Serializer, writes: Sequence[tuple[str, Any]], *, entry: Entry, task_id: str, task_path: str
+) -> Callable[[Lists], Steps[None]]:
+    """Serialize the writes of a task now. The result stores them, also before their checkpoint."""
+    divided: list[tuple[str, Divided]] = [(name, divide(serializer, name, value)) for name, value in writes]
+
+    def put(lists: Lists) -> Steps[None]:
+        writer = Writer(lists, serializer)
+        stored = []
+        for number, (channel, value) in enumerate(divided):
+            form = yield from writer.store(channel, value, is_state=False)
+            stored.append([WRITES_IDX_MAP.get(channel, number), channel, form])
+        yield from lists.add_records([(entry, {"task": task_id, "path": task_path, "writes": stored})])
+
+    return put
 
 
 def forms_of(records: Iterable[Record]) -> list[Form]:
-    """The values of records of both kinds."""
+    """The values of records of both kinds, and large headers."""
     forms: list[Form] = []
     for record in records:
         forms += record["values"].values() if "values" in record else (write[2] for write in record["writes"])
+        if isinstance(record.get("header"), dict):
+            forms.append(record["header"])
     return forms
+
+
+def read_header(lists: Lists, serializer: Serializer, record: Record) -> Steps[Any]:
+    """The checkpoint without its values, and its metadata."""
+    header = record["header"]
+    parts = {} if isinstance(header, str) else (yield from values.read_parts(lists, [header]))
+    return _load_header(record, parts, serializer)
+
+
+def _load_header(record: Record, parts: Parts, serializer: Serializer) -> Any:
+    header = record["header"]
+    return serializer.loads(header) if isinstance(header, str) else values.load(header, parts, serializer)
+
+
+def positions_of_writes(entries: Iterable[Entry]) -> defaultdict[Key, list[int]]:
+    """Where the writes of the tasks of each checkpoint are."""
+    positions = defaultdict(list)
+    for position, entry in enumerate(entries):
+        if entry.run_id is None:
+            positions[entry.key].append(position)
+    return positions
 
 
 def positions_of_checkpoints(entries: Iterable[Entry]) -> dict[Key, int]:
@@ -92,6 +123,7 @@ class Query:
     checkpoint_id: str | None = None
     before: Key | None = None
     metadata: Mapping[str, Any] | None = None
+    newest: Key | None = None
 
     def matches(self, key: Key) -> bool:
         """Whether a checkpoint can match, whatever its metadata is."""
@@ -100,27 +132,31 @@ class Query:
             self.namespace in (None, namespace)
             and self.checkpoint_id in (None, checkpoint_id)
             and (self.before is None or key < self.before)
+            and (self.newest is None or key <= self.newest)
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Checkpoints that were read, the newest first. With `next_before`, a query continues after them."""
+    """Checkpoints that were read, the newest first. `next_key` is the one after them that can match."""
 
     checkpoints: dict[Key, Record]
     writes: dict[Key, list[Record]]
     parts: Parts
-    next_before: Key | None
+    next_key: Key | None
 
     def load(
-        self, key: Key, thread_id: str, serde: SerializerProtocol, places: dict[bytes, list[Place]] | None
+        self, key: Key, thread_id: str, serializer: Serializer, places: dict[bytes, list[Place]] | None
     ) -> CheckpointTuple:
-        """Deserialize one of the checkpoints. See `values.load` for `places`."""
+        """Deserialize one of the checkpoints. See `values.load_and_remember` for `places`."""
         (checkpoint_id, namespace), record = key, self.checkpoints[key]
-        checkpoint, metadata = values.loads(serde, record["header"])
+        checkpoint, metadata = _load_header(record, self.parts, serializer)
+        proofs = record.get("proofs", {})
         checkpoint["id"] = checkpoint_id
         checkpoint["channel_values"] = {
-            channel: values.load(form, self.parts, serde, places)
+            channel: values.load(form, self.parts, serializer)
+            if places is None
+            else values.load_and_remember(form, self.parts, serializer, places, proofs.get(channel))
             for channel, form in record["values"].items()
         }
         return CheckpointTuple(
@@ -129,43 +165,46 @@ class Found:
             metadata=metadata,
             parent_config=to_config(thread_id, namespace, record["parent"]) if record["parent"] else None,
             pending_writes=[
-                (task_id, channel, values.load(form, self.parts, serde, None))
-                for task_id, channel, form in _valid_writes(self.writes[key])
+                (task_id, channel, values.load(form, self.parts, serializer))
+                for task_id, channel, form in valid_writes(self.writes[key])
             ],
         )
 
 
-def find(lists: Lists, serde: SerializerProtocol, query: Query, count: int) -> Steps[Found]:
-    """Read the newest `count` checkpoints that can match, and keep those whose metadata matches too."""
+def find(
+    lists: Lists, serializer: Serializer, query: Query, count: int, oldest: Key | None = None
+) -> Steps[Found]:
+    """Read the newest `count` checkpoints that can match, and keep those whose metadata matches too.
+
+    Those before `oldest` are left for the next page.
+    """
     entries = yield from lists.read_index()
-    positions = positions_of_checkpoints(entries)
+    positions, write_positions = positions_of_checkpoints(entries), positions_of_writes(entries)
     candidates = sorted(filter(query.matches, positions), reverse=True)
-    keys = candidates[:count]
-    wanted = set(keys)
-    write_positions = defaultdict(list)
-    for position, entry in enumerate(entries):
-        if entry.run_id is None and entry.key in wanted:
-            write_positions[entry.key].append(position)
+    keys = [key for key in candidates[:count] if oldest is None or key >= oldest]
     records = yield from lists.read_records(
         position for key in keys for position in (positions[key], *write_positions[key])
     )
-    checkpoints = {
-        key: records[positions[key]] for key in keys if _has(records[positions[key]], query.metadata, serde)
-    }
+    checkpoints = {}
+    for key in keys:
+        if (yield from _has(lists, serializer, records[positions[key]], query.metadata)):
+            checkpoints[key] = records[positions[key]]
     writes = {key: [records[position] for position in write_positions[key]] for key in checkpoints}
     needed = [*checkpoints.values(), *(record for group in writes.values() for record in group)]
     parts = yield from values.read_parts(lists, forms_of(needed))
-    return Found(checkpoints, writes, parts, keys[-1] if len(candidates) > count else None)
+    return Found(checkpoints, writes, parts, candidates[len(keys)] if len(candidates) > len(keys) else None)
 
 
-def _has(record: Record, expected: Mapping[str, Any] | None, serde: SerializerProtocol) -> bool:
+def _has(
+    lists: Lists, serializer: Serializer, record: Record, expected: Mapping[str, Any] | None
+) -> Steps[bool]:
     if not expected:
         return True
-    _, metadata = values.loads(serde, record["header"])
+    _, metadata = yield from read_header(lists, serializer, record)
     return all(metadata.get(name) == value for name, value in expected.items())
 
 
-def _valid_writes(records: Iterable[Record]) -> list[tuple[str, str, Form]]:
+def valid_writes(records: Iterable[Record]) -> list[tuple[str, str, Form]]:
     """A repeated write changes nothing, except for errors and interrupts, whose numbers are negative."""
     writes = {}
     for record in records:

@@ -6,8 +6,6 @@ import copy
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from langgraph.checkpoint.serde.base import SerializerProtocol
-
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._scope import Steps
 from snakepit.integrations._checkpoints import values
@@ -21,7 +19,8 @@ from snakepit.integrations._checkpoints.lists import (
     Record,
     merge,
 )
-from snakepit.integrations._checkpoints.records import Key, forms_of, positions_of_checkpoints
+from snakepit.integrations._checkpoints.records import Key, forms_of, positions_of_checkpoints, read_header
+from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._storage import seen
 
 # A rewrite changes this variable first, which stops an earlier rewrite that still fills the other side.
@@ -35,13 +34,19 @@ class Content(NamedTuple):
     parts: values.Parts
 
 
+def has_runs(lists: Lists, run_ids: Collection[str]) -> Steps[bool]:
+    """Whether one of these runs has a checkpoint."""
+    entries = yield from lists.read_index()
+    return any(entry.run_id in run_ids for entry in entries)
+
+
 def remove_runs(lists: Lists, run_ids: Collection[str]) -> Steps[None]:
     """Remove the checkpoints of these runs, and their writes."""
     entries = yield from lists.read_index()
     yield from _remove(lists, entries, {entry.key for entry in entries if entry.run_id in run_ids})
 
 
-def keep_latest(lists: Lists, serde: SerializerProtocol) -> Steps[None]:
+def keep_latest(lists: Lists, serializer: Serializer) -> Steps[None]:
     """Remove all checkpoints but the newest one of each namespace, and those that it needs."""
     entries = yield from lists.read_index()
     positions = positions_of_checkpoints(entries)
@@ -50,7 +55,7 @@ def keep_latest(lists: Lists, serde: SerializerProtocol) -> Steps[None]:
     kept = set(latest.values())
     for namespace, key in latest.items():
         record = records[positions[key]]
-        checkpoint, metadata = values.loads(serde, record["header"])
+        checkpoint, metadata = yield from read_header(lists, serializer, record)
         # A DeltaChannel consists of the writes of all ancestors since the last one that has its value.
         channels = set(metadata.get("counters_since_delta_snapshot") or ()) & set(
             checkpoint["channel_versions"]

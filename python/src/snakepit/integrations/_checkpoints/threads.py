@@ -14,11 +14,13 @@ from snakepit.errors import Conflict, SessionNotFoundError
 from snakepit.integrations._checkpoints.lists import SIDE, Lists
 from snakepit.integrations._storage import (
     Commit,
+    apply_ttl,
     create_session,
     find_sessions,
     find_variable,
     name_for,
     seen,
+    without_use,
 )
 
 T = TypeVar("T")
@@ -30,15 +32,20 @@ _CACHED_MAX: Final = 256
 class Threads:
     """The threads with one prefix."""
 
-    def __init__(self, prefix: str, ttl_s: int | None) -> None:
-        self._prefix = f"{prefix}langgraph/"
+    def __init__(self, prefix: str, ttl_s: int | None, *, is_use: bool = True) -> None:
+        self._prefix = prefix
+        self._is_use = is_use
         self._ttl_s = ttl_s
         self._cached: OrderedDict[str, Lists] = OrderedDict()
         self._lock = threading.Lock()
 
+    def without_use(self) -> Threads:
+        """The same threads for a search. Its reads do not extend their lives, and have their own cache."""
+        return Threads(self._prefix, self._ttl_s, is_use=False)
+
     def ids(self) -> Steps[list[str]]:
         """The ids of all threads."""
-        found = yield from find_sessions(f"{self._prefix}*", "thread_id")
+        found = yield from find_sessions(f"{self._prefix}langgraph/*", "thread_id")
         # The pattern also matches the threads of a checkpointer whose prefix is longer.
         return [thread_id for name, (thread_id,) in found if name == self._scope(thread_id).id]
 
@@ -49,7 +56,14 @@ class Threads:
 
     def write(self, thread_id: str, operation: Callable[[Lists], Steps[None]]) -> Steps[None]:
         """Run an operation that ends with a write. Creates the thread if it does not exist."""
-        yield from self._repeat(thread_id, operation, creates=True)
+
+        def write(lists: Lists) -> Steps[None]:
+            if not lists.has_ttl:
+                yield from apply_ttl(lists.scope, self._ttl_s)
+                lists.has_ttl = True
+            yield from operation(lists)
+
+        yield from self._repeat(thread_id, write, creates=True)
 
     def read(self, thread_id: str, operation: Callable[[Lists], Steps[T]]) -> Steps[T | None]:
         """Run an operation on the lists that are in use at its end. Returns None if there is no thread."""
@@ -106,7 +120,8 @@ class Threads:
             self._cached.pop(thread_id, None)
 
     def _scope(self, thread_id: str) -> Scope:
-        return Scope(self._prefix + name_for(thread_id))
+        scope = Scope(f"{self._prefix}langgraph/{name_for(thread_id)}")
+        return scope if self._is_use else without_use(scope)
 
 
 def while_in_use(lists: Lists, read: Steps[T]) -> Steps[T]:

@@ -1,37 +1,33 @@
 """Converts the values of channels to the form that records contain, and back.
 
-A value is serialized as text, `<type>:<Base64>`. A long text is cut into parts, of which all but the last end
-with `~`. A record has one of these forms for each value:
-
-- `{"one": segments}`: one text.
-- `{"list": segments}`: one text for each item of a list.
-- `{"map": {key: form}}`: the input of a graph, whose keys are names of channels.
-
+`pieces` divides a value, and each piece becomes a text. A long text is cut into parts, of which all but the
+last end with `~`. A record has `{kind: segments}` for each value, or `{"map": {channel: form}}` for an input.
 A segment is a text, or `[list, start, end]` for parts that are in a list of the thread.
+
+Forms of the kinds `lists` and `maps` also have the key `format`. It makes releases fail that do not know
+them, and would read only the first piece.
 """
 
 from __future__ import annotations
 
-import base64
-import hashlib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from langgraph.checkpoint.serde.base import SerializerProtocol
-from langgraph.checkpoint.serde.encrypted import EncryptedSerializer
-
 from snakepit._scope import Pause, Steps
+from snakepit.integrations._checkpoints import pieces
 from snakepit.integrations._checkpoints.lists import REQUEST_BYTES, VALUES, Lists, Place, list_of_channel
+from snakepit.integrations._checkpoints.pieces import Divided
+from snakepit.integrations._checkpoints.serializer import Key, Plain, Serializer, proof_of
 
 Form = dict[str, Any]
 # Items of lists, by the name of the list and the position.
 Parts = Mapping[str, Mapping[int, str]]
 
-_INPUT: Final = "__start__"
+_FORMAT: Final = "format"
 _MORE: Final = "~"
-# A list of smaller items, such as numbers, is stored as one value.
-_ITEM_BYTES_MIN: Final = 32
+# A smaller piece that occurs twice in a value is stored twice. Otherwise each "ok" in a chat would be a gap.
+_SHARED_TWICE_BYTES_MIN: Final = 4096
 # Each checkpoint repeats the values that its record contains, so they must be small.
 _REPEATED_BYTES_MAX: Final = 128
 # The total size of the values in one record.
@@ -43,34 +39,48 @@ _WAITS_MAX: Final = 200
 class Writer:
     """Stores the values of one record."""
 
-    def __init__(self, lists: Lists, serde: SerializerProtocol) -> None:
+    def __init__(self, lists: Lists, serializer: Serializer) -> None:
         self._lists = lists
-        self._serde = serde
+        self._serializer = serializer
         self._room = _RECORD_BYTES_MAX
+        # By channel, for a serializer that is not stable.
+        self.proofs: dict[str, str] = {}
 
-    def store(self, channel: str, value: Any, *, is_state: bool) -> Steps[Form]:
+    def store(self, channel: str, value: Divided, *, is_state: bool) -> Steps[Form]:
         """Store what the thread does not have yet. `is_state`: later checkpoints may have the same value.
 
         New items of inputs and writes stay out of the channel's list. Reducers change them, for example by
         giving ids to messages, so they would leave a gap in the state after each turn.
         """
-        if channel == _INPUT and type(value) is dict and all(type(key) is str for key in value):
+        if value.kind == "map":
             forms = {}
-            for key, item in value.items():
-                forms[key] = yield from self.store(key, item, is_state=False)
+            for name, item in value.channels.items():
+                forms[name] = yield from self.store(name, item, is_state=False)
             return {"map": forms}
-        if type(value) is list and value and len(_plain(self._serde, value[0])[1]) >= _ITEM_BYTES_MIN:
-            if is_state:
-                return {"list": (yield from self._segments(value, list_of_channel(channel), 0))}
-            return {"list": (yield from self._segments(value, VALUES, _RECORD_BYTES_MAX))}
-        inline_bytes_max = _REPEATED_BYTES_MAX if is_state else _RECORD_BYTES_MAX
-        return {"one": (yield from self._segments([value], VALUES, inline_bytes_max))}
+        if not is_state:
+            name, inline_bytes_max = VALUES, _RECORD_BYTES_MAX
+        elif value.kind == "one":
+            name, inline_bytes_max = VALUES, _REPEATED_BYTES_MAX
+        else:
+            name, inline_bytes_max = list_of_channel(channel), 0
+        keys = [self._serializer.key(plain) for plain in value.pieces]
+        segments = yield from self._segments(value.pieces, _numbered(keys), name, inline_bytes_max)
+        form: Form = {value.kind: segments}
+        if is_state and not self._serializer.is_stable and any(references([form])):
+            self.proofs[channel] = self._serializer.dumps(proof_of(keys))
+        return form if value.kind in ("one", "list") else form | {_FORMAT: 2}
 
-    def _segments(self, values: list[Any], name: str, inline_bytes_max: int) -> Steps[list[Any]]:
-        """Values that are new, and too large for the record, are added to the list `name`."""
+    def store_header(self, plain: Plain) -> Steps[str | Form]:
+        """The text of a header, or its form if it is too large for a record."""
+        if len(plain[1]) <= _RECORD_BYTES_MAX:
+            return self._serializer.to_text(plain)
+        return (yield from self.store("", Divided("one", [plain]), is_state=False))
+
+    def _segments(
+        self, serialized: list[Plain], keys: list[bytes], name: str, inline_bytes_max: int
+    ) -> Steps[list[Any]]:
+        """Pieces that are new, and too large for the record, are added to the list `name`."""
         lists = self._lists
-        serialized = [_plain(self._serde, value) for value in values]
-        keys = [_hash(plain) for plain in serialized]
         # A subgraph stores the same messages as its parent, at the same time. To wait only saves space.
         for _ in range(_WAITS_MAX):
             if lists.arriving.isdisjoint(keys):
@@ -78,10 +88,9 @@ class Writer:
             yield Pause(_WAIT_S)
         texts_or_keys: list[str | bytes] = []
         new: dict[bytes, list[str]] = {}
-        is_encrypted = isinstance(self._serde, EncryptedSerializer)
-        for value, plain, key in zip(values, serialized, keys, strict=True):
+        for plain, key in zip(serialized, keys, strict=True):
             if key not in lists.places and key not in new:
-                text = dumps(self._serde, value) if is_encrypted else _to_text(plain)
+                text = self._serializer.to_text(plain)
                 if len(text) <= min(inline_bytes_max, self._room):
                     self._room -= len(text)
                     texts_or_keys.append(text)
@@ -90,6 +99,16 @@ class Writer:
             texts_or_keys.append(key)
         yield from _add(lists, name, new)
         return _join(part for item in texts_or_keys for part in _parts_of(item, lists.places))
+
+
+def _numbered(keys: Iterable[Key]) -> list[bytes]:
+    """The keys of `Lists.places` for the pieces of one value."""
+    counts: Counter[bytes] = Counter()
+    numbered = []
+    for digest, size in keys:
+        numbered.append(digest + str(counts[digest]).encode())
+        counts[digest] += size < _SHARED_TWICE_BYTES_MIN
+    return numbered
 
 
 def _add(lists: Lists, name: str, new: Mapping[bytes, list[str]]) -> Steps[None]:
@@ -121,10 +140,16 @@ def _join(parts: Iterable[str | Place]) -> list[Any]:
     return segments
 
 
+def _open(form: Form) -> tuple[str, Any]:
+    """The kind of a form, and its content."""
+    (found,) = (item for item in form.items() if item != (_FORMAT, 2))
+    return found
+
+
 def references(forms: Iterable[Form]) -> Iterator[list[Any]]:
     """All segments that refer to a list."""
     for form in forms:
-        ((kind, content),) = form.items()
+        kind, content = _open(form)
         if kind == "map":
             yield from references(content.values())
         else:
@@ -147,18 +172,29 @@ def read_parts(lists: Lists, forms: Iterable[Form]) -> Steps[Parts]:
     return parts
 
 
-def load(form: Form, parts: Parts, serde: SerializerProtocol, places: dict[bytes, list[Place]] | None) -> Any:
-    """The value. Adds to `places` where its items are, so that the next checkpoint can refer to them."""
-    ((kind, content),) = form.items()
+def load(form: Form, parts: Parts, serializer: Serializer) -> Any:
+    """The value."""
+    kind, content = _open(form)
     if kind == "map":
-        return {key: load(item, parts, serde, places) for key, item in content.items()}
-    values = []
-    for text, found_at in _texts(content, parts):
-        values.append(loads(serde, text))
-        if places is not None and found_at:
-            # A value that was loaded may be serialized to other bytes than the stored ones.
-            places[_hash(_plain(serde, values[-1]))] = found_at
-    return values if kind == "list" else values[0]
+        return {name: load(item, parts, serializer) for name, item in content.items()}
+    return pieces.join(kind, [serializer.loads(text) for text, _ in _texts(content, parts)])
+
+
+def load_and_remember(
+    form: Form, parts: Parts, serializer: Serializer, places: dict[bytes, list[Place]], proof: str | None
+) -> Any:
+    """The value. Adds to `places` where its pieces are, so that the next checkpoint can refer to them."""
+    kind, content = _open(form)
+    if kind == "map":
+        return {
+            name: load_and_remember(item, parts, serializer, places, None) for name, item in content.items()
+        }
+    texts = list(_texts(content, parts))
+    loaded = [serializer.load_with_key(text) for text, _ in texts]
+    keys = [key for _, key in loaded]
+    if serializer.is_stable or (proof is not None and serializer.loads(proof) == proof_of(keys)):
+        places.update((key, at) for key, (_, at) in zip(_numbered(keys), texts, strict=True) if at)
+    return pieces.join(kind, [value for value, _ in loaded])
 
 
 def _texts(segments: Iterable[Any], parts: Parts) -> Iterator[tuple[str, list[Place]]]:
@@ -175,30 +211,6 @@ def _texts(segments: Iterable[Any], parts: Parts) -> Iterator[tuple[str, list[Pl
                 places = []
 
 
-def dumps(serde: SerializerProtocol, value: Any) -> str:
-    """A value as text."""
-    return _to_text(serde.dumps_typed(value))
-
-
-def loads(serde: SerializerProtocol, text: str) -> Any:
-    """The value of a text."""
-    kind, _, data = text.rpartition(":")
-    return serde.loads_typed((kind, base64.b64decode(data)))
-
-
-def _to_text(typed: tuple[str, bytes]) -> str:
-    return f"{typed[0]}:{base64.b64encode(typed[1]).decode()}"
-
-
 def _cut(text: str) -> list[str]:
     parts = [text[start : start + REQUEST_BYTES] for start in range(0, len(text), REQUEST_BYTES)]
     return [*(part + _MORE for part in parts[:-1]), parts[-1]]
-
-
-def _plain(serde: SerializerProtocol, value: Any) -> tuple[str, bytes]:
-    """Serialize without encryption, which would give other bytes each time."""
-    return (serde.serde if isinstance(serde, EncryptedSerializer) else serde).dumps_typed(value)
-
-
-def _hash(typed: tuple[str, bytes]) -> bytes:
-    return hashlib.sha256(typed[0].encode() + b":" + typed[1]).digest()

@@ -58,6 +58,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn long_patterns_become_short() {
+        let stars = "*".repeat(100_000);
+        assert_eq!(shortened(&format!("a{stars}é{stars}")), "a*é*");
+    }
+
     /// The definition, which is too slow for long patterns.
     fn matches_slowly(pattern: &[char], name: &[char]) -> bool {
         match pattern {

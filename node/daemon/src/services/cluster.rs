@@ -1,18 +1,17 @@
 //! Requests of operators: status, sessions, tools, workers and pools.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_machine::{
-    Body, ID_BYTES_MAX, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json,
-};
+use snakepit_machine::{Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 
-use super::listings::{self, FRAME_BYTES, RESPONSE_BYTES_MAX, item_bytes};
+use super::room::Room;
+use super::room::listings::{self, RESPONSE_BYTES_MAX};
 use super::rows::PAGE_SIZE_MAX;
 use super::serve::service;
 use super::{members, relay, users};
@@ -184,15 +183,16 @@ pub(crate) async fn list_sessions(
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
     let user = scope.context.user.clone();
-    let pattern = short_pattern(&request.pattern);
     let read = replica.read_blocking(move |state| {
         state.with_view(|state| {
             let outage_end_ms = state.outage_end_ms().map_err(invalid_data)?;
-            let (mut page, mut bytes) = (ListSessionsResponse::default(), FRAME_BYTES);
-            let Some(pattern) = &pattern else {
-                return Ok(page);
-            };
-            for row in state.find_sessions(pattern, &request.page_token)? {
+            let (mut page, mut room) = (
+                ListSessionsResponse::default(),
+                Room::new(RESPONSE_BYTES_MAX),
+            );
+            for row in
+                state.find_sessions(super::rows::pattern(&request.pattern), &request.page_token)?
+            {
                 let row = row?;
                 let is_alive = barrier.time_ms < row.deadline_ms(outage_end_ms);
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
@@ -201,10 +201,7 @@ pub(crate) async fn list_sessions(
                 }
                 let session = convert::session(row, state, barrier.time_ms);
                 let session = session.map_err(invalid_data)?;
-                bytes += item_bytes(&session);
-                if bytes + session.session_id.len() > RESPONSE_BYTES_MAX
-                    && !page.sessions.is_empty()
-                {
+                if !room.take(&session) {
                     return Ok(page);
                 }
                 page.next_page_token.clone_from(&session.session_id);
@@ -218,30 +215,6 @@ pub(crate) async fn list_sessions(
         })
     });
     Ok((barrier.index, read.await?))
-}
-
-/// A pattern that selects the same sessions, and is at most about twice as long as an id. `None` if no id can match.
-fn short_pattern(pattern: &str) -> Option<String> {
-    if pattern.len() > ID_BYTES_MAX {
-        static WARNING: Once = Once::new();
-        WARNING.call_once(|| {
-            let bytes = pattern.len();
-            tracing::warn!(bytes, "a pattern for sessions is longer than any id can be");
-        });
-    }
-    let (mut short, mut fixed_bytes) = (String::new(), 0);
-    for letter in pattern.chars() {
-        if letter != '*' {
-            fixed_bytes += letter.len_utf8();
-        } else if short.ends_with('*') {
-            continue;
-        }
-        if fixed_bytes > ID_BYTES_MAX {
-            return None;
-        }
-        short.push(letter);
-    }
-    Some(if short.is_empty() { "*".into() } else { short })
 }
 
 /// Whether a session matches a request, apart from its pattern.
@@ -379,22 +352,4 @@ impl Node {
 
 fn count(numbers: impl Iterator<Item = usize>) -> u32 {
     u32::try_from(numbers.sum::<usize>()).unwrap_or(u32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_patterns_become_short() {
-        let (stars, longest) = ("*".repeat(100_000), "?".repeat(ID_BYTES_MAX));
-        for (pattern, short) in [
-            (String::new(), Some("*")),
-            (format!("a{stars}é{stars}"), Some("a*é*")),
-            (longest.clone(), Some(longest.as_str())),
-            (format!("{longest}*a"), None),
-        ] {
-            assert_eq!(short_pattern(&pattern).as_deref(), short);
-        }
-    }
 }

@@ -10,7 +10,6 @@ mod calls;
 pub(crate) mod cluster;
 mod health;
 mod keys;
-mod listings;
 mod members;
 mod ready;
 mod relay;

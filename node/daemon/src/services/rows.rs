@@ -1,6 +1,9 @@
 //! Splits long lists of rows into pages.
 
+use std::sync::Once;
+
 use prost::Message;
+use snakepit_machine::ID_BYTES_MAX;
 
 use super::room::Room;
 use crate::convert::ViewContext;
@@ -13,6 +16,11 @@ pub(super) const PAGE_BYTES: u64 = 8 << 20;
 
 /// The pattern of a request, where none means all names.
 pub(super) fn pattern(requested: &str) -> &str {
+    if requested.len() > ID_BYTES_MAX {
+        static WARNING: Once = Once::new();
+        let bytes = requested.len();
+        WARNING.call_once(|| tracing::warn!(bytes, "a pattern is longer than any id can be"));
+    }
     if requested.is_empty() { "*" } else { requested }
 }
 

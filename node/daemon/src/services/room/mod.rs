@@ -1,5 +1,8 @@
 //! The space in a response. Every list in a response is filled through a [`Room`], so that it ends at a limit in bytes,
-//! before the node has built a message that it cannot send.
+//! before the node has built a message that it cannot send. [`listings`] has the lists in which some items are more
+//! important than others.
+
+pub(super) mod listings;
 
 use prost::Message;
 

@@ -9,19 +9,19 @@ use snakepit_proto::cluster::list_tools_response::Tool;
 use crate::router::ListedTool;
 
 /// The largest response that clients accept. `limits.message_bytes_max` does not apply to the requests of operators.
-pub(super) const RESPONSE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The metadata of a tool whose description did not fit into a response.
 const SHORTENED: &str = "shortened";
 /// Reserved for the fields of a response besides its list and its page token.
-pub(super) const FRAME_BYTES: usize = 32;
+const FRAME_BYTES: usize = 32;
 
 /// The size of an item in a response.
-pub(super) fn item_bytes(item: &impl Message) -> usize {
+fn item_bytes(item: &impl Message) -> usize {
     prost::encoding::message::encoded_len(1, item)
 }
 
 /// Removes items until the rest fits, and returns their number. The largest items of offers go first.
-pub(super) fn shorten<T: Message>(
+pub(crate) fn shorten<T: Message>(
     items: &mut Vec<T>,
     bytes_max: usize,
     is_offer: impl Fn(&T) -> bool,
@@ -43,7 +43,7 @@ pub(super) fn shorten<T: Message>(
 }
 
 /// The page of tools after a token, sorted by name. The first pages have the tools of pools, the last ones those of offers.
-pub(super) fn page_of_tools(
+pub(crate) fn page_of_tools(
     tools: Vec<ListedTool>,
     after: &str,
     bytes_max: usize,

@@ -35,7 +35,7 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
     };
     let first = nodes[0]
         .sessions
-        .import_session(part(0, 0))
+        .import_session(part(0, 1))
         .await
         .unwrap()
         .into_inner()
@@ -59,7 +59,7 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
     // The steps of a replaced import reach neither its successor nor the complete session.
     let second = nodes[1]
         .sessions
-        .import_session(part(0, 0))
+        .import_session(part(0, 1))
         .await
         .unwrap()
         .into_inner()
@@ -80,7 +80,7 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
         "replaced",
     );
     assert_refused(
-        nodes[0].sessions.import_session(part(0, 0)).await,
+        nodes[0].sessions.import_session(part(0, 1)).await,
         Code::AlreadyExists,
         "exists",
     );
@@ -94,14 +94,35 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
         .await;
     assert!(earlier.unwrap_err().to_string().contains("not complete"));
 
-    // Earlier clients send no id.
+    // Earlier clients send no id. They replace no import, and their parts join no other one.
+    client.delete_session("copy").await.unwrap();
+    let node = &mut nodes[0].sessions;
+    node.import_session(part(0, 0)).await.unwrap();
+    assert_refused(
+        node.import_session(part(0, 0)).await,
+        Code::AlreadyExists,
+        "exists",
+    );
+    let id = node
+        .import_session(part(0, 1))
+        .await
+        .unwrap()
+        .into_inner()
+        .import_id;
+    assert_refused(
+        node.import_session(part(1, 0)).await,
+        Code::AlreadyExists,
+        "replaced",
+    );
+    node.import_session(part(1, id)).await.unwrap();
+    assert_refused(
+        node.import_session(part(1, 0)).await,
+        Code::AlreadyExists,
+        "replaced",
+    );
     client.delete_session("copy").await.unwrap();
     for number in [0, 1] {
-        nodes[0]
-            .sessions
-            .import_session(part(number, 0))
-            .await
-            .unwrap();
+        node.import_session(part(number, 0)).await.unwrap();
     }
     assert_eq!(client.get_session("copy").await.unwrap().variables, 2);
     let refused = client

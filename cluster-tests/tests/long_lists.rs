@@ -461,6 +461,20 @@ async fn sealed_sessions_change_values_as_others_do() {
                 .await
                 .unwrap();
             append(&client, session, vec![json!(1)]).await;
+
+            client
+                .commit(session, Commit::default().set("v", &json!("text")))
+                .await
+                .unwrap();
+            writer
+                .set_variable(session, "v", &Json::Null, None)
+                .await
+                .unwrap();
+            client
+                .set_variable(session, "v", &json!(true), None)
+                .await
+                .unwrap();
+            assert_eq!(value("v").await, json!(true));
         }
         assert_eq!(value("l").await, json!([0, 1]));
     }
@@ -478,4 +492,29 @@ async fn sealed_sessions_change_values_as_others_do() {
     let refused = client.open_session("sealed:b", new).await.unwrap_err();
     assert!(refused.to_string().contains("subjects_max"), "{refused}");
     assert_eq!(keys(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watcher_gets_long_lists_without_the_right_to_read_and_after_the_end() {
+    let cluster = Cluster::start(small_limits(1)).await;
+    let client = cluster.client();
+    open(&client, "s").await;
+    append(&client, "s", vec![json!(0)]).await;
+    let rules = r#"{"read": {"principals": ["ann"]}, "watch": {"principals": ["*"]}}"#;
+    client.set_access("s", "l", rules).await.unwrap();
+    let query = WatchQuery {
+        session: "s".into(),
+        initial: true,
+        ..WatchQuery::default()
+    };
+    let mut updates = client.watch_variables(query);
+    updates.next().await.unwrap().unwrap();
+    let item = json!("x".repeat(900));
+    append(&client, "s", vec![item.clone(); 2]).await;
+    client.delete_session("s").await.unwrap();
+    assert_eq!(
+        updates.next().await.unwrap().unwrap().variable.value,
+        json!([0, item, item])
+    );
+    assert!(updates.next().await.unwrap().is_err());
 }

@@ -20,6 +20,9 @@ RESULTS: dict[str, Any] = {
     "sdk": [types.TextContent(type="text", text="A plot"), IMAGE],
     "sdk error": types.CallToolResult(content=[IMAGE], structured_content={"a": 1}, is_error=True),
     "similar": {"type": "text", "text": "a", "meta": None},
+    "labels": {"type": "text", "text": "a", "annotations": [{"label": "PER"}], "meta": {"id": 1}},
+    "texts": {"content": ["a", "b"], "structured_content": {"a": 1}, "meta": {}},
+    "broken image": ["a", types.ImageContent(type="image", data="@@", mime_type="image/png")],
     "invalid": Content({"type": "image", "source": {"data": "AA=="}}),
 }
 

@@ -123,12 +123,25 @@ def test_tool_gets_the_options_that_it_declares(any_client: Any) -> None:
     named = {"metadata": {"lang": "en"}, "timeout_s": 50, "request_id": "r-1", "pool": "default"}
     assert any_client.call("index", text="a", **named).value == ["a", *named.values()]
     assert list(any_client.stream("index_parts", metadata={"lang": "en"})) == [{"lang": "en"}]
-    assert any_client.call("index", text="a", timeout_s=None).value == ["a", None, None, "", ""]
+    assert any_client.call("index", text="a", timeout_s=None).value == ["a", None, 7, "", ""]
     assert any_client.call("index", text="a", metadata={"page": 3}).value[1] == {"page": 3}
     for no_pool in ("db", "x" * 100):
         assert any_client.call("index", text="a", pool=no_pool).value[4] == no_pool
     assert any_client.call("anything", x=1, **named).value == {"x": 1}
     assert any_client.call_with("index", {"text": "a"}, **named).value == ["a", None, 7, "", ""]
+
+
+def test_repeated_key_with_options_that_are_arguments(client: Client) -> None:
+    named: dict[str, Any] = {"text": "a", "metadata": {"page": 1}, "idempotency_key": "options"}
+    first = client.call("index", timeout_s=50, **named)
+    assert first.value == ["a", {"page": 1}, 50, "", ""]
+    assert client.call("index", timeout_s=60, **named).call_id == first.call_id
+    # Clients of the previous release send their options only as such.
+    earlier = client.call_with("index", {"text": "a"}, idempotency_key="earlier", metadata={"a": "b"})
+    assert (
+        client.call("index", text="a", idempotency_key="earlier", metadata={"a": "b"}).call_id
+        == earlier.call_id
+    )
 
 
 def test_unknown_pool_is_an_error_unless_it_is_an_argument(client: Client) -> None:
@@ -152,6 +165,8 @@ def test_declared_options_while_a_pool_starts_and_in_the_log(
             client.call("index", metadata={"lang": "de"}, **named)
         replay = json.loads(command(node, "call", "replay", first.call_id, "-o", "json"))
         assert replay["equal"]
+    # The answer outlives its tool.
+    assert client.call("index", metadata={"lang": "en"}, **named).recorded
 
 
 @pytest.mark.parametrize("surface", ["sync", "async"])

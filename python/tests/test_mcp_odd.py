@@ -51,6 +51,8 @@ def listed(mcp: Mcp) -> dict[str, Any]:
         ("map", [text('{"plot":"<attachment 1>","more":[{"photo":"<attachment 2>"}]}'), PLOT, PHOTO]),
         ("sdk", [text("A plot"), PHOTO]),
         ("similar", [text('{"type":"text","text":"a","meta":null}')]),
+        ("labels", [text('{"type":"text","text":"a","annotations":[{"label":"PER"}],"meta":{"id":1}}')]),
+        ("texts", [text('{"content":["a","b"],"structured_content":{"a":1},"meta":{}}')]),
     ],
 )
 def test_blocks_reach_the_model(mcp: Mcp, name: str, blocks: list[Any]) -> None:
@@ -64,6 +66,7 @@ def test_results_that_are_errors(mcp: Mcp) -> None:
     assert "lacks the text data; hint: make blocks with Content.image" in mcp.failure(
         "result", name="invalid"
     )
+    assert "not Base64" in mcp.failure("result", name="broken image")
 
 
 def test_a_slow_long_text_needs_no_large_event(mcp: Mcp, tmp_path: Path) -> None:

@@ -57,12 +57,13 @@ pub(crate) fn json_or_text(text: &str) -> Json {
 
 /// Parse the value of a variable or program. For the types `string`, `choice` and `module`, it is the text itself. For
 /// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
-/// else bytes. Only bytes keep a byte order mark.
+/// else bytes. A byte order mark is skipped only before JSON.
 pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return bytes_to_json(bytes);
     };
-    let text = without_byte_order_mark(text);
+    let unmarked = without_byte_order_mark(text);
+    let json_or_text = |text: &str| json::read(unmarked).unwrap_or_else(|_| text.into());
     match type_name {
         Some("string" | "choice" | "module") => Json::String(text.to_owned()),
         Some("bytes") => match json_or_text(text) {

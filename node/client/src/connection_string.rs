@@ -172,6 +172,15 @@ fn parse(text: &str) -> Result<ConnectionString, &'static str> {
         Some((token, addresses)) => (Some(parse_token(token)?), addresses),
         None => (None, authority),
     };
+    // Otherwise, errors would show it, and it would be sent to a name server.
+    if addresses.starts_with("sp_")
+        && addresses
+            .split([':', ','])
+            .next()
+            .is_some_and(|host| host.len() > 46)
+    {
+        return Err("the @ after its token is missing");
+    }
     let endpoints = parse_list(addresses).map_err(|(_, reason)| reason)?;
     if endpoints.is_empty() {
         return Err("it has no address");

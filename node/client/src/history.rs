@@ -26,6 +26,8 @@ pub struct HistoryEntry {
     pub kind: String,
     /// For a rollback, the version whose value was restored.
     pub rolled_back_to: Option<u64>,
+    /// For a change of a list: how many items it has removed, and the new length.
+    pub list_step: Option<bridge::ListStep>,
     /// Metadata that the change added to the variable.
     pub metadata: BTreeMap<String, String>,
     /// Position of the event in the log.
@@ -112,6 +114,7 @@ impl TryFrom<bridge::VariableHistoryEntry> for HistoryEntry {
             time_ms: times::millis(entry.timestamp),
             kind: entry.update_type,
             rolled_back_to: Some(version(entry.rolled_back_to)).filter(|target| *target > 0),
+            list_step: entry.list_step,
             metadata: entry.metadata,
             position: entry.position,
             cause: entry.cause.unwrap_or_default(),

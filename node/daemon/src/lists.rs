@@ -30,10 +30,13 @@ pub(crate) fn variable(
     convert::variable(readable, row, &row.value)
 }
 
+/// The hint for readers.
+pub(crate) const READ_IN_PARTS: &str = "read it in parts with ReadList";
+
 /// The refusal to treat a long list as one value.
-pub(crate) fn too_long(name: &str, length: u64, value_bytes_max: u64) -> Failure {
+pub(crate) fn too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {
     Failure::Rejected(Rejection::exhausted(format!(
-        "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: read it in parts with ReadList"
+        "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: {hint}"
     )))
 }
 

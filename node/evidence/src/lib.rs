@@ -22,4 +22,4 @@ mod payload;
 pub mod selection;
 pub mod terminal;
 
-pub use payload::{change_json, value_json};
+pub use payload::{change_json, list_change_text, value_json};

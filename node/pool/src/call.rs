@@ -1,5 +1,6 @@
 //! Input and result of a call.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,8 @@ pub struct ToolCall {
     pub may_move: bool,
     /// A repeated call with this key gets the recorded result. Empty: no key.
     pub idempotency_key: String,
+    /// With a key: the options of the client that are also arguments, if the tool declares them.
+    pub optional_arguments: BTreeMap<String, prost_types::Any>,
     /// Records the variables that the call reads, if the journal needs them.
     pub reads: Option<Arc<Reads>>,
     /// Whether the node that accepted the call can commit the changes of an atomic tool.

@@ -37,6 +37,9 @@ def parse(text: str) -> ConnectionString:
     token, at, hosts = rest.removesuffix("/").rpartition("@")
     if at and not _TOKEN.fullmatch(token):
         raise _invalid("the token before @ is empty or has a character that no token has")
+    # Otherwise, errors would show it, and it would be sent to a name server.
+    if re.match(r"sp_[^:,]{44}", hosts):
+        raise _invalid("the @ after its token is missing")
     if "/" in hosts:
         raise _invalid("only /?key=… or /?ca=… can follow the addresses")
     addresses = list(complete(hosts.split(",")))

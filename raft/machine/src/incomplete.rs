@@ -22,15 +22,27 @@ pub fn import_id(session: &SessionRow) -> Option<u64> {
     is_marked.then_some(session.ttl_ms)
 }
 
-/// An id for a new import, which is also the first time to live of its session. `None` if the limits allow only one time.
-pub fn new_id(ttl_ms: u64, random: u64, limits: &Limits) -> Option<u64> {
-    let lowest = ttl_ms
-        .min(TTL_MS)
-        .min(limits.ttl_max_ms.saturating_sub(IDS));
+/// An id for a new import, which is also the first time to live of its session. `None` if the limits leave no choice.
+pub fn new_id(ttl_ms: u64, random: u64, is_anonymous: bool, limits: &Limits) -> Option<u64> {
+    // Up to 3 is added below.
+    let highest = limits.ttl_max_ms.saturating_sub(3);
+    let lowest = ttl_ms.min(TTL_MS).min(highest.saturating_sub(IDS));
     let lowest = lowest.max(limits.ttl_min_ms);
-    let count = IDS.min(limits.ttl_max_ms.saturating_sub(lowest));
-    let id = lowest + random.checked_rem(count)?;
-    Some(id + u64::from(id.is_multiple_of(1_000)))
+    let id = lowest + random.checked_rem(IDS.min(highest.saturating_sub(lowest)))?;
+    let id = id + u64::from(self::is_anonymous(id) != is_anonymous);
+    Some(if id.is_multiple_of(1_000) { id + 2 } else { id })
+}
+
+/// Whether the later parts of an import come without its id, because its client is of an earlier release. Such an import
+/// replaces no other one, or their parts could not be told apart.
+pub fn is_anonymous(id: u64) -> bool {
+    id.is_multiple_of(2)
+}
+
+/// Whether an import whose session gets this time to live replaces a session.
+pub(crate) fn is_replaced(session: &SessionRow, ttl_ms: u64) -> bool {
+    let may_replace = ttl_ms.is_multiple_of(1_000) || !is_anonymous(ttl_ms);
+    may_replace && import_id(session).is_some_and(|id| id != ttl_ms)
 }
 
 /// What the steps of an import send as [`Origin::optimization_id`](crate::Origin).
@@ -82,11 +94,12 @@ mod tests {
             range in 0..200_000_u64,
             ttl_ms in 0..2_000_000_u64,
             random: u64,
+            anonymous: bool,
         ) {
             let limits = Limits { ttl_min_ms, ttl_max_ms: ttl_min_ms + range, ..Limits::default() };
-            match new_id(ttl_ms, random, &limits) {
-                Some(id) => assert!(id % 1_000 != 0 && (ttl_min_ms..=limits.ttl_max_ms).contains(&id)),
-                None => assert_eq!(range, 0),
+            match new_id(ttl_ms, random, anonymous, &limits) {
+                Some(id) => assert!(id % 1_000 != 0 && is_anonymous(id) == anonymous && (ttl_min_ms..=limits.ttl_max_ms).contains(&id)),
+                None => assert!(range <= 3),
             }
         }
     }

@@ -45,12 +45,22 @@ const COLUMNS: &[Column<Write>] = &[
             // As in the history of the variable, the value has only the new items.
             Payload::ListChanged(change) => {
                 let items = Json::from(added_items(change));
-                Cell::toned(format!("added {items}"), Tone::Value).with_json(items)
+                Cell::toned(
+                    snakepit_evidence::list_change_text(change, &items.to_string()),
+                    Tone::Value,
+                )
+                .with_json(items)
             }
             _ => Cell::text("(deleted)").with_json(Json::Null),
         },
     }),
     ("", "event", |w| Cell::json(w.event.payload.name())),
+    ("", "list_step", |w| match &w.event.payload {
+        Payload::ListChanged(step) => Cell::json(
+            json!({ "removed": step.removed, "dropped": step.dropped, "length": step.length }),
+        ),
+        _ => Cell::json(Json::Null),
+    }),
     ("", "position", |w| Cell::json(w.event.position)),
     ("who", "principal", |w| {
         let principal = &w.event.principal;

@@ -59,11 +59,25 @@ const VERSIONS: &[Column<Version>] = &[
     }),
     ("change", "change", |(e, _)| match e.rolled_back_to {
         Some(version) => Cell::text(format!("{} to {version}", e.kind)).with_json(e.kind.as_str()),
-        None => Cell::text(&e.kind),
+        None => {
+            let step = e.list_step.unwrap_or_default();
+            let counts = [
+                ("removed", step.removed),
+                ("dropped the oldest", step.dropped),
+            ];
+            let counts = counts.iter().filter(|(_, count)| *count > 0);
+            let counts: String = counts
+                .map(|(verb, count)| format!(", {verb} {count}"))
+                .collect();
+            Cell::text(format!("{}{counts}", e.kind)).with_json(e.kind.as_str())
+        }
     }),
     ("who", "", |(e, _)| who(&e.cause)),
     ("through", "cause", |(e, _)| cause(&e.cause)),
     ("", "rolled_back_to", |(e, _)| Cell::json(e.rolled_back_to)),
+    ("", "list_step", |(e, _)| {
+        Cell::json(e.list_step.map(|step| json!({ "removed": step.removed, "dropped": step.dropped, "length": step.length })))
+    }),
     ("", "metadata", |(e, _)| Cell::pairs(&e.metadata)),
     ("", "position", |(e, _)| Cell::json(e.position)),
 ];

@@ -146,7 +146,7 @@ async fn import_parts(
             // With the id of the first part, a node would take it for a repeated request.
             sender.request_id = format!("{}/part-{}", client.request_id, part.part);
         }
-        let import_id = imported.as_ref().map_or(0, |earlier| earlier.import_id);
+        let import_id = imported.as_ref().map_or(1, |earlier| earlier.import_id);
         let next = sender.import_part(id, part, import_id).await;
         imported = Some(match (imported, next) {
             (None, first) => first?,

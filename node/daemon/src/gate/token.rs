@@ -3,6 +3,8 @@
 //! Callers on the node's machine may have all rights without a token. So a token in a wrong form is refused: if it were
 //! ignored, its sender would believe that it has only the rights of the token.
 
+use std::ops::RangeInclusive;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::HeaderMap;
@@ -42,13 +44,14 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
     for (name, value) in headers {
         let value = value.as_bytes();
         let has_token = if name == AUTHORIZATION {
-            has_token(value, 1) || has_basic_token(value)
-        } else if name == COOKIE || name == REFERER {
-            // Browsers send these by themselves, also if another program on this host has set them.
+            has_token(value, 1..=usize::MAX) || has_basic_token(value) || has_mistyped_token(value)
+        } else if name == COOKIE || name == REFERER || name == "mcp-name" {
+            // Browsers send the first two by themselves, also if another program on this host has set them. The last one has
+            // the name of a tool.
             false
         } else {
             // Names and ids may begin like a token.
-            value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS)
+            value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS..=SECRET_CHARS)
         };
         if has_token {
             let reason = format!("the header {name} {WRONG_FORM}");
@@ -69,12 +72,21 @@ fn has_basic_token(value: &[u8]) -> bool {
         return false;
     };
     let decoded = || STANDARD.decode(encoded.trim_ascii()).unwrap_or_default();
-    scheme.eq_ignore_ascii_case(b"basic ") && has_token(&decoded(), SECRET_CHARS)
+    scheme.eq_ignore_ascii_case(b"basic ") && has_token(&decoded(), SECRET_CHARS..=usize::MAX)
 }
 
-/// Whether a word of a value is a token whose secret has at least this length. Random credentials of others have the
+/// A token whose first letter was lost in copying, or was made a capital by an editor.
+fn has_mistyped_token(value: &[u8]) -> bool {
+    let value = format!(" {}", String::from_utf8_lossy(value).to_ascii_lowercase());
+    has_token(
+        value.replace(" p_", " sp_").as_bytes(),
+        SECRET_CHARS..=SECRET_CHARS,
+    )
+}
+
+/// Whether a word of a value is a token whose secret has such a length. Random credentials of others have the
 /// prefix by chance, but hardly ever at the beginning of a word.
-fn has_token(value: &[u8], secret_chars_min: usize) -> bool {
+fn has_token(value: &[u8], secret_chars: RangeInclusive<usize>) -> bool {
     let value = String::from_utf8_lossy(value);
     let is_in_secret = |letter: char| letter.is_ascii_alphanumeric() || "_-".contains(letter);
     let is_in_name = |letter: char| matches!(letter, 'a'..='z' | '0'..='9' | '.' | '-');
@@ -88,7 +100,7 @@ fn has_token(value: &[u8], secret_chars_min: usize) -> bool {
             !before.ends_with(is_in_secret) || ["bearer", "%20", "%2f"].into_iter().any(ends_with);
         let secret = rest.trim_start_matches(is_in_name).strip_prefix('_');
         let length = |secret: &str| secret.len() - secret.trim_start_matches(is_in_secret).len();
-        begins_word && secret.is_some_and(|secret| length(secret) >= secret_chars_min)
+        begins_word && secret.is_some_and(|secret| secret_chars.contains(&length(secret)))
     })
 }
 
@@ -142,6 +154,8 @@ mod tests {
             "Bearer snakepit://TOKEN",
             "Bearer snakepit://TOKEN@localhost:7001/?key=k",
             "Basic YTpi, Bearer TOKEN",
+            &format!("Bearer {}", &TOKEN[1..]),
+            &format!("Bearer S{}", &TOKEN[1..]),
             &basic(format!("{TOKEN}:")),
             &basic(format!("ann:{TOKEN}")),
         ];
@@ -165,6 +179,8 @@ mod tests {
             ("authorization", "Digest username=\"sp_admin\""),
             ("x-snakepit-principal", "sp_team_ann"),
             ("cookie", "other=TOKEN"),
+            ("mcp-name", "TOKEN"),
+            ("x-snakepit-request-id", "TOKEN_and_more"),
         ] {
             assert_eq!(take(&[header]).unwrap(), None, "{header:?}");
         }

@@ -71,9 +71,10 @@ impl<'a> SdkResult<'a> {
         let either = |one, other| value.get(one).or_else(|| value.get(other));
         let structured = either("structured_content", "structuredContent")?;
         Some(Self {
-            blocks: value
-                .get("content")
-                .filter(|list| list.kind() == JsonType::Array)?,
+            blocks: value.get("content").filter(|list| {
+                list.kind() == JsonType::Array
+                    && list.items().all(|item| item.get("type").is_some())
+            })?,
             structured: (structured.kind() == JsonType::Object).then_some(structured),
             is_error: either("is_error", "isError").is_some_and(|flag| flag.as_str() == "true"),
         })
@@ -95,7 +96,21 @@ pub(super) fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> 
         return Some(list.items().map(block).collect());
     }
     has_fields(value, &BLOCK_FIELDS, &["type", "annotations", "meta"]).then_some(())?;
-    Some(Ok(vec![block(value).ok()?]))
+    let is_map_or_null = |name| {
+        value
+            .get(name)
+            .is_some_and(|field| field.is_null() || field.kind() == JsonType::Object)
+    };
+    (is_map_or_null("annotations") && is_map_or_null("meta")).then_some(())?;
+    // A broken image would reach the model as a long text. Other maps may only look like blocks.
+    let is_media = value.get("data").is_some()
+        && value
+            .get("type")
+            .is_some_and(|kind| ["image", "audio"].contains(&&*kind.name()));
+    match block(value) {
+        Err(_) if !is_media => None,
+        block => Some(block.map(|block| vec![block])),
+    }
 }
 
 /// A block with the names of MCP and without nulls.

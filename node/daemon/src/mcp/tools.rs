@@ -47,10 +47,11 @@ pub(super) async fn list(
     is_modern: bool,
 ) -> Result<String, Status> {
     let user = caller.admit(LIST_TOOLS).await?.user;
-    // Many clients ask only once, so they must not get a part of the tools.
+    // Many clients ask only once, so they wait for all tools. But a pool that starts for minutes must not take the tools of the
+    // others away.
     let limit = Duration::from_millis(caller.node.replica.settings.limits.request_timeout_ms);
     let starting = caller.node.router.wait_for_pools(limit).await;
-    if !starting.is_empty() {
+    if !starting.is_empty() && caller.node.router.tools(|_| ToolSpec::default()).is_empty() {
         return Err(Status::unavailable(format!(
             "the tools are not known yet, because these pools are starting: {}; hint: retry",
             starting.join(", ")

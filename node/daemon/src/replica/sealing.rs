@@ -12,6 +12,7 @@ use snakepit_machine::{
     SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
 };
 use snakepit_proto::events;
+use snakepit_raft::Consistency;
 
 use crate::failure::Failure;
 use crate::keys::{Decryptor, Key, damaged, program_aad, variable_aad};
@@ -219,17 +220,28 @@ impl Replica {
             let row = self.state.rows().variable(session_id, &update.identifier);
             row.map(|row| row.filter(|row| row.type_name == types::ANY))
         };
-        if free_row()?.is_none() {
+        // Long texts are never converted.
+        if matches!(value, Value::String(text) if text.len() > 64) || free_row()?.is_none() {
             return Ok(());
         }
-        // The caller's own last write must count. A barrier would make each of these writes much slower.
-        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
-        self.wait_until_applied(context, own_writes).await?;
-        if let Some(row) = free_row()? {
+        let converted = || {
+            let Some(row) = free_row()? else {
+                return Ok(value.clone());
+            };
             let current = self
                 .decryptor()
                 .open(&variable_aad(session_id, &row.name), &row.value)?;
-            *value = types::like(&current, std::mem::take(value));
+            Ok::<_, Failure>(types::like(&current, value.clone()))
+        };
+        // The caller's own last write must count. A barrier would make each of these writes much slower.
+        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
+        self.wait_until_applied(context, own_writes).await?;
+        if converted()? != *value {
+            // But a value that others have replaced must never change the new one.
+            self.group
+                .barrier(Consistency::Linearizable, context.deadline)
+                .await?;
+            *value = converted()?;
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Router {
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {
-            Box::pin(self.add_declared_arguments(&mut call)).await?;
+            Box::pin(self.add_declared_arguments(&mut call, false)).await?;
         }
         // As an argument of the tool, it may be longer.
         metadata_id(&call.request, POOL, POOL_NAME_BYTES_MAX)?;
@@ -106,6 +106,7 @@ pub(crate) fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         reads: call.note_reads.then(Default::default),
         atomic: call.atomic,
         assignment: None,
+        optional_arguments: Default::default(),
     })
 }
 

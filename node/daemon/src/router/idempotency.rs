@@ -20,7 +20,7 @@ use tonic::Code;
 use super::call_log::RunningCall;
 use super::commit::CallEnd;
 use super::execute::{end_id, ending_with_result, stopped};
-use super::journal::{arguments_digest, cancelled, lost_with_node};
+use super::journal::{cancelled, digests_of_same_call, lost_with_node};
 use super::outcome::LoggedOutcome;
 use super::token_user::TokenUser;
 use crate::error_kind::ErrorKind;
@@ -170,15 +170,26 @@ impl Router {
         Ok(request_key(&own))
     }
 
+    /// Whether the log has the start of a call with this key.
+    pub(super) async fn has_started(&self, call: &ToolCall) -> Result<bool, Failure> {
+        let ids = KeyIds::new(&self.key_of(call).await?, 1);
+        Ok(self.logged_answer(call, &ids.start).await?.is_some())
+    }
+
     /// Runs a call and logs its end, unless another call has its key. Holds the permit until then.
     async fn run_with_key(
         self: Arc<Self>,
-        call: ToolCall,
+        mut call: ToolCall,
         ids: KeyIds,
         journal: Journal,
         user: TokenUser,
         _permit: Option<RequestPermit>,
     ) -> Result<KeyOwner, Failure> {
+        if !call.request.parameters_if_declared.is_empty()
+            && self.logged_answer(&call, &ids.start).await?.is_none()
+        {
+            Box::pin(self.add_declared_arguments(&mut call, true)).await?;
+        }
         // Other nodes may see the start in the log before this one gets the answer.
         let _running = RunningCall::new(&self, &call.call_id);
         let with_arguments = journal == Journal::Full;
@@ -203,6 +214,13 @@ impl Router {
                 position,
             };
             return Ok(KeyOwner::Other(Box::new(call), other));
+        }
+        if !call.request.parameters_if_declared.is_empty() {
+            // The key has become free just now. The next attempt waits for the tool, and gives it all its arguments.
+            self.release_key(&call, &ids).await;
+            return Err(Failure::Unavailable(
+                "the tool is not known yet; hint: retry".into(),
+            ));
         }
         Ok(match self.run_and_hold_key(&call, &ids, &user).await? {
             Some(response) => KeyOwner::This(Box::new(response)),
@@ -306,15 +324,18 @@ impl Router {
     /// Refuses a key that belongs to a call with different arguments.
     async fn check_same_arguments(&self, call: &ToolCall, position: u64) -> Result<(), Failure> {
         let context = self.replica.internal_context(&call.principal)?;
-        let digest = arguments_digest(call);
-        let digest = self
-            .replica
-            .logged_digest(&context, call.session_id(), digest)
-            .await?;
+        let mut digests = Vec::new();
+        for digest in digests_of_same_call(call) {
+            digests.push(
+                self.replica
+                    .logged_digest(&context, call.session_id(), digest)
+                    .await?,
+            );
+        }
         // The leader has answered. This node may not have the start of the call yet.
         self.replica.barrier(&context).await?;
         match self.event_at(position).await?.payload {
-            Payload::CallStarted(stored::CallStarted { arguments_digest, .. }) if arguments_digest == digest => Ok(()),
+            Payload::CallStarted(stored::CallStarted { arguments_digest, .. }) if digests.contains(&arguments_digest) => Ok(()),
             _ => Err(Failure::Invalid(
                 "the idempotency key has named a call with another tool or other arguments; hint: give each call a key of its own".into(),
             )),

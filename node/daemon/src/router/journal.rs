@@ -3,6 +3,7 @@
 //! `outcome`: a record for each call, written after the response (`call_log`). `full`: the arguments before the call
 //! starts, and the result before the response.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,8 @@ const LOG_END_TIME: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum length of an error's type in the log, in bytes.
 const ERROR_TYPE_BYTES_MAX: usize = 256;
+/// The options that can change what a tool does. A repeated call may have other time limits and ids.
+const DATA_OPTIONS: [&str; 2] = ["metadata", "pool"];
 
 /// How a call ended, without its result and the fields that [`Router::log_end`] adds.
 pub(super) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
@@ -162,8 +165,40 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 
 /// BLAKE3 of the tool's name and of the arguments, in the order of their names.
 pub(super) fn arguments_digest(call: &ToolCall) -> Vec<u8> {
+    let is_declared = |name: &&str| call.request.parameters.contains_key(*name);
+    digest_with(
+        call,
+        &DATA_OPTIONS
+            .into_iter()
+            .filter(is_declared)
+            .collect::<Vec<_>>(),
+    )
+}
+
+/// The digests that the first attempt of a call with a key can have. Earlier releases give no options to tools, and the
+/// tool that decides this may be gone.
+pub(super) fn digests_of_same_call(call: &ToolCall) -> Vec<Vec<u8>> {
+    let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
+    let sent: Vec<_> = DATA_OPTIONS.into_iter().filter(is_sent).collect();
+    let mut choices = vec![&[][..]];
+    choices.extend(sent.chunks(1).chain(sent.chunks_exact(2)));
+    choices
+        .into_iter()
+        .map(|options| digest_with(call, options))
+        .collect()
+}
+
+/// The digest of a call's arguments, with these of its optional ones.
+fn digest_with(call: &ToolCall, options: &[&str]) -> Vec<u8> {
+    let mut arguments: BTreeMap<_, _> = call.request.parameters.iter().collect();
+    for (name, value) in &call.optional_arguments {
+        match options.contains(&name.as_str()) {
+            true => arguments.insert(name, value),
+            false => arguments.remove(name),
+        };
+    }
     let mut parts = vec![call.tool().as_bytes()];
-    for (name, value) in &call.request.parameters {
+    for (name, value) in arguments {
         parts.extend([name.as_bytes(), value.type_url.as_bytes(), &value.value]);
     }
     for (name, payload) in &call.request.binary_parameters {

@@ -1,5 +1,5 @@
 //! Arguments that a tool gets only if it has parameters with their names. They become ordinary arguments before the call
-//! is recorded, so the log, idempotency keys and workers of all releases see the same call.
+//! is recorded, so the log and the workers of all releases see the same call.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,20 +12,37 @@ use crate::failure::Failure;
 use crate::router::Router;
 
 impl Router {
-    /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest.
+    /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest. A call whose
+    /// key is in the log does not wait for its tool, unless it `must_run`. Then they stay where they are.
     pub(super) async fn add_declared_arguments(
         self: &Arc<Self>,
         call: &mut ToolCall,
+        must_run: bool,
     ) -> Result<(), Failure> {
-        let optional = std::mem::take(&mut call.request.parameters_if_declared);
+        let mut optional = std::mem::take(&mut call.request.parameters_if_declared);
         if !call.request.resume_call_id.is_empty() {
             // The log has the arguments.
             return Ok(());
+        }
+        optional.retain(|name, _| !call.request.parameters.contains_key(name));
+        if !call.idempotency_key.is_empty() {
+            call.optional_arguments.clone_from(&optional);
         }
         let is_no_pool = optional.contains_key(POOL)
             && !call.pool.is_empty()
             && !self.has_pool(&call.pool).await?;
         let unknown_pool = is_no_pool.then(|| std::mem::take(&mut call.pool));
+        if !must_run
+            && !call.idempotency_key.is_empty()
+            && self.tool_spec(call.tool(), &call.pool).is_none()
+            && self.has_started(call).await?
+        {
+            call.request.parameters_if_declared = optional;
+            if let Some(pool) = unknown_pool {
+                call.pool = pool;
+            }
+            return Ok(());
+        }
         // The first one records a refusal, but does not wait if the call has an idempotency key.
         self.wait_for_pool_of(call).await?;
         self.wait_for_tool(call.tool(), &call.pool, call.deadline)

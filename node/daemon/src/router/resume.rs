@@ -50,7 +50,10 @@ impl Router {
         if start.principal.name != call.principal.name {
             return Err(not_found());
         }
-        let Payload::CallStarted(stored::CallStarted { arguments, .. }) = start.payload else {
+        let Payload::CallStarted(stored::CallStarted {
+            arguments, pool, ..
+        }) = start.payload
+        else {
             return Err(request_id_reused());
         };
         let arguments = self.open(&call, &call_id, arguments).await?;
@@ -59,7 +62,8 @@ impl Router {
         if request.session_id != call.session_id() {
             return Err(not_found());
         }
-        call.request = request;
+        // The pool in the request can be an argument of the tool.
+        (call.request, call.pool) = (request, pool);
         note_reads(&mut call, Journal::Full);
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let router = self.clone();

@@ -6,3 +6,4 @@ mod text;
 pub(crate) use json::Change;
 pub use json::{change_json, value_json};
 pub(crate) use text::change;
+pub use text::list_change_text;

@@ -54,21 +54,11 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::VariableDeleted(body) => format!("{} (v{})", body.name, body.version),
         Payload::ListChanged(body) => {
-            let items = match body.items_json.as_slice() {
-                [] => pluralize(body.items_sealed.len(), "encrypted item"),
-                items => cut(&items.join(", "), VALUE_CHARS),
-            };
-            let removed = match body.removed {
-                0 => String::new(),
-                count => format!("removed {count}, "),
-            };
-            let dropped = match body.dropped {
-                0 => String::new(),
-                count => format!(", dropped the oldest {count}"),
-            };
+            let items = cut(&body.items_json.join(", "), VALUE_CHARS);
             let (name, length) = (&body.name, body.length);
             return format!(
-                "{name}: {removed}added {items}{dropped} (length {length}, v{})",
+                "{name}: {} (length {length}, v{})",
+                list_change_text(body, &items),
                 body.version
             );
         }
@@ -157,6 +147,22 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
     };
     cut(&text, VALUE_CHARS)
+}
+
+/// What an event has done to a list. `items` is the text for the added items, unless they are encrypted.
+pub fn list_change_text(change: &snakepit_machine::stored::ListChanged, items: &str) -> String {
+    let parts = [
+        (change.removed > 0).then(|| format!("removed {}", change.removed)),
+        (!change.items_json.is_empty()).then(|| format!("added {items}")),
+        (!change.items_sealed.is_empty()).then(|| {
+            format!(
+                "added {}",
+                pluralize(change.items_sealed.len(), "encrypted item")
+            )
+        }),
+        (change.dropped > 0).then(|| format!("dropped the oldest {}", change.dropped)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 /// The beginning and the end of a value. Most long lists and texts grow at the end.

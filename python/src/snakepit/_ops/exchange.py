@@ -13,7 +13,7 @@ from snakepit._document import Document
 from snakepit._ops import sessions
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._scope import Call, Scope, Steps
-from snakepit.errors import Conflict, Exhausted, Invalid, Refused, SnakepitError
+from snakepit.errors import AlreadyExists, Conflict, Exhausted, Invalid, Refused, SnakepitError
 
 # What a request needs besides its export.
 _REQUEST_BYTES: Final = 4 << 10
@@ -61,14 +61,15 @@ def import_session(document: Document, session_id: str) -> Steps[Imported]:
         else:
             return Imported(whole.session_id, whole.variables, whole.programs)
     part, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))
-    first: pb.ImportSessionResponse = yield _import(part, session_id)
+    # This id says that the other parts will have the real one.
+    first: pb.ImportSessionResponse = yield _import(part, session_id, 1)
     try:
         for part in others:
             yield _import(part, session_id, first.import_id)
     except SnakepitError as error:
         # After these errors, the session may be complete, or that of another import. If it is incomplete, it
         # ends by itself.
-        if not (error.maybe_done or isinstance(error, (Refused, Conflict))):
+        if not (error.maybe_done or isinstance(error, (AlreadyExists, Refused, Conflict))):
             with contextlib.suppress(SnakepitError):
                 yield sessions.close(Scope(first.session_id), force=True)
         raise

@@ -126,20 +126,27 @@ def separate_options(
 
     Each of them can also be meant as an argument, so a tool that has a parameter with its name gets it too.
     They are only arguments if there are `options`, or if one of them cannot be an option, such as ``pool=1``.
+    But `metadata` with other values than texts leaves the other options as they are.
     """
     names = _OPTION_TYPES.keys() & arguments.keys()
     if stream:
         # A stream cannot have an idempotency key.
         names.discard("idempotency_key")
+    if isinstance(arguments.get("metadata"), Mapping) and not _can_be_option(
+        "metadata", arguments["metadata"]
+    ):
+        names.discard("metadata")
     if not names or options is not DEFAULT_OPTIONS:
         return options, arguments
     if not all(_can_be_option(name, arguments[name]) for name in names):
         return options, arguments
     separated = _Arguments(arguments)
-    named = separated.if_declared = {name: separated.pop(name) for name in names}
-    if named.get("metadata") is not None:
+    given = {name: separated.pop(name) for name in names}
+    # None stands for an option that is not set, so the tool keeps its default.
+    named = separated.if_declared = {name: value for name, value in given.items() if value is not None}
+    if "metadata" in named:
         named["metadata"] = dict(named["metadata"])
-    return CallOptions(**{name: value for name, value in named.items() if value is not None}), separated
+    return CallOptions(**named), separated
 
 
 def _can_be_option(name: str, value: object) -> bool:

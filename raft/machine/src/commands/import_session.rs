@@ -62,9 +62,8 @@ impl CommandBody for ImportSession {
         let mut events = Vec::with_capacity(2 + self.variables.len() + self.programs.len());
         let mut sessions = rows.head()?.sessions;
         if let Some(session) = rows.session(&self.session_id)? {
-            // The steps of an import with the same id could not be told apart.
             let is_replaced = context.version >= incomplete::SINCE
-                && incomplete::import_id(&session).is_some_and(|id| id != self.ttl_ms);
+                && incomplete::is_replaced(&session, self.ttl_ms);
             let is_alive = rows.is_alive(&*session, context.time_ms)?;
             if is_alive && !is_replaced {
                 return Err(Rejection::new(

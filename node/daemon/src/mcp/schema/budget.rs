@@ -134,8 +134,8 @@ pub(super) fn matching(bytes: usize, width: u64) -> bool {
 }
 
 /// Match a text against a pattern that tries one way after the other.
-pub(super) fn backtracking(bytes: usize, bytes_max: usize) -> bool {
-    match is_quick() || bytes > bytes_max {
+pub(super) fn backtracking(bytes: usize) -> bool {
+    match is_quick() {
         true => end(),
         false => has_caller() && read(bytes),
     }

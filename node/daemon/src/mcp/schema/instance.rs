@@ -53,6 +53,11 @@ impl<'a> Instance<'a> {
         Self { text, key }
     }
 
+    /// The nearest float, if this is a number.
+    pub(super) fn float(&self) -> Option<f64> {
+        self.of_kind(JsonType::Number)?.text.as_str().parse().ok()
+    }
+
     fn of_kind(&self, kind: JsonType) -> Option<Self> {
         (self.json_type() == kind).then_some(*self)
     }

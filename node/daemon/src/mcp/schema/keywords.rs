@@ -17,6 +17,8 @@ pub(super) const STEP: &str = "x-step";
 pub(super) const BASE64: &str = "x-base64";
 /// Like `pattern`, within the budget.
 pub(super) const PATTERN: &str = "x-pattern";
+/// Like `multipleOf`, for a fraction: 0.1 + 0.2 is a multiple of 0.1, although their floats are not exact.
+pub(super) const FLOAT_STEP: &str = "x-float-step";
 
 type Options<'a> = ValidationOptions<'a, Arc<dyn Retrieve>, Texts>;
 
@@ -24,6 +26,7 @@ enum Own {
     Step,
     Base64,
     Pattern(Arc<Pattern>),
+    FloatStep(f64),
 }
 
 pub(super) fn register(
@@ -33,6 +36,9 @@ pub(super) fn register(
     options
         .with_keyword(STEP, |_, _, _| Ok(Box::new(Own::Step)))
         .with_keyword(BASE64, |_, _, _| Ok(Box::new(Own::Base64)))
+        .with_keyword(FLOAT_STEP, |_, step, _| {
+            Ok(Box::new(Own::FloatStep(step.as_f64().unwrap_or(1.0))))
+        })
         .with_keyword(PATTERN, move |_, source, _| {
             let pattern = source.as_str().and_then(|source| patterns.get(source));
             let pattern = pattern.ok_or_else(|| ValidationError::schema("unknown pattern"))?;
@@ -48,6 +54,7 @@ impl<'i> Keyword<'i, Texts> for Own {
         budget::error();
         Err(ValidationError::custom(match self {
             Self::Step => "is too complex to check".to_owned(),
+            Self::FloatStep(step) => format!("must be a multiple of {step}"),
             Self::Base64 => "must be bytes in Base64".to_owned(),
             Self::Pattern(pattern) => format!("must match the pattern {:.1000}", pattern.source),
         }))
@@ -57,6 +64,10 @@ impl<'i> Keyword<'i, Texts> for Own {
         match self {
             Self::Step => budget::step(),
             Self::Base64 => (instance.as_string()).is_none_or(|text| digits::is_base64(&text)),
+            Self::FloatStep(step) => instance.float().is_none_or(|number| {
+                let count = number / step;
+                (count - count.round()).abs() <= count.abs() * 4.0 * f64::EPSILON
+            }),
             Self::Pattern(pattern) => pattern.allows(instance),
         }
     }

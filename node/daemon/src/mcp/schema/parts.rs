@@ -203,6 +203,9 @@ impl<'a> Reader<'a> {
                 }),
                 ("$ref" | "allOf", Some(Some(Json::Array(more)))) => all.extend(more),
                 ("pattern", Some(Some(value))) => _ = copy.insert(keywords::PATTERN.into(), value),
+                ("multipleOf", Some(Some(value))) if value.is_f64() => {
+                    _ = copy.insert(keywords::FLOAT_STEP.into(), value)
+                }
                 (_, Some(Some(value))) => _ = copy.insert(keyword.into(), value),
                 (_, Some(None)) => {}
             }
@@ -291,6 +294,8 @@ impl<'a> Reader<'a> {
                 part.others = self.id(value);
                 reference(part.others)
             }
+            // pydantic describes the keys of `dict[IntEnum, …]` as numbers, although they are sent as text.
+            "propertyNames" if !self.takes_only_text(value) => return None,
             "propertyNames" | "contains" | "not" | "if" | "then" | "else" => {
                 reference(self.id(value))
             }
@@ -302,6 +307,9 @@ impl<'a> Reader<'a> {
                 let schemas = value.as_array().filter(|schemas| !schemas.is_empty())?;
                 let ids: Vec<_> = schemas.iter().map(|schema| self.id(schema)).collect();
                 let copy = ids.iter().copied().map(reference).collect();
+                if keyword == "oneOf" {
+                    self.lenient.push(self.current);
+                }
                 match keyword {
                     "allOf" => part.all.extend(ids),
                     "prefixItems" => part.first_items = ids,
@@ -328,6 +336,18 @@ impl<'a> Reader<'a> {
             _ => return Some(None),
         };
         Some(Some(copy))
+    }
+
+    /// Whether a schema names no type and no value that a key of a map cannot have.
+    fn takes_only_text(&self, schema: &'a Json) -> bool {
+        let target = schema["$ref"]
+            .as_str()
+            .and_then(|reference| self.resolve(reference));
+        let schema = target.unwrap_or(schema);
+        let is_text = |values: &Vec<Json>| values.iter().all(Json::is_string);
+        schema.get("type").is_none_or(|kind| kind == "string")
+            && schema.get("const").is_none_or(Json::is_string)
+            && schema["enum"].as_array().is_none_or(is_text)
     }
 
     /// The target of a reference, if it is in this schema.
@@ -373,8 +393,8 @@ impl<'a> Reader<'a> {
                     self.skip(keyword.to_owned());
                 }
             }
-            let choices = copy.get("oneOf").and_then(Json::as_array);
-            if choices.is_some_and(|choices| choices.iter().any(is_loose)) {
+            // pydantic writes `oneOf` for unions whose choice a function makes. A valid value can match several choices.
+            if copy.contains_key("oneOf") {
                 let union = json!({"anyOf": copy.remove("oneOf")});
                 let all = copy.entry("allOf").or_insert_with(|| json!([]));
                 if let Some(all) = all.as_array_mut() {

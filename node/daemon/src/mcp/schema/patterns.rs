@@ -55,8 +55,9 @@ impl Pattern {
                 budget::matching(text.len(), self.width) && conditions.iter().all(holds)
             }
             Engine::Backtracking(validator) => {
-                budget::backtracking(text.len(), BACKTRACK_TEXT_BYTES_MAX)
-                    && validator.is_valid(value)
+                // A longer text would take too long, and can be valid. Python workers check it themselves.
+                text.len() > BACKTRACK_TEXT_BYTES_MAX
+                    || (budget::backtracking(text.len()) && validator.is_valid(value))
             }
         }
     }

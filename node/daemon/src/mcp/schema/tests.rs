@@ -58,7 +58,6 @@ fn each_keyword_accepts_and_refuses() {
         (r#"{"enum":[[1],{"a":0,"b":1}]}"#, r#"{"b":10e-1,"a":-0.0}"#, "[1,1]", r#"x must be one of [[1],{"a":0,"b":1}]"#),
         (r#"{"uniqueItems":true}"#, r#"[[1,2],[2,1],{"a":1}]"#, r#"[{"a":1,"b":2},{"b":2.0,"a":1}]"#, "x must not contain an item twice"),
         (r#"{"not":{"const":1}}"#, "2", "1", "x is not allowed"),
-        (r#"{"oneOf":[{"minimum":1},{"maximum":2}]}"#, "3", "2", "x must match only one choice of `oneOf`"),
         (r#"{"if":{"required":["a"]},"then":{"required":["b"]}}"#, "{}", r#"{"a":1}"#, "x.b is missing"),
         (r#"{"dependentRequired":{"a":["b"]}}"#, "{}", r#"{"a":1}"#, "x.b is missing"),
         (r#"{"contains":{"const":1}}"#, "[0,1]", "[0]", "x must contain an item that matches `contains`"),
@@ -130,7 +129,6 @@ fn hostile_schemas_and_values_end() {
             r#"{"patternProperties":{"(?:a{1,300}){300}b":true}}"#,
             &format!("{{{long}:1}}"),
         ),
-        (r#"{"pattern":"(?:(?=.*b).)*c"}"#, &long),
     ] {
         assert_eq!(check(schema, value), TOO_COMPLEX, "{schema:.100}");
     }
@@ -138,6 +136,26 @@ fn hostile_schemas_and_values_end() {
     assert!(check(exponential, &json!("a".repeat(60)).to_string()).starts_with("x must match"));
     // A look-ahead at the start needs no backtracking.
     assert_eq!(check(r#"{"pattern":"^(?!\\s*$).+"}"#, &long), "");
+}
+
+#[test]
+fn what_pydantic_accepts_is_not_refused() {
+    let long = json!("a".repeat(100_000)).to_string();
+    for (schema, value) in [
+        (
+            r#"{"propertyNames":{"enum":[1,2],"type":"integer"}}"#,
+            r#"{"1":3}"#,
+        ),
+        (
+            r#"{"oneOf":[{"required":["x"]},{"required":["x","y"]}]}"#,
+            r#"{"x":1,"y":2}"#,
+        ),
+        (r#"{"multipleOf":0.1}"#, "0.30000000000000004"),
+        (r#"{"pattern":"^(?:(?!<script)[\\s\\S])*$"}"#, &long),
+        (r#"{"pattern":"(?:(?=.*b).)*c"}"#, &long),
+    ] {
+        assert_eq!(check(schema, value), "", "{schema}");
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ pub(crate) async fn handle(
                 &row.name,
                 variable.unsent_items,
                 view.value_bytes_max,
+                lists::READ_IN_PARTS,
             ));
         }
         Ok(variable)

@@ -68,6 +68,7 @@ fn read(
                 &row.name,
                 variable.unsent_items,
                 view.value_bytes_max,
+                lists::READ_IN_PARTS,
             ));
         }
         if !request.include_metadata {

@@ -96,8 +96,14 @@ fn old_value(
         return Ok((row.id.clone(), version.value));
     };
     let items = state.list_items(end, view.value_bytes_max)?;
-    let items =
-        items.ok_or_else(|| lists::too_long(&row.name, end.remaining, view.value_bytes_max))?;
+    let items = items.ok_or_else(|| {
+        lists::too_long(
+            &row.name,
+            end.remaining,
+            view.value_bytes_max,
+            "fork the session at that moment instead",
+        )
+    })?;
     let items = lists::open(decryptor, session_id, &row.name, items)?;
     Ok((row.id.clone(), Value::List(lists::join(&items))))
 }

@@ -27,14 +27,26 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
         return Err(Failure::Invalid(message.into()));
     }
     let session_id = request.session_id.clone();
-    let read = scope.read_session(&session_id, move |state, _, view| {
+    let read = move |state: &StateStore, view: &ViewContext| {
         let reader = Reader::new(&request, token, view);
         match state.with_view(|rows| reader.current(rows, position))? {
             Some(response) => Ok(response),
             None => reader.earlier(state, position),
         }
-    });
-    read.await
+    };
+    if position == 0 {
+        return scope
+            .read_session(&session_id, |state, _, view| read(state, view))
+            .await;
+    }
+    // The session may have ended since. A watch still has updates from before its end.
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    context.check_session(&session_id)?;
+    let barrier = replica.barrier(context).await?;
+    replica.copy_past_keys(context, &session_id).await?;
+    let view = context.view(barrier.time_ms);
+    let response = replica.read_blocking(move |state| Ok(read(state, &view)));
+    Ok((barrier.index, response.await??))
 }
 
 /// Where the next part begins.
@@ -128,7 +140,12 @@ impl<'a> Reader<'a> {
         let row = match position {
             0 => readable::find(rows, session_id, identifier)?,
             _ => match rows.variable(session_id, identifier)? {
-                Some(row) if row.position() == position => row,
+                Some(row)
+                    if row.position() == position
+                        && self.view.readable(session_id, &row).is_ok() =>
+                {
+                    row
+                }
                 _ => return Ok(None),
             },
         };
@@ -163,9 +180,12 @@ impl<'a> Reader<'a> {
         let version = self.version_at(state, position)?;
         let session_id = &self.request.session_id;
         let rules = LastRules::new(session_id).of(state, version.variable())?;
-        let readable = self
-            .view
-            .readable_by(session_id, &version.name, &[&rules])?;
+        let readable = self.view.readable_by(session_id, &version.name, &[&rules]);
+        // A watch would have sent this version if it were shorter.
+        let watchable =
+            self.view
+                .watchable_by(session_id, &version.name, &[&rules, &version.access_json]);
+        let readable = readable.or_else(|refusal| watchable.map_err(|_| refusal))?;
         let Some(end) = version.list_end() else {
             let part = self.of_whole(readable, &version.name, &version.value, position)?;
             return part.response(readable, &version.id, version.number);
@@ -209,7 +229,7 @@ impl<'a> Reader<'a> {
         let opened = readable.open(value)?;
         let Value::List(text) = &*opened else {
             return Err(Rejection::invalid(format!(
-                "variable {name} has type {}, not list; hint: read it with GetVariable",
+                "variable {name} has type {}, not list; hint: read its whole value",
                 opened.type_name()
             ))
             .into());

@@ -1,5 +1,6 @@
 //! The changes that watches send, read from events.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -123,7 +124,7 @@ impl VariableChange {
     }
 }
 
-fn update_metadata(payload: &Payload) -> std::collections::BTreeMap<String, String> {
+fn update_metadata(payload: &Payload) -> BTreeMap<String, String> {
     match payload {
         Payload::VariableRegistered(body) => body.metadata.clone(),
         Payload::VariableSet(body) => body.metadata.clone(),
@@ -137,12 +138,12 @@ fn update_metadata(payload: &Payload) -> std::collections::BTreeMap<String, Stri
 }
 
 /// Read a stored event. Returns its session and the change, or `None` if the session is not watched or the event does
-/// not concern watches. `last_rules` are those of the session, if the caller reads many of its events.
+/// not concern watches. `last_rules` keeps what was searched for earlier events, by session.
 pub(super) fn read(
     state: &StateStore,
     stored: &StoredEvent,
     is_watched: impl FnOnce(&str) -> bool,
-    last_rules: Option<&mut LastRules>,
+    last_rules: &mut BTreeMap<String, LastRules>,
 ) -> io::Result<Option<(String, Change)>> {
     let event = events::decode(&stored.bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -174,8 +175,9 @@ pub(super) fn read(
                 rules: &rules,
                 position: event.position,
             };
+            let last_rules = last_rules.entry(session_id.clone());
             last_rules
-                .unwrap_or(&mut LastRules::new(&session_id))
+                .or_insert_with(|| LastRules::new(&session_id))
                 .of(state, variable)?
         }
         _ => String::new(),

@@ -20,7 +20,6 @@ use super::values::{self, InitialValue};
 use crate::convert::ViewContext;
 use crate::failure::Failure;
 use crate::replica::history::event_at;
-use crate::replica::last_rules::LastRules;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum number of log entries that a client may have seen beyond those of this node.
@@ -232,7 +231,7 @@ impl Watch {
 
     /// Send the changes in the log up to a position.
     async fn catch_up(&mut self, end: u64) -> Result<(), Failure> {
-        let mut kept_rules = LastRules::new(&self.session_id);
+        let mut kept_rules = Default::default();
         while self.position < end {
             let mut last_rules = kept_rules;
             let (session_id, from) = (self.session_id.clone(), self.position + 1);
@@ -241,7 +240,7 @@ impl Watch {
                 let last = events.last().map(|event| event.position);
                 let mut changes = Vec::new();
                 for event in events.iter().filter(|event| event.position <= end) {
-                    changes.extend(change::read(state, event, |_| true, Some(&mut last_rules))?);
+                    changes.extend(change::read(state, event, |_| true, &mut last_rules)?);
                 }
                 Ok((last, changes, last_rules))
             });

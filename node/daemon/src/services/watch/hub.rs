@@ -135,11 +135,11 @@ async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
         let read = node.replica.read_blocking(move |state| {
             let events = state.events(from, READ_EVENTS, READ_BYTES)?;
             let last = events.last().map_or(end, |event| event.position);
-            let mut changes = Vec::new();
+            let (mut changes, mut last_rules) = (Vec::new(), Default::default());
             for event in &events {
                 let is_watched =
                     |session_id: &str| reader.watches.inner().feeds.contains_key(session_id);
-                changes.extend(change::read(state, event, is_watched, None)?);
+                changes.extend(change::read(state, event, is_watched, &mut last_rules)?);
             }
             Ok((last, changes))
         });

@@ -20,7 +20,7 @@ const UNNAMED: &str = "an export without an id";
 pub(super) struct Part {
     pub is_first: bool,
     pub is_last: bool,
-    /// From the response to the first part; 0 if the client does not know it.
+    /// From the request; 0 if the client does not know ids.
     pub import_id: u64,
 }
 
@@ -68,7 +68,8 @@ pub(super) async fn import(
     let mut index = 0;
     if let Some(mut first) = first {
         if can_end {
-            import_id = incomplete::new_id(ttl_ms, random(scope), &limits);
+            let is_anonymous = !part.is_last && part.import_id == 0;
+            import_id = incomplete::new_id(ttl_ms, random(scope), is_anonymous, &limits);
             first.ttl_ms = import_id.unwrap_or(ttl_ms);
             if first.imported_from.is_empty() {
                 first.imported_from = UNNAMED.into();
@@ -164,8 +165,14 @@ async fn begun_import(
             _ => incomplete::replaced(id).into(),
         });
     }
-    let sent = (part.import_id > 0).then_some(part.import_id);
-    Ok(sent.or(incomplete::import_id(&session)))
+    if part.import_id > 0 {
+        return Ok(Some(part.import_id));
+    }
+    // No import has the id 0. With it, a part gets only the stored answers of its first attempt.
+    let has_ids =
+        incomplete::new_id(0, 0, true, &replica.settings.limits.machine_limits()).is_some();
+    let id = incomplete::import_id(&session).filter(|id| incomplete::is_anonymous(*id));
+    Ok(id.or(has_ids.then_some(0)))
 }
 
 /// Propose the steps after the first one. If the cluster refuses one, delete the session if this request has created it.

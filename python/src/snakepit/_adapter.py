@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal, cast
 
 from snakepit._running import current
 from snakepit.errors import Refused
@@ -32,4 +32,4 @@ class Adapter:
                 hint="use it inside a tool; for a thread that the tool starts, store it before: "
                 "session = self.session",
             )
-        return call.session
+        return cast("Session", call.session)

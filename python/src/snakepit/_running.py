@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, Literal, Protocol
-
-if TYPE_CHECKING:
-    from snakepit._session import Session
+from typing import Final, Literal, Protocol
 
 Stream = Literal["stdout", "stderr"]
 
@@ -15,8 +12,8 @@ class Running(Protocol):
     """What code inside a call can use."""
 
     @property
-    def session(self) -> Session:
-        """The caller's session."""
+    def session(self) -> object:
+        """The caller's session. Its class is not named here, because sessions import this module."""
         ...
 
     @property

@@ -47,6 +47,7 @@ fn missing_settings_have_defaults() {
         settings.limits.machine_limits(),
         // Recorded entries contain the defaults of the state machine, so those do not change.
         snakepit_machine::Limits {
+            batch_variables_max: 10_000,
             ttl_max_ms: 100 * 366 * 24 * 3_600_000,
             global_programs_max: 1_000_000,
             ..Default::default()

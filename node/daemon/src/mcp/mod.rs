@@ -15,6 +15,8 @@ mod digits;
 mod markers;
 mod message;
 mod mirrors;
+#[cfg(test)]
+mod random_tests;
 mod response;
 mod schema;
 mod sessions;
@@ -282,18 +284,4 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
 /// 128 random bits as text. Nobody can guess them.
 fn random_id() -> String {
     format!("{:032x}", rand::random::<u128>())
-}
-
-/// The settings of a property test. `SNAKEPIT_SEED` repeats a run, and `SNAKEPIT_ROUNDS` multiplies its cases.
-#[cfg(test)]
-fn seeded(cases: u32) -> proptest::test_runner::Config {
-    let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
-    let seed = number("SNAKEPIT_SEED").unwrap_or_else(rand::random);
-    println!("SNAKEPIT_SEED={seed}");
-    proptest::test_runner::Config {
-        cases: cases * number("SNAKEPIT_ROUNDS").unwrap_or(1),
-        rng_seed: proptest::test_runner::RngSeed::Fixed(seed.into()),
-        failure_persistence: None,
-        ..Default::default()
-    }
 }

@@ -104,7 +104,7 @@ fn tree(text: Text<'_>) -> Json {
 }
 
 proptest! {
-    #![proptest_config(crate::mcp::seeded(96))]
+    #![proptest_config(crate::mcp::random_tests::seeded(96))]
 
     #[test]
     fn the_text_has_the_values_of_a_parser(text in any_text()) {

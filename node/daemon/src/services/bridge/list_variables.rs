@@ -27,6 +27,7 @@ pub(crate) async fn handle(
                     return Ok(None);
                 };
                 if request.without_values {
+                    readable.note_shown(row.version);
                     return Ok(Some((convert::without_value(&row, view.now_ms), 0)));
                 }
                 let variable = lists::variable(readable, state, &row, u64::MAX)?;

@@ -19,6 +19,7 @@ use crate::services::{Reply, Scope};
 const ITEM_BYTES: u64 = 56;
 
 pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<ReadListResponse> {
+    scope.context.check_session(&request.session_id)?;
     let token = Token::parse(&request.page_token)?;
     let position = token.map_or(request.at_position, |token| token.version_position);
     if position > 0 && !request.newest_first {
@@ -41,7 +42,6 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
     }
     // The session may have ended since. A watch still has updates from before its end.
     let (replica, context) = (&scope.node.replica, &scope.context);
-    context.check_session(&session_id)?;
     let barrier = replica.barrier(context).await?;
     replica.copy_past_keys(context, &session_id).await?;
     let view = context.view(barrier.time_ms);

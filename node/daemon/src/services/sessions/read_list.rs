@@ -37,7 +37,7 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
     };
     if position == 0 {
         return scope
-            .read_session(&session_id, |state, _, view| read(state, view))
+            .read_session(&session_id, move |state, _, view| read(state, view))
             .await;
     }
     // The session may have ended since. A watch still has updates from before its end.

@@ -385,7 +385,16 @@ impl<'a> Reader<'a> {
             id.and_then(|id| id.parse::<PartId>().ok())
                 .is_some_and(|id| is_lenient[id])
         };
+        let lacks_condition = copies
+            .iter()
+            .any(|(_, copy)| copy.get("if").is_some_and(is_loose));
         for (id, (mut part, mut copy)) in copies.into_iter().enumerate() {
+            // Without a condition, it is unknown which members its branches have evaluated.
+            for keyword in ["unevaluatedItems", "unevaluatedProperties"] {
+                if lacks_condition && is_lenient[id] && copy.remove(keyword).is_some() {
+                    self.skip(keyword.to_owned());
+                }
+            }
             // Where a match is a reason to refuse, a part that allows too much would refuse valid values.
             for keyword in ["not", "if"] {
                 if copy.get(keyword).is_some_and(is_loose) {

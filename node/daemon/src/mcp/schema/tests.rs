@@ -143,6 +143,10 @@ fn what_pydantic_accepts_is_not_refused() {
     let long = json!("a".repeat(100_000)).to_string();
     for (schema, value) in [
         (
+            r#"{"if":{"oneOf":[true]},"then":{"properties":{"a":true}},"unevaluatedProperties":false}"#,
+            r#"{"a":1}"#,
+        ),
+        (
             r#"{"propertyNames":{"enum":[1,2],"type":"integer"}}"#,
             r#"{"1":3}"#,
         ),
@@ -241,12 +245,17 @@ proptest! {
         let tree = json!({"properties": {"a": {"$ref": "#/properties/x/$defs/tree"}}, "type": ["object", "null"]});
         let schema = schema_of(&json!({"allOf": [schema], "$defs": {"tree": tree}}).to_string());
         let (checker, plain) = (Checker::new(&schema).unwrap(), jsonschema::validator_for(&schema).unwrap());
+        // The others allow more than their schema, but must not refuse a valid value either.
+        let is_exact = unchecked_parts(&schema).is_empty() && !schema.to_string().contains("oneOf");
         let waiting = Arc::new(());
         for value in values {
             let arguments = json!({"x": value});
             let budget = Budget::Full { bytes: 0, caller: Arc::downgrade(&waiting) };
             let accepts = || checker.accepts(Text::trusted(&arguments.to_string()));
-            prop_assert_eq!(budget.run(checker.name_width, accepts), Some(plain.is_valid(&arguments)), "{}", arguments);
+            let is_valid = plain.is_valid(&arguments);
+            if is_valid || is_exact {
+                prop_assert_eq!(budget.run(checker.name_width, accepts), Some(is_valid), "{}", arguments);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! The space in a response. Every list in a response is filled through a [`Room`], so that it ends at a limit in bytes,
+//! The space in a response. A list of large items is filled through a [`Room`], so that it ends at a limit in bytes,
 //! before the node has built a message that it cannot send. [`listings`] has the lists in which some items are more
 //! important than others.
 

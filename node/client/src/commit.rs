@@ -137,6 +137,7 @@ impl Commit {
             name: variable.name.clone(),
             variable_id: variable.id.clone(),
             version: request_version(Some(variable.version))?,
+            ..Seen::default()
         });
         Ok(self)
     }

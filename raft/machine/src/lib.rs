@@ -60,4 +60,4 @@ pub use row::{
 pub use rows::{Rows, RowsError, RowsExt, RowsMut};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{Sealed, Value};
-pub use version::{COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};
+pub use version::{CHAINS_SINCE, COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

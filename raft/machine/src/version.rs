@@ -11,19 +11,23 @@
 //! | 5 | Users |
 //! | 6 | Nodes, restored clusters, backups and controlled workers; sessions can get another time to live |
 //! | 7 | Lists drop their oldest items; incomplete imports refuse other requests, and can be replaced; stored answers are marked, so that nodes can check whose they are |
+//! | 8 | A commit can depend on a value that an earlier link of its chain writes |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=7;
+pub const VERSIONS: RangeInclusive<u32> = 1..=8;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
 
 /// The first version in which lists can drop their oldest items.
 pub const TRIMS_SINCE: u32 = 7;
+
+/// The first version in which commits can be chained.
+pub const CHAINS_SINCE: u32 = 8;
 
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;

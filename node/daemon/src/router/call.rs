@@ -133,6 +133,7 @@ pub(super) fn to_peer(call: ToolCall) -> peer::RoutedCall {
         may_move: call.may_move,
         note_reads: call.reads.is_some(),
         atomic: call.atomic,
+        read_index: 0,
     }
 }
 

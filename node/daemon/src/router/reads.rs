@@ -130,6 +130,7 @@ fn encode(reads: &CallReads) -> Vec<u8> {
     let message = peer::CallReads {
         reads: entries.collect(),
         left_out: reads.left_out,
+        sent: Vec::new(),
     };
     message.encode_to_vec()
 }

@@ -24,6 +24,7 @@ service! {
     always "ExecuteStream" execute_stream(RoutedCall) -> ResponseStream<ToolChunk> = execute_stream;
     always "Capacity" capacity(CapacityRequest) -> CapacityResponse = capacity;
     always "CallState" call_state(CallStateRequest) -> CallStateResponse = call_state;
+    always "Turn" turn(TurnRequest) -> TurnResponse = turn;
 }
 
 async fn execute(scope: Scope, request: RoutedCall) -> Reply<ExecuteToolResponse> {
@@ -58,4 +59,8 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
 async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateResponse> {
     let known = scope.node.router.has_call(&request.call_id);
     Ok((0, CallStateResponse { known }))
+}
+
+async fn turn(_: Scope, _: TurnRequest) -> Reply<TurnResponse> {
+    Ok((0, TurnResponse::default()))
 }

@@ -134,6 +134,7 @@ impl Ticket {
             call_token: token(key, self.secret),
             principal: self.call.principal.name.clone(),
             atomic: self.call.atomic,
+            ..worker_proto::Call::default()
         }
     }
 }

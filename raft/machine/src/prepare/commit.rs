@@ -22,6 +22,9 @@ pub(super) fn prepare<R: Rows>(
     }
     let mut deleted = BTreeSet::new();
     for change in &mut body.changes {
+        if change.action.is_condition() {
+            continue;
+        }
         if change.action == ChangeAction::Delete {
             deleted.insert(change.name.clone());
             continue;
@@ -94,7 +97,7 @@ fn check(
                 list.items = Err(rejection);
             }
         }
-        ChangeAction::Delete => {}
+        ChangeAction::Delete | ChangeAction::Expect { .. } => {}
     }
 }
 

@@ -100,6 +100,8 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
                 change.name
             )));
         }
+        // The log must not get the value. Nothing equals a sealed one anyway, so the commit has a conflict.
+        ChangeAction::Expect { value, .. } => *value = Value::Null,
         ChangeAction::List(_) | ChangeAction::TrimmedList { .. } | ChangeAction::Delete => {}
     }
 }

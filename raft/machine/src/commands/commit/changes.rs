@@ -87,6 +87,7 @@ impl<'a> Changes<'a> {
             ChangeAction::TrimmedList { list, keep_last } => {
                 return self.change_list(rows, context, change, list, *keep_last);
             }
+            ChangeAction::Expect { .. } => return Ok(None),
             ChangeAction::Delete => {
                 self.names.remove(change.name.as_str());
                 self.delete(rows, context, change)?

@@ -1,9 +1,9 @@
 //! Checks that nothing that the caller of a commit has read has changed.
 
-use super::{Commit, SeenVariable, SessionState};
+use super::{ChangeAction, Commit, SeenVariable, SessionState};
 use crate::commands::DecideError;
 use crate::commands::checks::Work;
-use crate::{Rejection, RejectionKind, Rows, RowsExt, SEEN_MAX, SessionRow};
+use crate::{Rejection, RejectionKind, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
 
 pub(super) fn check<R: Rows>(
     body: &Commit,
@@ -11,10 +11,17 @@ pub(super) fn check<R: Rows>(
     session: &SessionRow,
     work: &mut Work,
 ) -> Result<(), DecideError> {
-    if body.seen.len() > SEEN_MAX {
+    let expected = body
+        .changes
+        .iter()
+        .filter_map(|change| match &change.action {
+            ChangeAction::Expect { version, value } => Some((&change.name, *version, value)),
+            _ => None,
+        });
+    let count = body.seen.len() + expected.clone().count();
+    if count > SEEN_MAX {
         return Err(Rejection::invalid(format!(
-            "the commit depends on {} variables, the limit is {SEEN_MAX}; hint: let it depend on the whole session",
-            body.seen.len()
+            "the commit depends on {count} variables, the limit is {SEEN_MAX}; hint: let it depend on the whole session"
         ))
         .into());
     }
@@ -34,6 +41,9 @@ pub(super) fn check<R: Rows>(
     }
     for seen in &body.seen {
         check_seen(rows, &session.id, seen, work)?;
+    }
+    for (name, version, value) in expected {
+        check_expected(rows, &session.id, name, (version, value), work)?;
     }
     match body.state {
         _ if !body.whole => Ok(()),
@@ -67,6 +77,24 @@ fn check_seen<R: Rows>(
     }
     // After a variable was deleted and created again, its versions begin at 1, but its id is new.
     if (&seen.id, seen.version) != (&variable.id, variable.version) {
+        return Err(conflict(format!("variable {name} has changed")));
+    }
+    Ok(())
+}
+
+fn check_expected<R: Rows>(
+    rows: &R,
+    session_id: &str,
+    name: &str,
+    expected: (u64, &Value),
+    work: &mut Work,
+) -> Result<(), DecideError> {
+    work.change(0)?;
+    let Some(variable) = rows.variable_named(session_id, name)? else {
+        return Err(conflict(format!("variable {name} was deleted")));
+    };
+    work.replace(variable.value.size_bytes())?;
+    if expected != (variable.version, &variable.value) {
         return Err(conflict(format!("variable {name} has changed")));
     }
     Ok(())

@@ -18,8 +18,8 @@ use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, EndCall, RecordCalls};
 use crate::types::Bounds;
 use crate::{
-    Answer, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Rejection, Rows, SessionRow,
-    TRIMS_SINCE, Value,
+    Answer, CHAINS_SINCE, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Rejection, Rows,
+    SessionRow, TRIMS_SINCE, Value,
 };
 
 pub use self::lists::{ListChange, OpenedList};
@@ -117,9 +117,24 @@ pub enum ChangeAction {
         /// Maximum number of items that stay.
         keep_last: u64,
     },
+    /// Change nothing, but refuse the commit unless the variable has this version and this value before all its changes.
+    ///
+    /// The caller has read the value from a commit that was not decided yet. If that one was refused, another writer may
+    /// have made the same version, so only the value shows whether the read was right.
+    Expect {
+        /// The version.
+        version: u64,
+        /// The value, as it is stored.
+        value: Value,
+    },
 }
 
 impl ChangeAction {
+    /// Whether this is only a condition of its commit.
+    pub fn is_condition(&self) -> bool {
+        matches!(self, Self::Expect { .. })
+    }
+
     /// The change of the end of a list, if this is one.
     pub fn list_mut(&mut self) -> Option<&mut ListChange> {
         match self {
@@ -155,12 +170,12 @@ impl CommandBody for Commit {
     const SINCE: u32 = COMMITS_SINCE;
 
     fn since(&self) -> u32 {
-        let trims =
-            |change: &VariableChange| matches!(change.action, ChangeAction::TrimmedList { .. });
-        match self.changes.iter().any(trims) {
-            true => TRIMS_SINCE,
-            false => Self::SINCE,
-        }
+        let since = |change: &VariableChange| match change.action {
+            ChangeAction::Expect { .. } => CHAINS_SINCE,
+            ChangeAction::TrimmedList { .. } => TRIMS_SINCE,
+            _ => Self::SINCE,
+        };
+        self.changes.iter().map(since).max().unwrap_or(Self::SINCE)
     }
 
     fn size_bytes(&self) -> usize {
@@ -178,6 +193,7 @@ impl CommandBody for Commit {
                     let items = list.items.as_ref().map_or(0, ListItems::bytes);
                     usize::try_from(items + opened).unwrap_or(usize::MAX)
                 }
+                ChangeAction::Expect { value, .. } => value_bytes(value),
                 ChangeAction::Delete => 0,
             };
             change.name.len() + change.written_at.len() + value
@@ -194,11 +210,16 @@ impl CommandBody for Commit {
         let session = live_session(rows, context, &self.session_id)?;
         let mut work = Work::new(context.limits);
         conflicts::check(self, rows, &session, &mut work)?;
-        check_count(self.changes.len(), context.limits)?;
+        let to_make = || {
+            self.changes
+                .iter()
+                .filter(|change| !change.action.is_condition())
+        };
+        check_count(to_make().count(), context.limits)?;
         let mut draft = Draft::new(rows, context, &self.session_id);
         let seal = Seal::of_session(rows, &session)?;
         let mut changes = Changes::new(&self.session_id, seal, work);
-        for change in &self.changes {
+        for change in to_make() {
             let (rows, context) = draft.next()?;
             match changes.decide(rows, context, change) {
                 Ok(Some(event)) => draft.push(event),

@@ -329,6 +329,7 @@ impl Node {
             required_variables: spec.required_variables.clone(),
             input_schema_json: String::new(),
             session: spec.session,
+            atomic: spec.atomic,
         };
         let tools = self.router.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()

@@ -49,6 +49,28 @@ pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     })
 }
 
+/// The commit of a link, which may have seen values of earlier links. For others this would be a way to guess values.
+pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
+    let chained = request
+        .seen
+        .extract_if(.., |seen| seen.chained_value.is_some());
+    let conditions = chained.map(|seen| {
+        Ok(VariableChange {
+            action: ChangeAction::Expect {
+                version: expected_version(seen.version)?,
+                value: decode_value(seen.chained_value.as_ref(), &[])?,
+            },
+            name: seen.name,
+            rules_position: 0,
+            written_at: String::new(),
+        })
+    });
+    let conditions: Vec<_> = conditions.collect::<Result<_, Failure>>()?;
+    let mut body = commit(request)?;
+    body.changes.splice(..0, conditions);
+    Ok(body)
+}
+
 fn seen(seen: Seen) -> Result<SeenVariable, Failure> {
     Ok(SeenVariable {
         version: expected_version(seen.version)?,

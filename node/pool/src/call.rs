@@ -50,6 +50,30 @@ pub struct ToolCall {
     pub atomic: bool,
     /// Receives the worker of a stream, if the journal needs it.
     pub assignment: Option<Arc<Assignment>>,
+    /// Whether a tool has made the call.
+    pub is_nested: bool,
+    /// Rows at this log index have all writes from before the call. 0: none is known.
+    pub read_index: u64,
+    /// The variables that the worker gets with the call, if it is one of the node's own.
+    pub values: Option<Arc<dyn ValueSource>>,
+    /// Its place in a chain. If the worker cannot run it there, the call fails with
+    /// [`CallError::NoneFree`](crate::CallError::NoneFree).
+    pub link: Option<ChainLink>,
+}
+
+/// Provides variables of a call's session.
+pub trait ValueSource: std::fmt::Debug + Send + Sync {
+    /// Called when the call goes to a worker. It must not block, and the message must not exceed `bytes_max`.
+    fn values(&self, bytes_max: usize) -> Option<worker::SessionValues>;
+}
+
+/// A place among calls that one worker runs in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChainLink {
+    /// The chain's id on this node, not 0.
+    pub chain: u64,
+    /// The number of the call in the chain, from 1.
+    pub number: u32,
 }
 
 impl ToolCall {

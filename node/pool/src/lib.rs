@@ -5,7 +5,7 @@
 //! | `settings`, `settings_struct` | settings of a pool, and the macro that declares settings |
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `shared` | what all pools of a node use |
-//! | `call`, `error` | input, result and errors of a call |
+//! | `call`, `values`, `error` | input, result and errors of a call |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
 //! | `process` | worker processes: start, output, end and cleanup |
@@ -51,10 +51,13 @@ mod stop;
 mod stream;
 mod supervisor;
 mod throttle;
+mod values;
 mod watchdog;
 
 pub use assignment::{Assigned, Assignment};
-pub use call::{CallContext, CallOutcome, CallResult, PoolReadiness, ToolCall};
+pub use call::{
+    CallContext, CallOutcome, CallResult, ChainLink, PoolReadiness, ToolCall, ValueSource,
+};
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};

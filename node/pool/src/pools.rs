@@ -218,6 +218,13 @@ impl Pools {
         Ok(CallStream::new(pool, admitted, call_id, chunks))
     }
 
+    /// Take back the links of a chain that wait at a worker. They fail with [`CallError::NoneFree`].
+    pub fn recall_links(&self, chain: u64) {
+        for pool in self.all().iter() {
+            pool.update(|state| state.recall_links(chain));
+        }
+    }
+
     /// The running call of a token. Workers send the token with their state callbacks.
     pub fn context_of_token(&self, token: &str) -> Option<CallContext> {
         let (key, secret) = split_token(token)?;

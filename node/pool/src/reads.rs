@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use snakepit_machine::{CALL_READS_MAX, CallRead, CallReads};
+use snakepit_proto::worker::UsedVariable;
 
 /// The reads of one call. All attempts of the call share it.
 #[derive(Debug, Default)]
@@ -11,6 +12,8 @@ pub struct Reads {
     noted: Mutex<CallReads>,
     /// The last versions that the call wrote itself, by the names of variables that it has also read.
     written: Mutex<BTreeMap<String, u64>>,
+    /// The variables that a worker got with the call, until it says which of them the tool has read.
+    sent: Mutex<Vec<CallRead>>,
 }
 
 impl Reads {
@@ -48,11 +51,43 @@ impl Reads {
     pub fn clear(&self) {
         *self.noted.lock() = CallReads::default();
         self.written.lock().clear();
+        self.sent.lock().clear();
     }
 
-    /// The reads so far.
+    /// Record which variables went to a worker with the call. This replaces those of an earlier attempt.
+    pub fn set_sent(&self, sent: Vec<CallRead>) {
+        *self.sent.lock() = sent;
+    }
+
+    /// The worker has answered: the tool has read these of the variables that were sent, and no others.
+    pub(crate) fn confirm(&self, session_id: &str, used: &[UsedVariable]) {
+        self.sent.lock().clear();
+        // Tools read them before they ask for others.
+        let asked = std::mem::take(&mut *self.noted.lock());
+        for variable in used.iter().filter(|variable| variable.version > 0) {
+            self.note(session_id, &variable.name, variable.version);
+        }
+        self.add(asked);
+    }
+
+    /// The reads so far. If the worker has not answered, the tool may have read all that was sent.
     pub fn snapshot(&self) -> CallReads {
-        self.noted.lock().clone()
+        let (noted, sent) = self.parts();
+        if sent.is_empty() {
+            return noted;
+        }
+        let all = Self::default();
+        all.add(noted);
+        for read in sent {
+            all.note(&read.session_id, &read.name, read.version);
+        }
+        all.noted.into_inner()
+    }
+
+    /// The certain reads, and the variables that were sent to a worker that has not answered.
+    pub fn parts(&self) -> (CallReads, Vec<CallRead>) {
+        let noted = self.noted.lock().clone();
+        (noted, self.sent.lock().clone())
     }
 
     /// Record the new versions of variables that the call has written. `version_of` returns them by name. Returns the
@@ -101,6 +136,33 @@ mod tests {
             .collect();
         assert_eq!(noted, ["s/x@2", "s/y@1", "s/x@3", "t/x@2"]);
         assert_eq!(noted_reads.left_out, 0);
+    }
+
+    #[test]
+    fn sent_variables_count_until_the_worker_says_which_were_read() {
+        let reads = Reads::default();
+        let names = || -> Vec<_> {
+            reads
+                .snapshot()
+                .noted
+                .into_iter()
+                .map(|read| read.name)
+                .collect()
+        };
+        let sent = ["a", "b"].map(|name| CallRead {
+            session_id: "s".into(),
+            name: name.into(),
+            version: 1,
+        });
+        reads.set_sent(sent.into());
+        reads.note("s", "asked", 1);
+        assert_eq!(names(), ["asked", "a", "b"]);
+        let used = [("b", 1), ("missing", 0)].map(|(name, version)| UsedVariable {
+            name: name.into(),
+            version,
+        });
+        reads.confirm("s", &used);
+        assert_eq!(names(), ["b", "asked"]);
     }
 
     #[test]

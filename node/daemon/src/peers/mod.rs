@@ -14,7 +14,8 @@ use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
 use snakepit_proto::peer::keys_client::KeysClient;
 use snakepit_proto::peer::{
-    CallStateRequest, CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, WorkerCapacity,
+    CallStateRequest, CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, TurnRequest,
+    TurnResponse, WorkerCapacity,
 };
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::transport::{WholeRequests, never_begun};
@@ -376,6 +377,12 @@ impl Peers {
         };
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call_state(request)).await;
         Some(response.ok()?.ok()?.into_inner().known)
+    }
+
+    /// Asks a node for a turn. `None` if it does not answer, or if its release knows no turns.
+    pub async fn turn(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
+        let mut client = self.peer(node).ok()?.client.clone();
+        Some(client.turn(request).await.ok()?.into_inner())
     }
 
     fn peer(&self, node: u64) -> Result<Arc<Peer>, Status> {

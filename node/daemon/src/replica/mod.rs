@@ -53,6 +53,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_machine::{
     Answer, Body, Command, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow, incomplete,
@@ -60,6 +61,7 @@ use snakepit_machine::{
 use snakepit_raft::{Barrier, Consistency, Group, ReadError};
 use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 pub use self::disk_space::{DiskSpace, too_full};
 pub(crate) use self::expired::MISSING_SESSION;
@@ -193,7 +195,11 @@ impl Replica {
         let mut is_personal = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
-            let proposed = self.group.propose(prepared, context.deadline).await?;
+            // The group queues the command when it is polled for the first time.
+            let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
+            let proposed = join(self.group.propose(prepared, context.deadline), queued)
+                .await
+                .0?;
             if let (true, Ok(answer)) = (proposed.is_stored && has_callers_id, &proposed.outcome)
                 && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
                 && !Box::pin(self.is_own_answer(

@@ -9,6 +9,7 @@ use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::options::{RequestOptions, VerifiedUser};
 use super::principal;
@@ -64,6 +65,8 @@ pub struct RequestContext {
     /// in any state, and for those of this node and of running tool calls: without them, work that has a permit could
     /// not end.
     pub(crate) permit: Option<RequestPermit>,
+    /// Cancelled when the command has its place in the queue of proposals, if another one waits to follow it.
+    pub(crate) queued: Option<CancellationToken>,
 }
 
 /// A permit for one request, shared by the tasks that work on it.
@@ -121,6 +124,7 @@ impl Replica {
             decryptor: self.decryptor(),
             value_bytes_max: self.settings.limits.value_bytes_max,
             permit: None,
+            queued: None,
         }
     }
 

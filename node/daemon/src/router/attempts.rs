@@ -44,17 +44,19 @@ enum Retry {
 impl Router {
     /// Runs a call on a suitable worker, and returns its response and the number of attempts.
     ///
-    /// `run` starts the call on another node, or on this one if the node is `None`.
+    /// `run` starts the call on another node, or on this one if the node is `None`. `first` is the target of the first
+    /// attempt, if it is given.
     pub(super) async fn run_with_retries<T, F>(
         &self,
         call: &ToolCall,
+        first: Option<Target>,
         run: impl Fn(Option<u64>, ToolCall) -> F,
     ) -> Result<(T, u32), Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
         let mut attempts = 1;
-        match self.run_until_done(call, run, &mut attempts).await {
+        match self.run_until_done(call, first, run, &mut attempts).await {
             Ok(response) => Ok((response, attempts)),
             // The earlier attempts were lost, so they may have run.
             Err(failure) if attempts > 1 && !failure.maybe_done() => {
@@ -69,6 +71,7 @@ impl Router {
     async fn run_until_done<T, F>(
         &self,
         call: &ToolCall,
+        mut first: Option<Target>,
         run: impl Fn(Option<u64>, ToolCall) -> F,
         attempts: &mut u32,
     ) -> Result<T, Failure>
@@ -78,7 +81,10 @@ impl Router {
         let mut history = History::default();
         let (mut moves, mut rebinds) = (0, 0);
         loop {
-            let target = self.select_target(call, &history).await?;
+            let target = match first.take() {
+                Some(target) => target,
+                None => self.select_target(call, &history).await?,
+            };
             // If the call is lost, its pool may be gone too, and another one may have a tool with this name.
             let was_marked = self.is_marked_idempotent(call.tool(), &call.pool);
             let failure = match run(target.node, with_target(call, &target)).await {
@@ -180,6 +186,10 @@ impl Router {
         let event =
             events::listened().then(|| (call.tool().to_owned(), call.correlation_id.clone()));
         let span = start_span(&mut call, SPAN);
+        let atomic_tool = (call.read_index > 0).then(|| call.tool().to_owned());
+        if atomic_tool.is_some() && call.link.is_none() {
+            call.values = Box::pin(self.values_for(&call)).await;
+        }
         let result = self.pools.call(call).await;
         // A call that was sent back continues elsewhere.
         let has_ended = !matches!(result, Err(CallError::NoneFree { .. }));
@@ -190,6 +200,11 @@ impl Router {
             Ok(outcome) => {
                 span.set(keys::WORKER_ID, || outcome.worker_id.clone());
                 span.end(Code::Ok);
+                if let Some(tool) = atomic_tool {
+                    let used = outcome.result.used.iter().map(|used| &used.name);
+                    let names = used.chain(&outcome.result.asked);
+                    self.habits.learn(tool, names.map(String::as_str));
+                }
                 Ok(self.response(call_id, started, outcome))
             }
             Err(error) => {

@@ -7,6 +7,7 @@ use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, Principal};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::peer;
+use snakepit_raft::Consistency;
 
 use crate::correlation;
 use crate::failure::Failure;
@@ -39,13 +40,16 @@ impl Router {
                 name.len()
             )));
         }
+        let mut read_index = 0;
         if !request.session_id.is_empty() {
             let session_id = &request.session_id;
-            Box::pin(
-                self.replica
-                    .read_rows(context, session_id, |_, _, _| Ok(())),
-            )
-            .await?;
+            let read = self
+                .replica
+                .read_rows(context, session_id, |_, _, _| Ok(()));
+            let (index, ()) = Box::pin(read).await?;
+            if context.consistency == Consistency::Linearizable {
+                read_index = index;
+            }
         }
         let limits = [timeout_ms(&request)?, context.time_limit];
         let time_limit = limits.into_iter().flatten().min();
@@ -66,6 +70,8 @@ impl Router {
             origin: self.replica.id(),
             pool,
             idempotency_key,
+            is_nested: context.call.is_some(),
+            read_index,
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {
@@ -105,8 +111,8 @@ pub(crate) fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         idempotency_key: String::new(),
         reads: call.note_reads.then(Default::default),
         atomic: call.atomic,
-        assignment: None,
-        optional_arguments: Default::default(),
+        read_index: call.read_index,
+        ..ToolCall::default()
     })
 }
 
@@ -133,7 +139,7 @@ pub(super) fn to_peer(call: ToolCall) -> peer::RoutedCall {
         may_move: call.may_move,
         note_reads: call.reads.is_some(),
         atomic: call.atomic,
-        read_index: 0,
+        read_index: call.read_index,
     }
 }
 

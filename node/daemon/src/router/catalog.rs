@@ -56,6 +56,17 @@ impl Router {
         marks.reduce(|one, other| one && other)
     }
 
+    /// Whether the tool of a call is atomic, and runs on workers that can get values with it.
+    pub(super) fn takes_values(&self, call: &ToolCall) -> bool {
+        let is_atomic = |provider: Provider<'_>| {
+            !provider.offer && provider.spec.is_some_and(|spec| spec.atomic)
+        };
+        call.atomic
+            && self
+                .read_providers(call.tool(), &call.pool, is_atomic)
+                .any(|is_atomic| is_atomic)
+    }
+
     /// The version in the metadata of a call's tool.
     pub(super) fn marked_version(&self, call: &ToolCall) -> Option<String> {
         let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);

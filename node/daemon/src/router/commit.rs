@@ -1,19 +1,16 @@
-//! Atomic tools: writes the changes of a call together with its end, and runs the tool again after a conflict.
+//! Writes the changes of an atomic tool together with the end of its call.
 //!
-//! The worker keeps what the tool has read and changed. Nothing is written before the commit, so a call can also run again
-//! after its worker was lost. All attempts use the same request id, so only one of them takes effect.
+//! All attempts of a call use the same request id, so only one of them takes effect.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use prost::Message as _;
 use snakepit_machine::{
     Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, EndedCall, Payload, Rejection,
     RejectionKind, stored,
 };
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
-use snakepit_proto::session::CommitRequest;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::call_log::CallRecorder;
@@ -23,20 +20,7 @@ use super::outcome::LoggedOutcome;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status};
 use crate::replica::RequestContext;
-use crate::requests;
 use crate::router::Router;
-
-/// How long the tool may run in all attempts together before the caller gets the conflict.
-const RUNNING_TIME_MAX: Duration = Duration::from_secs(5);
-/// A slow tool gets at least so many attempts. Each conflict lets another call succeed, so this many parallel calls do.
-const RUNS_MIN: u32 = 16;
-/// These attempts end after this time, because a call without a deadline has a new time limit in each of them.
-const SLOW_RUNNING_TIME_MAX: Duration = Duration::from_secs(300);
-/// The longest pause before the second attempt. It doubles each time, up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(4);
-const PAUSE_MAX: Duration = Duration::from_millis(128);
-/// How often atomic tools ran in vain.
-const CONFLICTS: &str = "snakepit_tool_conflicts_total";
 
 /// How the log gets the end of a call whose changes are committed.
 pub(super) enum CallEnd {
@@ -53,8 +37,9 @@ pub(super) enum CallEnd {
 }
 
 /// What became of the changes of one attempt.
-enum Outcome {
-    Committed,
+pub(super) enum Outcome {
+    /// With the log index of the commit.
+    Committed(u64),
     /// The changes of another call with the same idempotency key were committed before. This is its response.
     Earlier(Box<ExecuteToolResponse>),
     /// Something that the tool has read was changed.
@@ -83,50 +68,6 @@ impl Router {
         Ok(Box::pin(supports).await)
     }
 
-    /// Runs a call on a suitable worker. The call of an atomic tool runs until its changes are committed.
-    pub(super) async fn run(
-        self: &Arc<Self>,
-        call: &ToolCall,
-        end: &mut CallEnd,
-    ) -> Result<ExecuteToolResponse, Failure> {
-        let (mut runs, mut running_time) = (0, Duration::ZERO);
-        loop {
-            let run = |node, call| self.run_at(node, call);
-            let (mut response, attempts) = self.run_with_retries(call, run).await?;
-            runs += 1;
-            response.attempts = attempts + runs - 1;
-            running_time += Duration::from_micros(response.execution_time_us);
-            let changes = std::mem::take(&mut response.commit);
-            let outcome = if std::mem::take(&mut response.outdated) {
-                let reason = "a variable has changed since the tool read it";
-                Outcome::Conflict(Rejection::new(RejectionKind::Conflict, reason))
-            } else if changes.is_empty() {
-                return Ok(response);
-            } else {
-                let mut body = requests::commit(CommitRequest::decode(changes.as_ref())?)?;
-                // A worker can change only the session of its call.
-                call.session_id().clone_into(&mut body.session_id);
-                body.attempt = runs;
-                Box::pin(self.commit(call, body, &response, end)).await?
-            };
-            let conflict = match outcome {
-                Outcome::Committed => return Ok(response),
-                Outcome::Earlier(response) => return Ok(*response),
-                Outcome::Refused(rejection) => return Ok(refused(response, &rejection)),
-                Outcome::Conflict(rejection) => rejection,
-            };
-            metrics::counter!(CONFLICTS, "tool" => call.tool().to_owned()).increment(1);
-            let pause = pause(runs);
-            if !has_another_run(call, runs, running_time, pause) {
-                return Err(gave_up(call, runs, &conflict).into());
-            }
-            tokio::time::sleep(pause).await;
-            if let Some(reads) = &call.reads {
-                reads.clear();
-            }
-        }
-    }
-
     /// Ends a call that has started again under its idempotency key, also if it has no changes. An earlier start may still
     /// commit, and this one may have seen its changes. With the same request id, the first end wins.
     pub(super) async fn commit_response(
@@ -142,7 +83,7 @@ impl Router {
             session_id: call.session_id().to_owned(),
             ..Commit::default()
         };
-        match self.commit(call, body, &response, end).await {
+        match self.commit(call, body, &response, end, None).await {
             Ok(Outcome::Earlier(earlier)) => Ok(*earlier),
             // If the session has ended, no other start can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
@@ -150,20 +91,22 @@ impl Router {
         }
     }
 
-    /// Writes the changes of a call together with its end. This continues if the caller goes away.
-    async fn commit(
+    /// Writes the changes of a call together with its end. This continues if the caller goes away. `queued` is
+    /// cancelled when the commit has its place in the queue of proposals.
+    pub(super) async fn commit(
         self: &Arc<Self>,
         call: &ToolCall,
         body: Commit,
         response: &ExecuteToolResponse,
         end: &mut CallEnd,
+        queued: Option<CancellationToken>,
     ) -> Result<Outcome, Failure> {
         let commit = {
             let (router, call, response) = (self.clone(), call.clone(), response.clone());
             let mut end = std::mem::replace(end, CallEnd::Written);
             async move {
                 let outcome = router
-                    .commit_with_end(&call, body, response, &mut end)
+                    .commit_with_end(&call, body, response, &mut end, queued)
                     .await;
                 (outcome, end)
             }
@@ -179,9 +122,11 @@ impl Router {
         mut body: Commit,
         response: ExecuteToolResponse,
         end: &mut CallEnd,
+        queued: Option<CancellationToken>,
     ) -> Result<Outcome, Failure> {
         let attempt = body.attempt;
-        let context = self.commit_context(call, &response, end)?;
+        let mut context = self.commit_context(call, &response, end)?;
+        context.queued = queued;
         let result = Ok(response);
         body.call = match end {
             CallEnd::Record(recorder) => recorder
@@ -216,7 +161,7 @@ impl Router {
                 // The event may be that of another call.
                 self.replica.wait_until_applied(&context, index).await?;
                 if self.committed_call(call, &ended).await? == call.call_id {
-                    return Ok(Outcome::Committed);
+                    return Ok(Outcome::Committed(index));
                 }
                 let superseded = EndCall {
                     outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
@@ -232,7 +177,7 @@ impl Router {
                 if let CallEnd::Record(recorder) = end {
                     recorder.discard();
                 }
-                Ok(Outcome::Committed)
+                Ok(Outcome::Committed(index))
             }
             _ => Err(other_attempt(call)),
         }
@@ -276,16 +221,6 @@ impl Router {
     }
 }
 
-/// Whether a call runs again after a conflict and a pause.
-fn has_another_run(call: &ToolCall, runs: u32, running_time: Duration, pause: Duration) -> bool {
-    if running_time < RUNNING_TIME_MAX {
-        return call.has_time_for(pause);
-    }
-    runs < RUNS_MIN
-        && running_time < SLOW_RUNNING_TIME_MAX
-        && call.has_time_for(pause + running_time / runs)
-}
-
 fn is_rejected<T>(result: &Result<T, Failure>, kind: RejectionKind) -> bool {
     matches!(result, Err(Failure::Rejected(rejection)) if rejection.kind == kind)
 }
@@ -300,7 +235,7 @@ fn outcome_of(rejection: Rejection) -> Result<Outcome, Failure> {
 }
 
 /// The response to a call whose changes are not allowed: the error that the tool would get if it wrote them itself.
-fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolResponse {
+pub(super) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolResponse {
     let (message, hint) = split_hint(&rejection.message);
     ExecuteToolResponse {
         success: false,
@@ -318,18 +253,8 @@ fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolR
     }
 }
 
-fn split_hint(message: &str) -> (&str, &str) {
+pub(super) fn split_hint(message: &str) -> (&str, &str) {
     message.split_once("; hint: ").unwrap_or((message, ""))
-}
-
-/// The conflict that the caller gets in the end.
-fn gave_up(call: &ToolCall, runs: u32, conflict: &Rejection) -> Rejection {
-    let message = format!(
-        "{}; tool {} ran {runs} times, and each time another caller was faster; hint: use add, append or peek, or call transact in a tool with session: Session",
-        split_hint(&conflict.message).0,
-        call.tool()
-    );
-    Rejection::new(RejectionKind::Conflict, message)
 }
 
 /// The log has the end of another attempt, for example because the call was cancelled meanwhile.
@@ -346,37 +271,9 @@ fn other_attempt(call: &ToolCall) -> Failure {
     ))
 }
 
-/// A random pause after a number of runs.
-fn pause(runs: u32) -> Duration {
-    let longest = PAUSE.saturating_mul(1 << (runs - 1).min(10)).min(PAUSE_MAX);
-    longest.mul_f64(rand::random())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pauses_are_random_and_limited() {
-        for (runs, longest_ms) in [(1, 4), (2, 8), (6, 128), (u32::MAX, 128)] {
-            assert!(pause(runs) <= Duration::from_millis(longest_ms));
-        }
-    }
-
-    #[test]
-    fn slow_tools_get_several_attempts_within_their_deadline() {
-        let runs_again = |runs, running_s, left_s: Option<u64>| {
-            let call = ToolCall {
-                deadline: left_s.map(|left| std::time::Instant::now() + Duration::from_secs(left)),
-                ..ToolCall::default()
-            };
-            has_another_run(&call, runs, Duration::from_secs(running_s), PAUSE)
-        };
-        assert!(runs_again(1_000, 4, None) && !runs_again(1_000, 5, None));
-        assert!(runs_again(15, 30, None) && !runs_again(16, 32, None));
-        assert!(runs_again(2, 200, Some(1_000)) && !runs_again(2, 200, Some(99)));
-        assert!(!runs_again(2, 300, None));
-    }
 
     #[test]
     fn a_refused_change_is_an_error_of_the_tool() {

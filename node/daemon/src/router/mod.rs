@@ -7,7 +7,9 @@
 //! | `optional_arguments` | arguments that a tool gets only if it has such parameters |
 //! | `placement` | selects the node and the worker for a call |
 //! | `attempts` | runs a call, and retries it if that is safe |
-//! | `commit` | atomic tools: commits their changes, and runs them again after a conflict |
+//! | `atomic`, `commit` | atomic tools: runs them again after a conflict, and commits their changes |
+//! | `sent_values`, `moment`, `habits` | the variables that an atomic tool gets with its call |
+//! | `line`, `pace`, `chain`, `turns` | the calls of a busy session wait for each other, and their commits are chained |
 //! | `bindings` | sessions that are bound to one worker |
 //! | `balance` | moves waiting calls to nodes with free workers |
 //! | `streams` | calls that return a stream |
@@ -22,30 +24,38 @@
 //! | `response` | the response to the caller |
 //! | `cluster_pools` | pools that are defined for the whole cluster |
 
+mod atomic;
 mod attempts;
 mod balance;
 mod bindings;
 mod call;
 mod call_log;
 mod catalog;
+mod chain;
 mod chunk_log;
 mod cluster_pools;
 mod commit;
 mod execute;
+mod habits;
 mod idempotency;
 mod journal;
+mod line;
 mod lost_calls;
+mod moment;
 mod open_call;
 mod optional_arguments;
 mod outcome;
+mod pace;
 mod placement;
 mod reads;
 mod repetition;
 mod response;
 mod resume;
+mod sent_values;
 mod stream_worker;
 mod streams;
 mod token_user;
+mod turns;
 
 use std::sync::Arc;
 
@@ -56,8 +66,11 @@ pub(crate) use self::call::from_peer;
 use self::call_log::CallLog;
 pub(crate) use self::catalog::ListedTool;
 pub use self::cluster_pools::wanted_pools;
+use self::habits::Habits;
+use self::line::Lines;
 pub(crate) use self::reads::{send_reads, send_stream_reads};
 pub(crate) use self::stream_worker::send_worker;
+use self::turns::Turns;
 use crate::peers::Peers;
 use crate::replica::Replica;
 
@@ -69,6 +82,9 @@ pub struct Router {
     /// The other nodes.
     pub peers: Peers,
     calls: CallLog,
+    habits: Habits,
+    lines: Lines,
+    turns: Turns,
     /// Work that continues if the caller goes away: calls with an idempotency key, and the ends of calls for the log.
     tasks: TaskTracker,
 }
@@ -87,6 +103,9 @@ impl Router {
             pools,
             peers,
             calls: CallLog::default(),
+            habits: Habits::default(),
+            lines: Lines::default(),
+            turns: Turns::default(),
             tasks: TaskTracker::new(),
         })
     }

@@ -62,12 +62,9 @@ pub(crate) fn send_reads(
     reads: Option<&Arc<Reads>>,
     result: &mut Result<ExecuteToolResponse, Status>,
 ) {
-    if reads.is_none() {
-        return;
-    }
-    let reads = snapshot(reads);
+    let Some(reads) = reads else { return };
     match result {
-        Ok(response) => response.call_reads = encode(&reads).into(),
+        Ok(response) => response.call_reads = encode(&reads.snapshot(), &[]).into(),
         Err(status) => {
             let value = MetadataValue::from_bytes(&encode_for_error(reads));
             status.metadata_mut().insert_bin(headers::CALL_READS, value);
@@ -85,7 +82,7 @@ pub(crate) fn send_stream_reads(
         let reads = reads.snapshot();
         (reads != CallReads::default()).then(|| {
             Ok(ToolChunk {
-                call_reads: encode(&reads).into(),
+                call_reads: encode(&reads, &[]).into(),
                 ..ToolChunk::default()
             })
         })
@@ -102,15 +99,16 @@ pub(crate) fn send_stream_reads(
 
 fn add(reads: Option<&Arc<Reads>>, bytes: &[u8]) {
     if let (Some(reads), Ok(message)) = (reads, peer::CallReads::decode(bytes)) {
-        let noted = message.reads.into_iter().map(|read| CallRead {
+        let from_peer = |read: peer::CallRead| CallRead {
             session_id: read.session_id,
             name: read.name,
             version: read.version,
-        });
+        };
         reads.add(CallReads {
-            noted: noted.collect(),
+            noted: message.reads.into_iter().map(from_peer).collect(),
             left_out: message.left_out,
         });
+        reads.set_sent(message.sent.into_iter().map(from_peer).collect());
     }
 }
 
@@ -121,24 +119,30 @@ fn take_error_reads(reads: Option<&Arc<Reads>>, status: &mut Status) {
     }
 }
 
-fn encode(reads: &CallReads) -> Vec<u8> {
-    let entries = reads.noted.iter().map(|read| peer::CallRead {
+fn encode(reads: &CallReads, sent: &[CallRead]) -> Vec<u8> {
+    let to_peer = |read: &CallRead| peer::CallRead {
         session_id: read.session_id.clone(),
         name: read.name.clone(),
         version: read.version,
-    });
+    };
     let message = peer::CallReads {
-        reads: entries.collect(),
+        reads: reads.noted.iter().map(to_peer).collect(),
         left_out: reads.left_out,
-        sent: Vec::new(),
+        sent: sent.iter().map(to_peer).collect(),
     };
     message.encode_to_vec()
 }
 
 /// Encodes as many of the first reads as fit into an error.
-fn encode_for_error(mut reads: CallReads) -> Vec<u8> {
+fn encode_for_error(reads: &Reads) -> Vec<u8> {
+    let (noted, sent) = reads.parts();
+    let bytes = encode(&noted, &sent);
+    if bytes.len() <= ERROR_BYTES_MAX {
+        return bytes;
+    }
+    let mut reads = reads.snapshot();
     loop {
-        let bytes = encode(&reads);
+        let bytes = encode(&reads, &[]);
         if bytes.len() <= ERROR_BYTES_MAX {
             return bytes;
         }

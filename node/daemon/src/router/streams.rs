@@ -56,7 +56,7 @@ impl Router {
         call: &ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let run = |node, call| self.clone().stream_at(node, call);
-        Ok(self.run_with_retries(call, run).await?.0)
+        Ok(self.run_with_retries(call, None, run).await?.0)
     }
 
     async fn stream_at(

@@ -61,6 +61,6 @@ async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateR
     Ok((0, CallStateResponse { known }))
 }
 
-async fn turn(_: Scope, _: TurnRequest) -> Reply<TurnResponse> {
-    Ok((0, TurnResponse::default()))
+async fn turn(scope: Scope, request: TurnRequest) -> Reply<TurnResponse> {
+    Ok((0, scope.node.router.give_turn(request).await))
 }

@@ -9,7 +9,7 @@ use crate::reasons::RetireReason;
 use crate::settings::Affinity;
 use crate::state::ticket::Dispatched;
 use crate::state::worker::{RunningCall, Worker};
-use crate::state::{CallKey, CancelResult, QUICK_US_MAX, ResultSender, State, Ticket};
+use crate::state::{CHAINS_MAX, CallKey, CancelResult, QUICK_US_MAX, ResultSender, State, Ticket};
 
 impl State {
     /// Assign a call to a worker or queue it. Returns whether it is queued.
@@ -103,6 +103,9 @@ impl State {
     /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
     /// those that accept the size of the call count, and only those with its tool, if there are any.
     fn choose_worker(&self, ticket: &Ticket, now: Instant) -> Option<usize> {
+        if let Some(index) = self.worker_of_chain(ticket) {
+            return Some(index);
+        }
         let (tool, preferred) = (ticket.call.tool(), &ticket.call.worker);
         let must_offer =
             self.workers_differ && self.workers.iter().any(|worker| worker.offers(tool));
@@ -128,6 +131,15 @@ impl State {
         chosen.map(|(index, _)| index)
     }
 
+    /// The index of the worker that has the first link of a call's chain, if it can take the call too.
+    fn worker_of_chain(&self, ticket: &Ticket) -> Option<usize> {
+        let link = ticket.call.link?;
+        let (_, key) = self.chains.iter().find(|(chain, _)| *chain == link.chain)?;
+        self.workers.iter().position(|worker| {
+            worker.key() == *key && worker.accepts_links() && worker.accepts_size(ticket.bytes)
+        })
+    }
+
     /// Whether any worker accepts a call of this size.
     fn accepts_size(&self, bytes: usize) -> bool {
         self.workers.iter().any(|worker| worker.accepts_size(bytes))
@@ -138,6 +150,10 @@ impl State {
         let queue_time = now.saturating_duration_since(ticket.admitted);
         self.effects.queue_times.push(queue_time);
         let worker = &mut self.workers[index];
+        if let Some(link) = ticket.call.link.filter(|link| link.number == 1) {
+            self.chains.push_front((link.chain, worker.key()));
+            self.chains.truncate(CHAINS_MAX);
+        }
         if let Some(assignment) = &ticket.call.assignment {
             assignment.set(Assigned {
                 node: None,

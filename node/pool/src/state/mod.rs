@@ -13,7 +13,7 @@ mod ticket;
 mod worker;
 mod workers;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,7 @@ use self::circuit::{Circuit, Phase};
 pub(crate) use self::ticket::{Effects, ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
 use crate::settings::PoolSettings;
+use crate::stream::connection::WorkerKey;
 
 /// The key of a call, unique on this node. Later calls have higher keys.
 pub(crate) type CallKey = u64;
@@ -33,6 +34,8 @@ const QUICK_US_MAX: f32 = 1_000.0;
 const AVERAGE_US_DEFAULT: f32 = 10_000.0;
 /// The weight of the latest run in the moving average of durations.
 const NEWEST_WEIGHT: f32 = 0.125;
+/// Maximum number of chains whose worker is known. The links of a chain arrive together.
+const CHAINS_MAX: usize = 64;
 /// A worker without a result for this long loses the calls that wait there.
 pub(crate) const STALL: Duration = Duration::from_millis(20);
 
@@ -59,6 +62,8 @@ pub(crate) struct State {
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,
     circuits: HashMap<String, Circuit>,
+    /// The latest chains with their workers, the newest first.
+    chains: VecDeque<(u64, WorkerKey)>,
     /// Whether a worker has ever been ready, so that the pool's tools are known.
     pub(crate) started: bool,
     /// Why new workers are unlikely to start soon.

@@ -50,6 +50,13 @@ impl State {
             }
         }
         worker.kill_if_stuck();
+        let call = &running.ticket.call;
+        if worker.is_external() {
+            result.used.clear();
+            result.asked.clear();
+        } else if let (Some(_), Some(reads)) = (&call.values, &call.reads) {
+            reads.confirm(call.session_id(), &result.used);
+        }
         if running.cancelled {
             return;
         }
@@ -189,6 +196,15 @@ impl State {
             }
         }
         calls_waiting
+    }
+
+    /// Recall the links of a chain that wait at a worker.
+    pub(crate) fn recall_links(&mut self, chain: u64) {
+        for worker in &mut self.workers {
+            if worker.recall_links(chain) {
+                self.effects.wake.push(worker.connection.clone());
+            }
+        }
     }
 
     /// The workers that have sent no heartbeat for too long, and how long.

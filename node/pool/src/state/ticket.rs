@@ -134,7 +134,9 @@ impl Ticket {
             call_token: token(key, self.secret),
             principal: self.call.principal.name.clone(),
             atomic: self.call.atomic,
-            ..worker_proto::Call::default()
+            values: None,
+            chain: self.call.link.map_or(0, |link| link.chain),
+            link: self.call.link.map_or(0, |link| link.number),
         }
     }
 }

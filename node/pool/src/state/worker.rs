@@ -13,10 +13,13 @@ use snakepit_proto::worker::{Calls, Cancel, Hello};
 use crate::reasons::KillReason;
 use crate::state::{CallKey, Ticket};
 use crate::stream::connection::{Connection, WorkerKey};
+use crate::values::DueValues;
 
 /// Maximum number and total size of the calls in one message.
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// The first revision of the protocol with values and chains.
+const VALUES_SINCE: u32 = 2;
 
 pub(super) struct RunningCall {
     pub(super) ticket: Ticket,
@@ -193,6 +196,11 @@ impl Worker {
             && self.running.len() < self.credits
     }
 
+    /// Whether a link may wait here for the links before it.
+    pub(super) fn accepts_links(&self) -> bool {
+        self.accepts_calls() && !self.stalled && self.running.len() < self.credits
+    }
+
     /// Whether the worker has this tool or accepts any name.
     pub(super) fn offers(&self, tool: &str) -> bool {
         self.tools.names.contains(tool) || self.tools.names.contains(ANY_TOOL)
@@ -224,13 +232,20 @@ impl Worker {
         calls.flatten().collect()
     }
 
-    /// The next message: a control message if there is one, else unsent calls up to a maximum size.
-    pub(super) fn next_message(&mut self, now: Instant) -> Option<Message> {
+    /// The next message: a control message if there is one, else unsent calls up to a maximum size. `due` receives the
+    /// values that these still need.
+    pub(super) fn next_message(
+        &mut self,
+        now: Instant,
+        due: &mut Vec<DueValues>,
+    ) -> Option<Message> {
         if let Some(control) = self.control.pop_front() {
             return Some(control);
         }
         let mut calls = Vec::with_capacity(self.unsent.len().min(BATCH_MAX));
         let mut bytes = 0;
+        // The node notes what other processes read, so that they cannot hide it.
+        let gets_values = !self.is_external() && self.hello.revision >= VALUES_SINCE;
         while let Some(&key) = self.unsent.front() {
             // A call that was cancelled meanwhile is not sent.
             if let Some(running) = self.running.get_mut(&key) {
@@ -240,6 +255,14 @@ impl Worker {
                     break;
                 }
                 running.sent = true;
+                let call = &running.ticket.call;
+                if gets_values && let Some(source) = &call.values {
+                    due.push(DueValues {
+                        position: calls.len(),
+                        source: source.clone(),
+                        reads: call.reads.clone(),
+                    });
+                }
                 calls.push(running.ticket.message(key, now));
             }
             self.unsent.pop_front();
@@ -266,6 +289,27 @@ impl Worker {
         if !sequences.is_empty() {
             self.cancel(sequences, "to run elsewhere", true);
         }
+    }
+
+    /// Ask the worker for the links of a chain that have not begun.
+    pub(super) fn recall_links(&mut self, chain: u64) -> bool {
+        let mut sequences = Vec::new();
+        for (&key, running) in &mut self.running {
+            let is_link = running
+                .ticket
+                .call
+                .link
+                .is_some_and(|link| link.chain == chain);
+            if is_link && running.sent && !running.recalled && !running.cancelled {
+                running.recalled = true;
+                sequences.push(key);
+            }
+        }
+        let may_recall = !sequences.is_empty() && self.hello.revision > 0;
+        if may_recall {
+            self.cancel(sequences, "its chain takes too long", true);
+        }
+        may_recall
     }
 
     /// Ask the worker to cancel calls. `unless_begun`: only those that have not begun.

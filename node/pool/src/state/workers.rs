@@ -12,6 +12,7 @@ use crate::error::CallError;
 use crate::state::worker::{RunningCall, ToolSet, Worker};
 use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Tool};
 use crate::stream::connection::{Connection, WorkerKey};
+use crate::values::DueValues;
 
 /// Why a worker lost its calls although it may connect again.
 const CONNECTION_BROKE: &str = "lost its connection during the call";
@@ -200,6 +201,11 @@ impl State {
             error
         } else if self.draining {
             CallError::Draining
+        } else if ticket.call.link.is_some() {
+            // It can run only in its place, so the router gives it a new one.
+            let pool = self.settings.name.clone();
+            self.refuse(ticket, CallError::NoneFree { pool });
+            return;
         } else if running.sent && !ticket.is_resendable() {
             error
         } else if !ticket.bound_to().is_empty() {
@@ -263,8 +269,13 @@ impl State {
     }
 
     /// The next message to a worker: a control message if there is one, else its unsent calls.
-    pub(crate) fn next_message(&mut self, key: WorkerKey, now: Instant) -> Option<Message> {
-        self.worker_mut(key)?.next_message(now)
+    pub(crate) fn next_message(
+        &mut self,
+        key: WorkerKey,
+        now: Instant,
+        due: &mut Vec<DueValues>,
+    ) -> Option<Message> {
+        self.worker_mut(key)?.next_message(now, due)
     }
 }
 

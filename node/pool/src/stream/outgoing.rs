@@ -12,6 +12,7 @@ use tonic::Status;
 
 use crate::pool::Pool;
 use crate::stream::connection::Connection;
+use crate::values::add_values;
 
 /// The stream of messages to a worker. Each message contains all calls that wait when it is created. While one
 /// message is written, more calls accumulate for the next one, so no timer is needed.
@@ -66,14 +67,18 @@ impl Stream for Outgoing {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+        let (key, mut due) = (self.connection.key, Vec::new());
         let message = self
             .pool
             .state()
-            .next_message(self.connection.key, Instant::now());
-        let Some(message) = message else {
+            .next_message(key, Instant::now(), &mut due);
+        let Some(mut message) = message else {
             self.yielded = false;
             return Poll::Pending;
         };
+        if let Message::Calls(calls) = &mut message {
+            add_values(calls, due, self.connection.settings.call_bytes_max());
+        }
         self.pool.meters.messages_out.increment(1);
         to_worker(message)
     }

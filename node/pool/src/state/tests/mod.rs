@@ -1,5 +1,6 @@
 //! Tests of the calls and workers of a pool, without processes.
 
+mod chains;
 mod ends;
 mod settings;
 mod waiting;
@@ -152,7 +153,7 @@ impl Bench {
 
     /// The calls in the next message to a worker. None if it is a different message.
     fn next_calls(&mut self, worker: WorkerKey) -> Option<Vec<u64>> {
-        match self.state.next_message(worker, self.now)? {
+        match self.state.next_message(worker, self.now, &mut Vec::new())? {
             worker_proto::to_worker::Message::Calls(calls) => {
                 Some(calls.calls.iter().map(|call| call.sequence).collect())
             }
@@ -161,7 +162,7 @@ impl Bench {
     }
 
     fn next_cancel(&mut self, worker: WorkerKey) -> Vec<u64> {
-        match self.state.next_message(worker, self.now) {
+        match self.state.next_message(worker, self.now, &mut Vec::new()) {
             Some(worker_proto::to_worker::Message::Cancel(cancel)) => cancel.sequences,
             other => panic!("expected a cancel message, got {other:?}"),
         }

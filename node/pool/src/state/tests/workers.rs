@@ -30,7 +30,8 @@ fn a_call_that_began_before_its_recall_continues() {
     bench.next_calls(1).unwrap();
     bench.now += STALL;
     bench.update(|state, now| state.recall_from_stalled(now));
-    let Some(Message::Cancel(cancel)) = bench.state.next_message(1, bench.now) else {
+    let Some(Message::Cancel(cancel)) = bench.state.next_message(1, bench.now, &mut Vec::new())
+    else {
         panic!("the call was not recalled");
     };
     assert_eq!(

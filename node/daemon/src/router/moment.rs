@@ -1,0 +1,161 @@
+//! Some variables of a session, all as they were at one moment. They are not checked against any access rule yet.
+
+use std::sync::Arc;
+
+use snakepit_machine::{
+    ListItems, ListKey, Rows, RowsExt as _, SessionRow, VariableRow, incomplete,
+};
+use snakepit_storage::{StateStore, StateView};
+
+use super::habits::Wanted;
+use crate::failure::Failure;
+use crate::replica::Replica;
+
+/// Maximum size of the values that are sent with one call, in bytes.
+pub(super) const BYTES_MAX: u64 = 64 << 10;
+/// Maximum number of variables of a session that is sent as a whole.
+const SMALL_SESSION_MAX: u64 = 32;
+/// Maximum number of items of a list that is sent. Each item is a row, and the tool may need only the last ones.
+const ITEMS_MAX: u64 = 64;
+
+/// A variable with the items of its list, if these have rows of their own.
+#[derive(Debug)]
+pub(super) struct WholeVariable {
+    pub(super) row: Arc<VariableRow>,
+    pub(super) items: Option<ListItems>,
+}
+
+#[derive(Debug)]
+pub(super) struct Moment {
+    pub(super) session: Arc<SessionRow>,
+    pub(super) variables: Vec<WholeVariable>,
+    pub(super) missing: Vec<String>,
+    bytes: u64,
+}
+
+impl Moment {
+    /// Reads the rows of this node. `None` if the session cannot be read: then the tool asks, and gets the error.
+    pub(super) async fn take(replica: &Replica, session_id: &str, wanted: Wanted) -> Option<Self> {
+        let names = || wanted.names.iter().map(String::as_str);
+        if let Some(moment) = Self::in_memory(&replica.state, session_id, names())
+            && !(wanted.is_unsure && moment.could_be_complete())
+        {
+            return Some(moment);
+        }
+        let id = session_id.to_owned();
+        let read =
+            move |state: &StateStore| Ok(state.with_view(|view| Self::in_view(view, &id, &wanted)));
+        Box::pin(replica.read_blocking(read)).await.ok()?.ok()?
+    }
+
+    /// Whether the session has no other variables.
+    pub(super) fn is_complete(&self) -> bool {
+        self.variables.len() as u64 == self.session.variables
+    }
+
+    fn could_be_complete(&self) -> bool {
+        !self.is_complete() && self.session.variables <= SMALL_SESSION_MAX
+    }
+
+    /// The same variables as they are now, without waiting for the disk. `None` if that is not possible.
+    pub(super) fn renewed(self: Arc<Self>, state: &StateStore) -> Option<Arc<Self>> {
+        if self.is_current(&state.cached_rows()) {
+            return Some(self);
+        }
+        let existing = self.variables.iter().map(|variable| &variable.row.name);
+        let names = existing.chain(&self.missing).map(String::as_str);
+        Self::in_memory(state, &self.session.id, names).map(Arc::new)
+    }
+
+    /// Each change of a session raises its revision, in the same write.
+    fn is_current(&self, rows: &impl Rows) -> bool {
+        let mark = |session: &SessionRow| (session.created_ms, session.revision);
+        matches!(rows.session(&self.session.id), Ok(Some(now)) if mark(&now) == mark(&self.session))
+    }
+
+    /// Fails if a row is not in memory, or if the session changes again and again during the reads.
+    fn in_memory<'a>(
+        state: &StateStore,
+        session_id: &str,
+        names: impl Iterator<Item = &'a str> + Clone,
+    ) -> Option<Self> {
+        let rows = state.cached_rows();
+        for _ in 0..3 {
+            let moment = Self::read(&rows, session_id, names.clone()).ok()??;
+            if moment.is_current(&rows) {
+                return Some(moment);
+            }
+        }
+        None
+    }
+
+    fn in_view(
+        view: &StateView<'_>,
+        session_id: &str,
+        wanted: &Wanted,
+    ) -> Result<Option<Self>, Failure> {
+        let names = wanted.names.iter().map(String::as_str);
+        let Some(mut moment) = Self::read(view, session_id, names)? else {
+            return Ok(None);
+        };
+        if wanted.is_unsure && moment.could_be_complete() {
+            for row in view.find_variables(session_id, "*", "")? {
+                let row = Arc::new(row?);
+                if !wanted.names.contains(&row.name) {
+                    moment.add(view, row)?;
+                }
+            }
+        }
+        Ok(Some(moment))
+    }
+
+    fn read<'a>(
+        rows: &impl Rows,
+        session_id: &str,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Result<Option<Self>, Failure> {
+        let is_usable = |session: &Arc<SessionRow>| incomplete::import_id(session).is_none();
+        let Some(session) = rows.session(session_id)?.filter(is_usable) else {
+            return Ok(None);
+        };
+        let mut moment = Self {
+            session,
+            variables: Vec::new(),
+            missing: Vec::new(),
+            bytes: 0,
+        };
+        for name in names {
+            match rows.variable(session_id, name)? {
+                Some(row) if row.name == name => moment.add(rows, row)?,
+                // The tool has used the id of the variable.
+                Some(_) => {}
+                None => moment.missing.push(name.to_owned()),
+            }
+        }
+        Ok(Some(moment))
+    }
+
+    /// Adds a variable, if it fits.
+    fn add(&mut self, rows: &impl Rows, row: Arc<VariableRow>) -> Result<(), Failure> {
+        let left = BYTES_MAX - self.bytes;
+        let items = match row.value.list_span() {
+            Some(span) if span.length() > ITEMS_MAX || span.is_larger_than(left) => return Ok(()),
+            Some(span) => {
+                let key = ListKey {
+                    session_id: &self.session.id,
+                    name: &row.name,
+                };
+                Some(key.items(rows, span, 0, u64::MAX, left + 1)?)
+            }
+            None => None,
+        };
+        let bytes = items
+            .as_ref()
+            .map_or(row.value.size_bytes(), ListItems::bytes);
+        if bytes <= left {
+            self.bytes += bytes;
+            self.variables.push(WholeVariable { row, items });
+        }
+        Ok(())
+    }
+}

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -71,10 +71,11 @@ class Link:
         session: str = "",
         metadata: dict[str, str] | None = None,
         atomic: bool = True,
+        fields: Sequence[dict[str, Any]] = (),
     ) -> list[int]:
-        """Send one message with all calls. Returns their sequence numbers."""
+        """Send one message with all calls, each with its other `fields`. Returns their sequence numbers."""
         message = wire.Calls()
-        for tool, arguments in calls:
+        for number, (tool, arguments) in enumerate(calls):
             self._sequence += 1
             call = message.calls.add(
                 sequence=self._sequence,
@@ -86,6 +87,7 @@ class Link:
                 call_token=f"token-{self._sequence}",
                 metadata=metadata,
                 atomic=atomic and bool(session),
+                **(fields[number] if fields else {}),
             )
             for name, value in arguments.items():
                 encoded, payload = _values.encode(value)

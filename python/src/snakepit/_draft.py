@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache, partial
 from numbers import Integral, Real
 from typing import Any, Final
 
@@ -17,6 +17,7 @@ from snakepit._ops.variables import NO_DEFAULT
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._scope import Scope, Steps
+from snakepit._sent import Sent
 from snakepit._snapshot import Snapshot
 from snakepit._traces import is_ours
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
@@ -30,15 +31,16 @@ _KEEP_MAX: Final = 2**62
 _OTHER_TYPES: Final = (type(None), bool, str, bytes, dict)
 
 
-@dataclass(frozen=True, slots=True)
-class _Written:
+# Once a draft has it, it is never changed. But a frozen one takes several times as long to create.
+@dataclass(slots=True)
+class Written:
     """The changes of one variable: a deletion, and then a `value`, an `amount`, or `items` and `keep`."""
 
     at: str = ""
     deleted: bool = False
     value: tuple[AnyMessage, bytes | None] | None = None
     amount: AnyMessage | None = None
-    items: list[AnyMessage] = field(default_factory=list)
+    items: Sequence[AnyMessage] = ()
     keep: int | None = None
 
     @property
@@ -52,7 +54,7 @@ class _Written:
         return self.value is not None or self.amount is not None or bool(self.items)
 
 
-_NOTHING: Final = _Written()
+_NOTHING: Final = Written()
 
 
 class Draft:
@@ -63,11 +65,13 @@ class Draft:
 
     __slots__ = ("_has_ended", "_scope", "_snapshot", "_written", "copies")
 
-    def __init__(self, scope: Scope, values: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, scope: Scope, values: Mapping[str, Any] | None = None, sent: Sent | None = None
+    ) -> None:
         """With `values`, the session consists of them, and no request is necessary."""
         self._scope = scope
-        self._snapshot = Snapshot(scope, values)
-        self._written: dict[str, _Written] = {}
+        self._snapshot = Snapshot(scope, values, sent)
+        self._written: dict[str, Written] = {}
         self._has_ended = False
         self.copies = _lost_changes.Copies()
 
@@ -85,14 +89,25 @@ class Draft:
     def is_outdated(self, is_outdated: bool) -> None:
         self._snapshot.is_outdated = is_outdated
 
+    def before_request(self) -> None:
+        """Note that a tool's call sends a request. Raises Conflict if it has read uncommitted changes."""
+        self._snapshot.before_request()
+
     # --- reads ---
+
+    def is_at_hand(self, name: str) -> bool:
+        """Read a variable for `value`, unless that needs a request. This counts as a step."""
+        return (name in self._written and self._written[name].replaces) or self._snapshot.is_at_hand(name)
 
     def get(self, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
         """The value that the transaction sees. Raises VariableNotFoundError if there is no default."""
-        variable = None
         if not self._written.get(name, _NOTHING).replaces:
-            variable = yield from self._snapshot.variable(name)
-        value = self._hand_out(name, variable)
+            yield from self._snapshot.variable(name)
+        return self.value(name, default)
+
+    def value(self, name: str, default: Any) -> Any:
+        """The result of `get` for a variable that is at hand."""
+        value = self._hand_out(name, self._snapshot.found(name))
         if value is not _MISSING:
             return value
         if default is NO_DEFAULT:
@@ -151,14 +166,15 @@ class Draft:
         self._watch(name, value, variable, written)
         return value
 
-    def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: _Written) -> None:
+    def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: Written) -> None:
         if type(copy) not in (list, dict):
             return
-        source = written.value[0] if written.value else None if variable is None else variable.value
+        stored = None if variable is None or written.deleted else variable.value
+        source = written.value[0] if written.value else stored
         if source is None or len(source.value) <= _lost_changes.VALUE_BYTES_MAX:
             self.copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
-    def _current(self, name: str, variable: pb.Variable | None, written: _Written) -> Any:
+    def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
         """A new copy of the value with the changes of this transaction."""
         codec = self._scope.codec
         if written.value is not None:
@@ -172,7 +188,7 @@ class Draft:
             return self._with_items([] if value is _MISSING else _as_list(name, value), written)
         return value
 
-    def _with_items(self, stored: list[Any], written: _Written) -> list[Any]:
+    def _with_items(self, stored: list[Any], written: Written) -> list[Any]:
         items = [*stored, *map(self._scope.codec.decode, written.items)]
         return items if written.keep is None else items[max(0, len(items) - written.keep) :]
 
@@ -180,7 +196,7 @@ class Draft:
 
     def set(self, name: str, value: Any) -> None:
         """Set a variable, or create it."""
-        self._write(name, value=self._scope.codec.encode(value, name=f"variable {name}"))
+        self._write(name, Written(value=self._scope.codec.encode(value, name=f"variable {name}")))
 
     def setdefault(self, name: str, default: Any, *, copy: bool) -> Steps[Any]:
         """The value. A missing variable is created with `default`. Without `copy`, that is the result."""
@@ -196,7 +212,7 @@ class Draft:
         yield from self._snapshot.load((name,))
         if not self._exists(name):
             raise VariableNotFoundError(f"Variable not found: {name}")
-        self._write(name, deleted=True)
+        self._write(name, Written(deleted=True))
         if not self._snapshot.has(name):
             del self._written[name]
 
@@ -211,7 +227,7 @@ class Draft:
             raise Invalid(f"variable {name} is a list, so no number can be added")
         else:
             before = 0 if written.amount is None else codec.decode(written.amount)
-            self._write(name, amount=codec.encode(before + amount, name=f"variable {name}")[0])
+            self._write(name, Written(amount=codec.encode(before + amount, name=f"variable {name}")[0]))
 
     def extend(self, name: str, items: Iterable[Any], keep_last: int | None = None) -> None:
         """Add items to the end of a list, and drop all but the last `keep_last`, without a read.
@@ -223,16 +239,16 @@ class Draft:
         written = self._written.get(name, _NOTHING)
         if written.value is not None:
             value = _as_list(name, self._scope.codec.decode(*written.value))
-            self.set(name, self._with_items(value, _Written(items=encoded, keep=keep)))
+            self.set(name, self._with_items(value, Written(items=encoded, keep=keep)))
         elif written.amount is not None:
             raise Invalid(f"variable {name} is a number, so no item can be added")
         elif encoded or keep is not None:
             if written.keep is not None:
                 # The earlier limit does not count the new items.
                 keep = min(written.keep + len(encoded), _KEEP_MAX if keep is None else keep)
-            self._write(name, items=[*written.items, *encoded], keep=keep)
+            self._write(name, Written(items=[*written.items, *encoded], keep=keep))
 
-    def _write(self, name: str, **change: Any) -> None:
+    def _write(self, name: str, change: Written) -> None:
         """Keep a change, which replaces the earlier ones of the variable, except its deletion."""
         self._scope.id  # noqa: B018
         if self._has_ended:
@@ -240,9 +256,18 @@ class Draft:
                 f"variable {name} was not changed, because the transaction has ended",
                 hint="wait for threads and tasks before the function returns",
             )
-        was_deleted = self._written.get(name, _NOTHING).deleted
-        self._written[name] = _Written(_place(), **{"deleted": was_deleted, **change})
+        change.at = _place()
+        change.deleted |= self._written.get(name, _NOTHING).deleted
+        self._written[name] = change
         self.copies.forget(name)
+
+    def changes(self) -> list[tuple[str, Written]]:
+        """The changes by name."""
+        return list(self._written.items())
+
+    def check(self) -> sessions.CommitRequest:
+        """A commit without changes, which fails if something that was read has changed."""
+        return self._snapshot.request()
 
     def request(self) -> sessions.CommitRequest | None:
         """End the transaction. Returns the request that writes all changes, or None if there are none.
@@ -255,24 +280,21 @@ class Draft:
         if not self._written:
             return None
         request = self._snapshot.request()
-        for name, written in list(self._written.items()):
+        add = request.changes.add
+        for name, written in self.changes():
             if written.deleted:
-                request.changes.add(name=name, delete=True, written_at=written.at)
-            change = sessions.Change(name=name, written_at=written.at)
+                add(name=name, written_at=written.at, delete=True)
             if written.value is not None:
                 value, payload = written.value
-                change.set.CopyFrom(value)
-                change.binary = payload or b""
+                add(name=name, written_at=written.at, set=value, binary=payload)
             elif written.amount is not None:
-                change.add.CopyFrom(written.amount)
+                add(name=name, written_at=written.at, add=written.amount)
             elif written.keep is not None:
                 end = sessions.ListChange(items=written.items)
-                change.trimmed_list.CopyFrom(sessions.TrimmedListChange(list=end, keep_last=written.keep))
+                trimmed = sessions.TrimmedListChange(list=end, keep_last=written.keep)
+                add(name=name, written_at=written.at, trimmed_list=trimmed)
             elif written.items:
-                change.list.items.extend(written.items)
-            else:
-                continue
-            request.changes.append(change)
+                add(name=name, written_at=written.at, list=sessions.ListChange(items=written.items))
         return request
 
 
@@ -305,9 +327,13 @@ def _as_number(name: str, value: Any) -> Any:
 
 def _place() -> str:
     """The line of the program that makes a change, for errors."""
-    frame = sys._getframe(1)
-    while frame.f_back is not None and (
-        is_ours(frame.f_code.co_filename) or frame.f_code.co_filename == _MIXINS
-    ):
+    # The two nearest callers are always ours.
+    frame = sys._getframe(3)
+    while _is_inner(frame.f_code.co_filename) and frame.f_back is not None:
         frame = frame.f_back
     return f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}"
+
+
+@lru_cache(maxsize=256)
+def _is_inner(filename: str) -> bool:
+    return is_ours(filename) or filename == _MIXINS

@@ -42,6 +42,7 @@ def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> pb.ToolSpec
         required_variables=marked.required_variables,
         input_schema_json=json.dumps(schema, ensure_ascii=False, separators=(",", ":")),
         session=_session_use(function, marked, session_name),
+        atomic=is_atomic(function),
     )
 
 

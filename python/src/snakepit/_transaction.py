@@ -13,6 +13,7 @@ from snakepit._draft import Draft
 from snakepit._ops.variables import NO_DEFAULT
 from snakepit._scope import Scope, Steps
 from snakepit._sender import AsyncSender, Sender
+from snakepit._sent import Sent
 from snakepit._traces import short_traces
 
 R = TypeVar("R")
@@ -87,16 +88,23 @@ class Transaction(_Base, MutableMapping[str, Any]):
         self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
-    def begin(cls, sender: Sender, scope: Scope) -> Self:
+    def begin(cls, sender: Sender, scope: Scope, sent: Sent | None = None) -> Self:
         """Begin one attempt. Sends no request."""
         self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = Draft(scope), sender, threading.Lock()
+        self._draft, self._sender, self._lock = Draft(scope, None, sent), sender, threading.Lock()
         return self
 
     def _read(self, steps: Steps[R]) -> R:
         # Each read is checked against all earlier ones, so two must not overlap.
         with self._lock:
             return self._sender.run(steps)
+
+    def _get(self, name: str, default: Any) -> Any:
+        draft = self._draft
+        with self._lock:
+            if draft.is_at_hand(name):
+                return draft.value(name, default)
+            return self._sender.run(draft.get(name, default))
 
     @property
     def v(self) -> Attributes:
@@ -107,7 +115,7 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
     def get(self, key: str, default: Any = None) -> Any:
         """The value, or `default` if the variable does not exist."""
-        return self._read(self._draft.get(key, default))
+        return self._get(key, default)
 
     def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
         """Delete a variable, and return its value. Without `default`, it must exist."""
@@ -149,7 +157,7 @@ class Transaction(_Base, MutableMapping[str, Any]):
         return value
 
     def __getitem__(self, name: str) -> Any:
-        return self._read(self._draft.get(name))
+        return self._get(name, NO_DEFAULT)
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, str) and self._read(self._draft.exists(name))
@@ -183,10 +191,10 @@ class AsyncTransaction(_Base):
         self._lock: contextlib.AbstractAsyncContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
-    def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
+    def begin(cls, sender: AsyncSender, scope: Scope, sent: Sent | None = None) -> Self:
         """Begin one attempt. Sends no request."""
         self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = Draft(scope), sender, asyncio.Lock()
+        self._draft, self._sender, self._lock = Draft(scope, None, sent), sender, asyncio.Lock()
         return self
 
     async def _read(self, steps: Steps[R]) -> R:
@@ -196,7 +204,11 @@ class AsyncTransaction(_Base):
 
     async def get(self, name: str, default: Any = None) -> Any:
         """The value, or `default` if the variable does not exist."""
-        return await self._read(self._draft.get(name, default))
+        draft = self._draft
+        async with self._lock:
+            if draft.is_at_hand(name):
+                return draft.value(name, default)
+            return await self._sender.run(draft.get(name, default))
 
     async def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
         """The values of all `names`, in one request. Without `default`, all variables must exist."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from snakepit._draft import Draft
 from snakepit._proto.worker_v1_pb2 import Result
+from snakepit._sent import Sent
 from snakepit._transaction import AsyncTransaction, Transaction
 from snakepit.errors import Exhausted, Refused
 from snakepit.worker._job import Job
-from snakepit.worker._outcome import FRAME_BYTES
+from snakepit.worker._outcome import FRAME_BYTES, exception_result
 
 
 def begin(job: Job) -> Transaction | AsyncTransaction:
@@ -19,10 +20,11 @@ def begin(job: Job) -> Transaction | AsyncTransaction:
         )
     transaction: Transaction | AsyncTransaction
     if job.entry.session_type is AsyncTransaction:
-        session = job.async_session
-        transaction = AsyncTransaction.begin(session._sender, session._scope)
+        async_session = job.callbacks.async_session(job)
+        transaction = AsyncTransaction.begin(async_session._sender, async_session._scope, job.sent)
     else:
-        transaction = Transaction.begin(job.session._sender, job.session._scope)
+        session = job.callbacks.session(job)
+        transaction = Transaction.begin(session._sender, session._scope, job.sent)
     job.draft = transaction.draft
     return transaction
 
@@ -37,7 +39,37 @@ def add_changes(result: Result, draft: Draft, bytes_max: int) -> None:
     result.commit = request.SerializeToString()
     size = result.ByteSize()
     if size > bytes_max - FRAME_BYTES:
-        raise Exhausted(
-            f"the result and the changes of the session have {size} bytes, the limit is {bytes_max}",
-            hint="return and change less in one call",
-        )
+        # Without the values of earlier links, it may fit.
+        draft.before_request()
+        raise _too_large(size, bytes_max)
+
+
+def add_reads(result: Result, draft: Draft, sent: Sent, bytes_max: int) -> Result:
+    """Add what the tool has read to the result of a call that is over. Returns it, or a smaller one."""
+    # Threads that the tool has left behind must not see the changes of later links.
+    sent.is_void = True
+    if sent.chained and not result.commit and not draft.is_outdated:
+        result.commit = draft.check().SerializeToString()
+    add = result.used.add
+    for name, variable in sent.used.copy().items():
+        add(name=name, version=0 if variable is None else variable.version)
+    if sent.asked:
+        result.asked.extend(list(sent.asked))
+    limit = bytes_max - FRAME_BYTES // 2
+    if result.ByteSize() <= limit:
+        return result
+    result.ClearField("asked")
+    if (size := result.ByteSize()) <= limit:
+        return result
+    draft.is_outdated |= bool(sent.chained)
+    smaller = exception_result(result.sequence, _too_large(size, bytes_max), 0)
+    smaller.execution_time_us = result.execution_time_us
+    smaller.used.extend(result.used)
+    return smaller
+
+
+def _too_large(size: int, bytes_max: int) -> Exhausted:
+    return Exhausted(
+        f"the result and the changes of the session have {size} bytes, the limit is {bytes_max}",
+        hint="return and change less in one call",
+    )

@@ -52,6 +52,9 @@ class Dispatcher:
     dispatchers: a call waits for one before it begins. With `inline_calls`, the thread of a single slot may
     use an `InlineReader`, and then does the rest of the loop's work, while it holds the lock. `on_overdue` is
     called if calls still run at the deadline of a drain.
+
+    The links of a chain run one after the other. A single slot does so by itself. With several, a link takes
+    none of them before the link ahead of it is finished.
     """
 
     def __init__(
@@ -91,6 +94,8 @@ class Dispatcher:
         # cancellation.
         self._unstarted: dict[int, Job] = {}
         self._waiting: deque[Job] = deque()
+        # By chain: its links that are not finished. Only the first one can start.
+        self._links: dict[int, deque[Job]] = {}
         self._sync: Slots
         self._sensitive: Slots | None = None
         self._async: AsyncSlots
@@ -161,11 +166,30 @@ class Dispatcher:
             if job is None:
                 continue
             self._unstarted[job.sequence] = job
-            if self._separate_sync_thread and not job.entry.is_async:
-                self._put_on_slots(job)
-            else:
-                self._waiting.append(job)
+            if self._slots > 1 and call.chain:
+                links = self._links.setdefault(call.chain, deque())
+                links.append(job)
+                if len(links) > 1:
+                    continue
+            self._enqueue(job)
         self._start_waiting()
+
+    def _enqueue(self, job: Job) -> None:
+        if self._separate_sync_thread and not job.entry.is_async:
+            self._put_on_slots(job)
+        else:
+            self._waiting.append(job)
+
+    def _finish_link(self, job: Job) -> None:
+        """Let the next link start, unless this one was cancelled while it waited for others."""
+        links = self._links[job.call.chain]
+        was_first = links[0] is job
+        links.remove(job)
+        if not links:
+            del self._links[job.call.chain]
+        elif was_first:
+            self._enqueue(links[0])
+            self._schedule_sweep()
 
     def _admit(self, call: Call, now: float) -> Job | None:
         """Create a job for a call; None if the call was answered with an error or must not be answered."""
@@ -223,6 +247,8 @@ class Dispatcher:
                 self._on_loop -= 1
             elif job.executor == ON_SENSITIVE_THREAD:
                 self._on_sensitive_thread -= 1
+            if self._links and job.call.chain:
+                self._finish_link(job)
             if self._waiting:
                 self._start_waiting()
                 self._schedule_sweep()

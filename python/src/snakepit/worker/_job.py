@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from snakepit._draft import Draft
+from snakepit._methods import AsyncTransport, Method, Transport
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._running import Stream
+from snakepit._sent import Sent
 from snakepit._session import Session
 from snakepit.telemetry import Sink
 from snakepit.worker._callbacks import Callbacks
@@ -19,6 +21,8 @@ from snakepit.worker._tool_loop import ToolLoop
 
 if TYPE_CHECKING:
     from snakepit._aio_session import AsyncSession
+
+T = TypeVar("T", Transport, AsyncTransport)
 
 CHUNK_CREDITS_DEFAULT: Final = 64
 # Keys in the metadata of a request.
@@ -50,6 +54,7 @@ class Job:
         "entry",
         "executor",
         "output",
+        "sent",
         "sequence",
         "stop_reason",
         "task",
@@ -79,6 +84,8 @@ class Job:
         self._session: Session | None = None
         # The reads and changes of an atomic tool.
         self.draft: Draft | None = None
+        # What an atomic tool can read without a request.
+        self.sent: Sent | None = None
         # Created for the first printed text.
         self.output: CallOutput | None = None
 
@@ -86,13 +93,25 @@ class Job:
     def session(self) -> Session:
         """The caller's session, created at first use."""
         if self._session is None:
-            self._session = self.callbacks.session(self)
+            session = self.callbacks.session(self)
+            session._sender.transport = self._beside_transaction(session._sender.transport)
+            self._session = session
         return self._session
 
     @property
     def async_session(self) -> AsyncSession:
         """The caller's session for asyncio."""
-        return self.callbacks.async_session(self)
+        session = self.callbacks.async_session(self)
+        session._sender.transport = self._beside_transaction(session._sender.transport)
+        return session
+
+    @property
+    def transport(self) -> Transport:
+        """The transport for requests of the tool."""
+        return self._beside_transaction(self.callbacks.transport(self))
+
+    def _beside_transaction(self, transport: T) -> T:
+        return transport if self.sent is None else cast(T, _BesideTransaction(transport, self, self.sent))
 
     def write(self, stream: Stream, text: str) -> None:
         """Store and log printed text. Can be called from any thread."""
@@ -113,6 +132,35 @@ class Job:
 
 
 _OUTPUT_LOCK: Final = threading.Lock()
+
+
+class _BesideTransaction:
+    """A sync or async transport for the requests of an atomic tool that are not those of its transaction.
+
+    They can change the session, or show a later moment. So afterwards, the transaction asks the node too.
+    """
+
+    __slots__ = ("_job", "_sent", "_transport")
+
+    def __init__(self, transport: Any, job: Job, sent: Sent) -> None:
+        self._transport = transport
+        self._job = job
+        self._sent = sent
+
+    def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
+        """Send a request."""
+        self._before_request()
+        return self._transport.unary(method, request, **options)
+
+    def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
+        """Send a request and return its responses."""
+        self._before_request()
+        return self._transport.stream(method, request, **options)
+
+    def _before_request(self) -> None:
+        self._sent.is_void = self._sent.has_requested = True
+        if self._job.draft is not None:
+            self._job.draft.before_request()
 
 
 class SyncCredits:

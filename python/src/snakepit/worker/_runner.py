@@ -12,10 +12,12 @@ from typing import Any, Final, TypeVar
 from snakepit._callables import take_places
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
 from snakepit._running import current
+from snakepit._sent import Sent
 from snakepit._session import Session
 from snakepit.errors import Exhausted
 from snakepit.worker import _atomic, _children, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
+from snakepit.worker._chains import Chain, Chains
 from snakepit.worker._constructor import Creations
 from snakepit.worker._entries import Entry
 from snakepit.worker._host import Host
@@ -60,6 +62,7 @@ class Runner:
         self._to_thread = _call if one_slot else asyncio.to_thread
         self._worker_instance: Any = None
         self._creations = Creations(host.name)
+        self._chains = Chains()
 
     def limit_messages(self, bytes_max: int) -> None:
         """Set the node's limit, if it is lower than ours."""
@@ -107,7 +110,10 @@ class Runner:
     def run(self, job: Job) -> Result:
         """Run a sync tool on this thread, in a context of its own, and send its chunks. Never raises."""
         start_ns = time.perf_counter_ns()
-        self._begin(job)
+        chain = None
+        if job.call.chain and (chain := self._chains.take(job.call)) is None:
+            return _returned_link(job)
+        self._begin(job, chain)
         try:
             value = self._run_with_instance(job, self._interface.context(job))
             if job.stop_reason is not None:
@@ -118,7 +124,7 @@ class Runner:
         except BaseException as error:
             _children.end_if_child(error)
             result = _outcome.exception_result(job.sequence, error, start_ns)
-        return self._end(job, result, start_ns)
+        return self._end(job, chain, result, start_ns)
 
     def _run_with_instance(self, job: Job, context: Any) -> Any:
         is_new = self._worker_instance is None
@@ -184,7 +190,10 @@ class Runner:
     async def run_async(self, job: Job) -> Result:
         """Run an async tool on this loop. Raises only cancellations that the node did not request."""
         start_ns = time.perf_counter_ns()
-        self._begin(job)
+        chain = None
+        if job.call.chain and (chain := self._chains.take(job.call)) is None:
+            return _returned_link(job)
+        self._begin(job, chain)
         try:
             value = await self._run_with_instance_async(job, self._interface.context(job))
             result = self._value_result(job, value, start_ns)
@@ -198,7 +207,7 @@ class Runner:
             _children.end_if_child(error)
             result = _outcome.exception_result(job.sequence, error, start_ns)
         _children.end_if_child()
-        return self._end(job, result, start_ns)
+        return self._end(job, chain, result, start_ns)
 
     async def _run_with_instance_async(self, job: Job, context: Any) -> Any:
         is_new = self._worker_instance is None
@@ -258,7 +267,9 @@ class Runner:
 
     # --- threads and the loop ---
 
-    def _begin(self, job: Job) -> None:
+    def _begin(self, job: Job, chain: Chain | None) -> None:
+        if job.entry.is_atomic and job.call.atomic:
+            job.sent = Sent(job.call, {} if chain is None else chain.changes)
         job.callbacks = self._callbacks
         job.telemetry = self._telemetry
         if self._telemetry.on:
@@ -273,9 +284,13 @@ class Runner:
             _atomic.add_changes(result, job.draft, self._bytes_max)
         return result
 
-    def _end(self, job: Job, result: Result, start_ns: int) -> Result:
+    def _end(self, job: Job, chain: Chain | None, result: Result, start_ns: int) -> Result:
         if job.draft is not None:
+            if job.sent is not None:
+                result = _atomic.add_reads(result, job.draft, job.sent, self._bytes_max)
             result.outdated = job.draft.is_outdated
+        if chain is not None:
+            self._chains.give_back(chain, job, result)
         if job.output is not None:
             job.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:
@@ -306,6 +321,10 @@ class Runner:
             metadata=metadata,
             is_final=is_final,
         )
+
+
+def _returned_link(job: Job) -> Result:
+    return _outcome.stopped_result(job.sequence, _outcome.CANCELLED, "the chain of the call is broken")
 
 
 def _session_of(job: Job) -> Any:

@@ -40,9 +40,7 @@ class BridgeInterface(Interface):
         call = job.call
         job.correlation_id = job.correlation_id or call.call_id
         metadata = {CORRELATION_ID: call.call_id, **call.metadata}
-        context = SessionContext(
-            TransportStub(job.callbacks.transport(job)), call.session_id, request_metadata=metadata
-        )
+        context = SessionContext(TransportStub(job.transport), call.session_id, request_metadata=metadata)
         context.bind(job.session)
         return context
 

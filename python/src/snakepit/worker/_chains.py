@@ -59,8 +59,8 @@ class Chain:
             if change is None and name in sent.used:
                 return False
             self._bytes += len(name)
-            if change is not None and change.variable is not None:
-                self._bytes += change.variable.ByteSize()
+            if change is not None and written.value is not None:
+                self._bytes += len(written.value[0].value)
         return len(self.changes) <= _NAMES_MAX and self._bytes <= _BYTES_MAX
 
 

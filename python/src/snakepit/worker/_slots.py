@@ -18,9 +18,12 @@ from snakepit.worker._main_thread import MainThread, restore_current_loop
 from snakepit.worker._outbox import BATCH_MAX, Outbox
 from snakepit.worker._shared_slots import SharedSlots
 
-# A tool that usually takes less time may run before earlier results are sent.
-QUICK_NS: Final = 100_000
-_SLOW_NS: Final = 10 * QUICK_NS
+# A tool that usually takes less time may run before earlier results are sent. This includes atomic tools that
+# use a few variables, on a slow machine.
+QUICK_NS: Final = 400_000
+_SLOW_NS: Final = 1_000_000
+# How long a result may wait for those of later calls.
+_UNSENT_NS_MAX: Final = 4_000_000
 _TOOLS_MAX: Final = 1024
 # After this number of quick calls in a row, the thread may read the stream itself.
 _QUICK_CALLS_MIN: Final = 4
@@ -94,7 +97,7 @@ class Slots:
         contexts = CallContexts()
         typical_ns_by_tool: dict[str, int] = {}
         inline_reader = self._inline_reader
-        unsent = quick_calls = 0
+        unsent = unsent_since_ns = quick_calls = 0
         while True:
             job, is_claimed = self._poll(), False
             if job is _NOTHING:
@@ -118,13 +121,17 @@ class Slots:
                 restore_current_loop()
             tool = job.call.tool
             typical_ns = typical_ns_by_tool.get(tool, _SLOW_NS)
-            if unsent and (unsent >= BATCH_MAX or typical_ns > QUICK_NS):
-                self._flush()
-                unsent = 0
             start_ns = time.perf_counter_ns()
+            if unsent and (
+                unsent >= BATCH_MAX or typical_ns > QUICK_NS or start_ns - unsent_since_ns > _UNSENT_NS_MAX
+            ):
+                self._flush()
+                unsent, start_ns = 0, time.perf_counter_ns()
             self._outbox.enqueue(contexts.run(self._run, job))
             duration_ns = time.perf_counter_ns() - start_ns
             self._release_slot()
+            if not unsent:
+                unsent_since_ns = start_ns + duration_ns
             unsent += 1
             # Increase the value slowly, because a measurement can include time spent waiting for the
             # interpreter.

@@ -25,6 +25,10 @@ class Running(Protocol):
         """Record printed text."""
         ...
 
+    def before_request(self) -> None:
+        """Note a request that is not one of the call's transaction. Raises Conflict if it must run again."""
+        ...
+
 
 # The runtime sets it for each call. Tasks and `asyncio.to_thread` inherit it, other threads do not.
 current: Final[ContextVar[Running | None]] = ContextVar("snakepit_call", default=None)

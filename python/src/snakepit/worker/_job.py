@@ -84,7 +84,7 @@ class Job:
         self._session: Session | None = None
         # The reads and changes of an atomic tool.
         self.draft: Draft | None = None
-        # What an atomic tool can read without a request.
+        # What an atomic tool can read without a request, until it ends.
         self.sent: Sent | None = None
         # Created for the first printed text.
         self.output: CallOutput | None = None
@@ -111,7 +111,17 @@ class Job:
         return self._beside_transaction(self.callbacks.transport(self))
 
     def _beside_transaction(self, transport: T) -> T:
-        return transport if self.sent is None else cast(T, _BesideTransaction(transport, self, self.sent))
+        return transport if self.sent is None else cast(T, _BesideTransaction(transport, self))
+
+    def before_request(self) -> None:
+        """Note a request that is not one of the call's transaction. Raises Conflict if it must run again.
+
+        It can change the session, or show a later moment. So afterwards, the transaction asks the node too.
+        """
+        if (sent := self.sent) is not None:
+            sent.is_void = sent.has_requested = True
+            if self.draft is not None:
+                self.draft.before_request()
 
     def write(self, stream: Stream, text: str) -> None:
         """Store and log printed text. Can be called from any thread."""
@@ -135,32 +145,23 @@ _OUTPUT_LOCK: Final = threading.Lock()
 
 
 class _BesideTransaction:
-    """A sync or async transport for the requests of an atomic tool that are not those of its transaction.
+    """A sync or async transport for the requests of an atomic tool that are not those of its transaction."""
 
-    They can change the session, or show a later moment. So afterwards, the transaction asks the node too.
-    """
+    __slots__ = ("_job", "_transport")
 
-    __slots__ = ("_job", "_sent", "_transport")
-
-    def __init__(self, transport: Any, job: Job, sent: Sent) -> None:
+    def __init__(self, transport: Any, job: Job) -> None:
         self._transport = transport
         self._job = job
-        self._sent = sent
 
     def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request."""
-        self._before_request()
+        self._job.before_request()
         return self._transport.unary(method, request, **options)
 
     def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request and return its responses."""
-        self._before_request()
+        self._job.before_request()
         return self._transport.stream(method, request, **options)
-
-    def _before_request(self) -> None:
-        self._sent.is_void = self._sent.has_requested = True
-        if self._job.draft is not None:
-            self._job.draft.before_request()
 
 
 class SyncCredits:

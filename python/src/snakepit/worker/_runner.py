@@ -291,6 +291,7 @@ class Runner:
             result.outdated = job.draft.is_outdated
         if chain is not None:
             self._chains.give_back(chain, job, result)
+        job.sent = None
         if job.output is not None:
             job.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:

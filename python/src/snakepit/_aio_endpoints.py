@@ -29,6 +29,7 @@ from snakepit._http2.dialer import can_dial
 from snakepit._methods import A, Headers, Metadata, Method, Q
 from snakepit._nodes import ASK_TIMEOUT_S, Nodes, may_follow
 from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._running import current
 from snakepit.errors import Invalid, SnakepitError
 
 
@@ -61,6 +62,8 @@ class AsyncEndpoints:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
         self._nodes = Nodes(targets, finds_nodes=finds_nodes and may_follow(targets, tls))
         self._targets = self._nodes.targets
+        # Only clients find nodes. The transaction of a tool does not know what its own client does.
+        self._is_of_client = finds_nodes
         self._is_named = not isinstance(targets, DefaultTargets)
         self._tls = tls
         self._metadata = (*token_header(tls), *metadata)
@@ -192,6 +195,8 @@ class AsyncEndpoints:
         return self._has_answered or timeout_s is not None or self._timeout_s is not None
 
     def _begin(self) -> int:
+        if self._is_of_client and (call := current.get()) is not None:
+            call.before_request()
         if self._spread:
             self._first = (self._first + 1) % len(self._nodes.configured)
         return self._first

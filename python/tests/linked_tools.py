@@ -3,11 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import time
 from typing import Any
 
-from snakepit import Adapter, AsyncTransaction, Session, Transaction, errors, tool
+from snakepit import (
+    Adapter,
+    AsyncTransaction,
+    CallOptions,
+    Session,
+    Transaction,
+    connect,
+    connect_async,
+    errors,
+    tool,
+)
+from snakepit._ops import tools
+from snakepit._running import current
 from snakepit_bridge.base_adapter import BaseAdapter
 from snakepit_bridge.base_adapter import tool as bridge_tool
 from snakepit_bridge_pb2 import PingRequest
@@ -41,6 +54,17 @@ def do(session: Transaction, steps: list[list[Any]]) -> list[Any]:
                 time.sleep(0.005)
         elif verb == "touch":
             open(arguments[0], "w").close()
+        elif verb == "as link":
+            job: Any = current.get()
+            if job.call.link > 1:
+                do(session, arguments)
+        elif verb == "call":
+            call_nested(Adapter().session, arguments[0], "do", arguments[1:])
+        elif verb == "connect":
+            with connect(arguments[0]) as client:
+                client.session(session.id)[arguments[1]] = arguments[2]
+        elif verb == "connect_async":
+            asyncio.run(put_async(session.id, *arguments))
         elif verb == "names":
             results.append(list(session))
         elif verb == "beside":
@@ -63,6 +87,41 @@ def look(session: Transaction, name: str) -> Any:
 @tool
 def plain(session: Session) -> Any:
     return session.get("count")
+
+
+@tool
+def step_and(session: Transaction, steps: list[list[Any]]) -> list[Any]:
+    """All calls of this tool have conflicts, whatever else they do."""
+    return [step(session), *do(session, steps)]
+
+
+@tool
+def report(session: Transaction, file: str, steps: list[list[Any]]) -> Any:
+    """Each run writes what it has got into the file, also if it is in vain."""
+    job: Any = current.get()
+    results = None
+    try:
+        results = step_and(session, steps)
+    finally:
+        got = f"{job.call.values} {results}"
+        with open(file, "a") as lines:
+            lines.write(json.dumps({"caller": session.caller, "link": job.call.link, "got": got}) + "\n")
+    return results
+
+
+@tool
+def relay(session: Session, pool: str) -> Any:
+    return call_nested(session, pool, "step_and", [])
+
+
+def call_nested(session: Session, pool: str, name: str, steps: list[Any]) -> Any:
+    """Call a tool with the token of the running call."""
+    return session._sender.send(tools.call(name, {"steps": steps}, session.id, CallOptions(pool=pool))).value
+
+
+async def put_async(session_id: str, endpoint: str, name: str, value: Any) -> None:
+    async with connect_async(endpoint) as client:
+        await client.session(session_id).put(name, value)
 
 
 class Bridge(BaseAdapter):

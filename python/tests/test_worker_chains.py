@@ -127,7 +127,7 @@ def bench(shared: tuple[FakeNode, Link]) -> Bench:
 def test_workers_say_which_tools_use_values(bench: Bench) -> None:
     hello = bench.link.hello
     assert hello.revision >= 2
-    assert {spec.name for spec in hello.tools if not spec.atomic} == {"plain"}
+    assert {spec.name for spec in hello.tools if not spec.atomic} == {"plain", "relay"}
 
 
 @pytest.mark.parametrize("name", ["step", "step_async"])
@@ -206,6 +206,14 @@ def test_other_requests_of_the_call_make_values_void(bench: Bench) -> None:
     bench.store(a=1)
     result = bench.run(do(["beside", "__setitem__", "a", 2], ["get", "a"]), bench.values())
     assert (outcome(result), used(result)) == ([None, 2], [])
+
+
+@pytest.mark.parametrize("way", ["connect", "connect_async"])
+def test_clients_of_the_tool_make_values_void(shared: tuple[FakeNode, Link], way: str) -> None:
+    bench = Bench(*shared)
+    bench.store(a=1)
+    result = bench.run(do([way, f"unix:{shared[0].socket}", "a", 2], ["get", "a"]), bench.values())
+    assert (outcome(result), used(result)) == ([2], [])
 
 
 def test_requests_through_a_context_make_values_void(node: FakeNode) -> None:

@@ -32,8 +32,11 @@ const PAUSE: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(128);
 /// How often atomic tools ran in vain.
 const CONFLICTS: &str = "snakepit_tool_conflicts_total";
-/// After so many runs, a call pauses also in a line, if the other writer is outside of it.
-const EAGER_RUNS_MAX: u32 = 3;
+/// After so many conflicts with writers outside of its line, a call pauses before it returns to the line.
+const EAGER_CONFLICTS_MAX: u32 = 3;
+/// After so many conflicts with writers outside of a line, a tool gets no more values. The writer may be the tool itself,
+/// through a process that it starts before its first read.
+const CONFLICTS_WITH_VALUES_MAX: u32 = 8;
 
 /// The runs of one call.
 struct Runs<'a> {
@@ -77,7 +80,7 @@ impl Router {
         // The call that has made a nested one may be in the line, and waits for it.
         let may_wait = runs.takes_values && !call.is_nested;
         let since = Instant::now();
-        let mut waiting = None;
+        let (mut waiting, mut own_conflicts) = (None, 0);
         if may_wait && self.lines.is_open_for(call) {
             Box::pin(runs.know_read_index()).await;
             waiting = self.join_line(call, since).filter(|_| runs.read_index > 0);
@@ -89,7 +92,7 @@ impl Router {
             };
             let link = place.as_mut().and_then(|place| place.link.take());
             // Without a barrier before the round, the values of its chain could be too old.
-            let link = link.filter(|_| runs.read_index > 0);
+            let link = link.filter(|_| runs.takes_values && runs.read_index > 0);
             let follows = link.as_ref().is_some_and(Link::follows);
             let mut report = place.as_ref().map(|_| Report::default());
             runs.begin(place.as_ref());
@@ -122,8 +125,10 @@ impl Router {
             if let Some(reads) = &call.reads {
                 reads.clear();
             }
+            own_conflicts += u32::from(!follows);
+            runs.takes_values &= own_conflicts < CONFLICTS_WITH_VALUES_MAX;
             let may_wait = may_wait && !is_slow;
-            if may_wait && (follows || runs.count <= EAGER_RUNS_MAX) {
+            if may_wait && (follows || own_conflicts <= EAGER_CONFLICTS_MAX) {
                 // Before the round ends, so that the call keeps its position.
                 waiting = self.join_line(call, since);
             }

@@ -101,6 +101,12 @@ impl Router {
         (may_move && loads.iter().any(is_usable)).then(|| pool.clone())
     }
 
+    /// Whether a chain would wait here, while a single call could run on another node.
+    pub(super) fn is_quicker_elsewhere(&self, pool: &str) -> bool {
+        let workers = self.pools.serving_workers(pool);
+        !workers.iter().any(|(_, is_free)| *is_free) && self.peers.free_slots(pool) > 0
+    }
+
     /// A link for each call, or none if they cannot form a chain.
     pub(super) async fn make_chain(&self, session_id: &str, waiters: &[Waiter]) -> Vec<Link> {
         let pool = waiters.get(1).and_then(|second| second.chain_pool.as_ref());

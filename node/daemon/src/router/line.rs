@@ -103,6 +103,16 @@ impl Lines {
         self.all().get(session_id).is_some_and(has_waiters)
     }
 
+    /// The pool in which the first call could begin a chain.
+    fn first_pool(&self, session_id: &str) -> Option<String> {
+        self.all()
+            .get(session_id)?
+            .waiters
+            .front()?
+            .chain_pool
+            .clone()
+    }
+
     /// Takes the first call, and those behind it that can be in one chain with it.
     fn take(&self, session_id: &str, count_max: usize) -> Vec<Waiter> {
         let mut lines = self.all();
@@ -210,7 +220,9 @@ impl OpenLine {
     /// Runs the next calls on rows that have this index. Returns the index of their last commit, unless one has failed.
     async fn run_round(&mut self, index: u64, is_shared: bool) -> Option<u64> {
         let (router, session_id) = (&self.router, &self.session_id);
-        let may_chain = index > 0 && router.wait_for_rows(index).await.is_some();
+        let has_rows = index > 0 && router.wait_for_rows(index).await.is_some();
+        let pool = router.lines.first_pool(session_id);
+        let may_chain = has_rows && pool.is_some_and(|pool| !router.is_quicker_elsewhere(&pool));
         let count_max = if may_chain { self.pace.links() } else { 1 };
         let waiters = router.lines.take(session_id, count_max);
         let count = waiters.len();

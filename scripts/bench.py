@@ -1,4 +1,4 @@
-"""Compare Snakepit with etcd, Redis, Ray and Celery: on the same machine and disk, one system at a time.
+"""Compare Snakepit with Postgres, Restate, etcd, Redis, Ray and Celery: on one machine, one system at a time.
 
 ``scripts/bench`` installs what this needs and runs it. docs/benchmarks.md explains the measurements.
 """

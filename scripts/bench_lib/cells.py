@@ -16,10 +16,13 @@ class Cell(NamedTuple):
     clients: int
     # `leader`, `followers`, or `any` to spread the clients over all nodes.
     target: str = "any"
+    # The number of sessions that the callers of a tool use together.
+    sessions: int = 0
 
     def __str__(self) -> str:
         nodes = "" if self.target == "any" else f" at the {self.target}"
-        return f"{self.op} {self.clients:3} clients{nodes}"
+        sessions = f", {self.sessions} sessions" if self.sessions else ""
+        return f"{self.op} {self.clients:3} clients{nodes}{sessions}"
 
 
 def state_cells(flags: argparse.Namespace) -> list[Cell]:

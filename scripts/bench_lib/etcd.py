@@ -78,6 +78,14 @@ class Etcd:
         """Read the process ids that the start scripts have written."""
         return [int(path.read_text()) for path in sorted(self.folder.glob("node-*/pid"))]
 
+    def leader(self) -> int:
+        """Return the number of the leader, from 1."""
+        command = ["env", "ETCDCTL_API=3", ETCDCTL, "--endpoints", ",".join(self.clients), "-w", "json"]
+        for member in json.loads(processes.output_of([*command, "endpoint", "status"])):
+            if member["Status"].get("leader") == member["Status"]["header"]["member_id"]:
+                return self.clients.index(member["Endpoint"]) + 1
+        raise SystemExit(f"error: etcd has no leader\nhint: see {self.folder}/node-1/log")
+
     def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
         """Measure Put or Range."""
         return first_row(

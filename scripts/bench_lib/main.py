@@ -11,7 +11,22 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench_lib import celery, etcd, machine, options, python_clients, redis, snakepit
+from bench_lib import (
+    asgi,
+    before,
+    celery,
+    etcd,
+    machine,
+    options,
+    outage,
+    postgres,
+    python_clients,
+    redis,
+    restate,
+    sessions,
+    sessions_table,
+    snakepit,
+)
 from bench_lib.celery import Celery
 from bench_lib.cells import Cell, state_cells
 from bench_lib.etcd import Etcd
@@ -21,7 +36,7 @@ from bench_lib.ray import RAY, Ray
 from bench_lib.report import Results, report
 from bench_lib.sdk import Sdk
 from bench_lib.snakepit import Cluster
-from bench_lib.system import Killable, System, measure_cell, running, say
+from bench_lib.system import System, measure_cell, running, say
 
 # Workers of each node. Every system has two workers in total.
 THREE_NODES, ONE_NODE = (1, 1, 0), (2,)
@@ -37,11 +52,16 @@ def main(description: str) -> int:
     folder = flags.results / time.strftime("%Y-%m-%dT%H-%M-%S")
     folder.mkdir(parents=True)
     binary = Path(os.environ["SNAKEPIT_BIN"])
+    if flags.before:
+        flags.before_source = before.checkout(flags.before, folder.resolve())
     stores, callers = _stores(binary, flags), _callers(binary, flags)
     flag_texts = {name: str(value) for name, value in vars(flags).items()}
     results = Results(folder, machine.facts(folder, _versions(binary, flags)), flag_texts)
     say(json.dumps(results.machine, indent=2))
     try:
+        if flags.first:
+            flags.first.before_source = flags.before_source
+            sessions.measure(binary, flags.first, results)
         if flags.state:
             _rounds(stores, state_cells(flags), flags, results)
         if flags.tools:
@@ -53,18 +73,20 @@ def main(description: str) -> int:
         say("stopped; these are the results so far")
         return 130
     finally:
-        text = report(results, flags, python_clients.table(results, flags) if flags.python else [])
+        first = sessions_table.table(results, flags.first) if flags.first else []
+        text = report(results, flags, python_clients.table(results, flags) if flags.python else first)
         (folder / "table.md").write_text(text)
         print(text)
         say(f"results: {folder}")
-    return 0
+    return 1 if sessions_table.faults(results) else 0
 
 
-def _stores(binary: Path, flags: argparse.Namespace) -> list[Killable]:
+def _stores(binary: Path, flags: argparse.Namespace) -> list[Cluster | Etcd]:
     """Return the systems that store state."""
-    systems: list[Killable] = [Cluster(binary, flags.base_port)]
+    systems: list[Cluster | Etcd] = [Cluster(binary, flags.base_port)]
     if "etcd" in flags.against:
-        systems.append(Etcd(Path(os.environ["SNAKEPIT_ETCD_BENCH"]), flags.base_port + 500))
+        load = os.environ.get("SNAKEPIT_ETCD_BENCH") or binary.parent / "examples/etcd_bench"
+        systems.append(Etcd(Path(load), flags.base_port + 500))
     return systems
 
 
@@ -97,7 +119,7 @@ def _rounds(
                     results.add(measure_cell(system, number, cell, flags))
 
 
-def _extras(binary: Path, stores: list[Killable], flags: argparse.Namespace, results: Results) -> None:
+def _extras(binary: Path, stores: list[Cluster | Etcd], flags: argparse.Namespace, results: Results) -> None:
     if "call" in flags.extra:
         pools = Cluster(binary, flags.base_port, (1, 1, 1), name="3 workers, echo", tool="echo")
         for clients in flags.clients:
@@ -110,6 +132,8 @@ def _extras(binary: Path, stores: list[Killable], flags: argparse.Namespace, res
                 say(f"{system.name}: failover, median {outcome['median_ms']} ms")
                 results.add({"system": system.name, "op": "failover", "clients": 1, "result": outcome})
     rig = Rig(binary, results.folder, flags, results)
+    if "outage" in flags.extra:
+        outage.measure(stores, rig)
     for name in flags.extra:
         if name in EXTRAS:
             EXTRAS[name](rig)
@@ -119,7 +143,16 @@ def _versions(binary: Path, flags: argparse.Namespace) -> dict[str, str]:
     versions = {"snakepit": snakepit.version(binary)}
     if "etcd" in flags.against:
         versions["etcd"] = etcd.version()
-    if {"ray", "ray-get"} & set(flags.against):
+    rivals = set(flags.first.against if flags.first else [])
+    if flags.before_binary:
+        versions["before"] = snakepit.version(flags.before_binary)
+    if "postgres" in rivals:
+        versions["postgres"] = postgres.version()
+    if "restate" in rivals:
+        versions["restate"] = restate.VERSION
+    if {"postgres", "restate"} & rivals:
+        versions["services"] = ", ".join(asgi.PACKAGES)
+    if {"ray", "ray-get"} & {*rivals, *flags.against}:
         versions["ray"] = RAY
     if "celery" in flags.against:
         versions |= {"celery": f"{celery.CELERY}, {redis.CLIENT}", "redis": redis.version()}

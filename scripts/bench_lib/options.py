@@ -4,38 +4,51 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 from pathlib import Path
 
 from bench_lib.cells import TARGETS
 from bench_lib.extras import EXTRAS
 from bench_lib.python_clients import OPERATIONS
+from bench_lib.sessions import CELLS, RIVALS, TOOLS, Size
 
 STORES = ("etcd",)
 CALLERS = ("ray", "ray-get", "celery", "sdk")
 PYTHON_RIVALS = ("grpcio", "redis", "ray")
 CLUSTER_EXTRAS = ("call", "failover")
+ALL_EXTRAS = (*CLUSTER_EXTRAS, "outage", *EXTRAS)
 
 
-def read(description: str) -> argparse.Namespace:
-    """Read the flags. `state`, `tools` and `python` select the result tables."""
+def _parser(description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="scripts/bench", description=description)
     add = parser.add_argument
-    systems = "systems to compare with: etcd, ray, ray-get, celery, sdk, or none (etcd)"
+    systems = "systems to compare with: postgres, restate, etcd, ray, ray-get, celery, sdk, or none"
     add("--against", type=_words, metavar="A,B", help=systems)
+    sessions = "measure only tools that read and write their session (--against postgres,restate,ray)"
+    add("--sessions", action="store_true", help=sessions)
+    cells = "with --sessions: one caller, many with a session each, or many in one (one,many,shared)"
+    add("--cells", type=_words, metavar="A,B", help=cells)
+    sizes = "with --sessions: compare numbers of sessions and of their variables, such as 100x100,100x1000"
+    add("--sizes", type=_sizes, metavar="SxV,SxV", help=sizes)
     add("--calls", action="store_true", help="measure only calls of tools (--against ray,celery)")
     add("--python", action="store_true", help="measure only Python clients (--against grpcio,redis,ray)")
-    add("--before", metavar="COMMIT", help="with --python: also measure the client of this commit")
-    add("--before-binary", type=Path, metavar="FILE", help="with --before: its nodes (the same as today's)")
+    before = "with --sessions or --python: also measure the Python package of this commit"
+    add("--before", metavar="COMMIT", help=before)
+    add(
+        "--before-source", type=_source, metavar="DIR", help="the same for the package in a folder python/src"
+    )
+    add("--before-binary", type=Path, metavar="FILE", help="the nodes for that package (today's)")
     add("--rounds", type=int, default=3, help="number of repetitions of each measurement (3)")
-    add("--duration", type=_seconds, default=10, help="seconds per measurement (10)")
-    add("--warmup", type=_seconds, default=2, help="seconds of load before each measurement (2)")
-    operations = "operations to compare with etcd (set,get), or with --python (get,lease,set,call)"
+    add("--duration", type=_seconds, help="seconds per measurement (10; for sessions 2)")
+    add("--warmup", type=_seconds, help="seconds of load before each measurement (2; for sessions 1)")
+    operations = "operations to compare with etcd (set,get), with --python (get,lease,set,call)"
+    operations += ", or with --sessions (atomic,plain)"
     add("--ops", type=_words, metavar="A,B", help=operations)
     add("--clients", type=_numbers, metavar="N,N", help="numbers of clients (1,64,256; for calls 1,64)")
     targets = "any; with fewer clients than nodes leader,followers"
     add("--targets", type=_words, metavar="A,B", help=f"nodes to use: any, leader, followers ({targets})")
     add("--value-bytes", type=int, default=256, help="size of a value (256)")
-    extras = ", ".join((*CLUSTER_EXTRAS, *EXTRAS))
+    extras = ", ".join(ALL_EXTRAS)
     extras = f"extra measurements: {extras}, or none (with etcd call,failover)"
     add("--extra", type=_words, metavar="A,B", help=extras)
     add("--failover-rounds", type=int, default=7, help="number of leaders to kill (7)")
@@ -44,20 +57,60 @@ def read(description: str) -> argparse.Namespace:
     add("--results", type=Path, default=state / "snakepit/bench", help="folder for results and data")
     add("--keep", action="store_true", help="keep the nodes' data and logs")
     add("--quick-build", action="store_true", help="build in less time; the nodes are a little slower")
-    flags = parser.parse_args()
-    if (flags.before and not flags.python) or (flags.before_binary and not flags.before):
-        parser.error("--before needs --python, and --before-binary needs --before")
-    if flags.python:
+    return parser
+
+
+def read(description: str, words: list[str] | None = None) -> argparse.Namespace:
+    """Read the flags. `first`, `state`, `tools` and `python` select the result tables."""
+    parser = _parser(description)
+    flags = parser.parse_args(words)
+    flags.sessions |= bool(flags.cells or flags.sizes or {"postgres", "restate"} & set(flags.against or []))
+    _check_combinations(parser, flags)
+    selections = (flags.against, flags.ops, flags.clients, flags.targets, flags.extra)
+    is_default = not (flags.calls or flags.python) and all(value is None for value in selections)
+    # The first table has its own flags, because the tables that follow it have other defaults.
+    flags.first = _first_table(parser, flags) if flags.sessions or is_default else None
+    flags.duration = 10 if flags.duration is None else flags.duration
+    flags.warmup = 2 if flags.warmup is None else flags.warmup
+    if flags.sessions:
+        flags.against, flags.tools, flags.state = [], False, False
+    elif flags.python:
         _select_python(parser, flags)
     else:
         _select_systems(parser, flags)
     _check(parser, "--targets", flags.targets or [], TARGETS)
     if flags.extra is None:
         flags.extra = list(CLUSTER_EXTRAS) if flags.state else []
-    _check(parser, "--extra", flags.extra, (*CLUSTER_EXTRAS, *EXTRAS))
+    _check(parser, "--extra", flags.extra, ALL_EXTRAS)
     flags.call_clients = flags.clients or [1, 64]
     flags.clients = flags.clients or [1, 64, 256]
     return flags
+
+
+def _check_combinations(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> None:
+    has_before = flags.before or flags.before_source
+    if (has_before and not (flags.python or flags.sessions)) or (flags.before_binary and not has_before):
+        parser.error(
+            "--before needs --sessions or --python, and --before-binary needs --before or --before-source"
+        )
+    if flags.before and flags.before_source:
+        parser.error("give either --before or --before-source")
+    if flags.sessions and (flags.calls or flags.python or flags.clients or flags.targets):
+        parser.error("the table of --sessions has no --calls, --python, --clients or --targets; see --cells")
+    if flags.sizes and (flags.against or has_before):
+        parser.error("--sizes compares Snakepit with itself, so it has no --against or --before")
+
+
+def _first_table(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> argparse.Namespace:
+    defaults = {"against": RIVALS, "ops": TOOLS, "cells": CELLS, "duration": 2, "warmup": 1}
+    if flags.sizes:
+        defaults |= {"against": [], "ops": ["atomic"], "cells": ["one", "many"]}
+    given = {name: value for name, value in vars(flags).items() if value is not None}
+    first = argparse.Namespace(**(vars(flags) | defaults | given))
+    _check(parser, "--against", first.against, RIVALS)
+    _check(parser, "--ops", first.ops, TOOLS)
+    _check(parser, "--cells", first.cells, CELLS)
+    return first
 
 
 def _select_python(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> None:
@@ -89,6 +142,19 @@ def _words(text: str) -> list[str]:
 
 def _seconds(text: str) -> float:
     return int(text) if text.isdecimal() else float(text)
+
+
+def _sizes(text: str) -> list[Size]:
+    if not re.fullmatch(r"([1-9]\d*x[1-9]\d*,)+", f"{text},"):
+        raise argparse.ArgumentTypeError("write sessions and variables like this: 100x100,100x1000")
+    return [Size(*map(int, word.split("x"))) for word in text.split(",")]
+
+
+def _source(text: str) -> Path:
+    # Otherwise Python would silently import today's package.
+    if not Path(text, "snakepit/__init__.py").exists():
+        raise argparse.ArgumentTypeError(f"{text} has no package snakepit; name the folder python/src")
+    return Path(text).resolve()
 
 
 def _numbers(text: str) -> list[int]:

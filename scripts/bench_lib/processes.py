@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import signal
 import subprocess
 import time
@@ -102,7 +103,13 @@ class Child:
     """
 
     def __init__(
-        self, command: list[Any], log: Path, *, env: Mapping[str, str] | None = None, piped: bool = False
+        self,
+        command: list[Any],
+        log: Path,
+        *,
+        env: Mapping[str, str] | None = None,
+        piped: bool = False,
+        user: str | None = None,
     ) -> None:
         pipe = subprocess.PIPE if piped else None
         with log.open("ab") as file:
@@ -114,6 +121,7 @@ class Child:
                 bufsize=0,
                 env=os.environ | (env or {}),
                 start_new_session=True,
+                **_as_user(user),
             )
         self.log = log
 
@@ -159,13 +167,20 @@ def undisturbed() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def output_of(command: list[Any]) -> str:
+def output_of(command: list[Any], *, user: str | None = None) -> str:
     """Run a program and return its output. If it fails, exit with its error."""
     words = [str(word) for word in command]
-    result = subprocess.run(words, capture_output=True, text=True, check=False)
+    result = subprocess.run(words, capture_output=True, text=True, check=False, **_as_user(user))
     if result.returncode != 0:
         raise SystemExit(f"error: {' '.join(words[:3])} failed\n{result.stderr.strip()}")
-    return result.stdout
+    return str(result.stdout)
+
+
+def _as_user(user: str | None) -> dict[str, Any]:
+    """Return the options of `subprocess` for another user, who may not reach the current folder."""
+    if user is None:
+        return {}
+    return {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": [], "cwd": "/"}
 
 
 def _pids() -> list[int]:

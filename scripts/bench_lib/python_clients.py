@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import argparse
 import os
-import shutil
 import statistics
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench_lib import processes
 from bench_lib.cells import Cell
 from bench_lib.ratios import ratio
 from bench_lib.ray import Ray
 from bench_lib.redis import Redis
 from bench_lib.report import Results
-from bench_lib.snakepit import Cluster
+from bench_lib.snakepit import Cluster, import_path
 from bench_lib.system import System, measure_cell, running
-from bench_lib.talk import SCRIPTS, Driver
+from bench_lib.talk import Driver
 
 # The operations in the order of the table. `lease` is a read with this consistency.
 OPERATIONS = ("get", "lease", "set", "call")
@@ -30,8 +28,14 @@ WORKERS = (1, 1, 0)
 class Clients(Cluster):
     """Three nodes, and a driver for each variant of the client. `name` selects the one that is measured."""
 
-    def __init__(self, binary: Path, base_port: int, variants: Mapping[str, Mapping[str, str]]) -> None:
-        super().__init__(binary, base_port, WORKERS)
+    def __init__(
+        self,
+        binary: Path,
+        base_port: int,
+        variants: Mapping[str, Mapping[str, str]],
+        source: Path | None = None,
+    ) -> None:
+        super().__init__(binary, base_port, WORKERS, source=source)
         self.variants = variants
         self.drivers: dict[str, Driver] = {}
 
@@ -71,7 +75,7 @@ class Group(NamedTuple):
 
 def measure(binary: Path, flags: argparse.Namespace, results: Results) -> None:
     """Measure all rounds. Every second round takes systems and clients in the reverse order."""
-    groups = _groups(binary, flags, results.folder)
+    groups = _groups(binary, flags)
     for number in range(flags.rounds):
         step = -1 if number % 2 else 1
         for system, names, operations in groups[::step]:
@@ -104,15 +108,15 @@ def _cells(flags: argparse.Namespace) -> list[Cell]:
     return [Cell(op, clients) for clients in flags.call_clients for op in flags.ops]
 
 
-def _groups(binary: Path, flags: argparse.Namespace, folder: Path) -> list[Group]:
+def _groups(binary: Path, flags: argparse.Namespace) -> list[Group]:
     variants = {REFERENCE: {"SNAKEPIT_TRANSPORT": "http2"}}
     if "grpcio" in flags.against:
         variants["grpcio"] = {"SNAKEPIT_TRANSPORT": "grpcio"}
     clusters = [Clients(binary, flags.base_port, variants)]
-    if flags.before:
-        before = {"before": {"PYTHONPATH": f"{_checkout(flags.before, folder)}{os.pathsep}{SCRIPTS}"}}
+    if flags.before_source:
+        before = {"before": import_path(flags.before_source)}
         if flags.before_binary:
-            clusters.append(Clients(flags.before_binary, flags.base_port, before))
+            clusters.append(Clients(flags.before_binary, flags.base_port, before, flags.before_source))
         else:
             variants |= before
     groups = [Group(cluster, list(cluster.variants), OPERATIONS) for cluster in clusters]
@@ -121,19 +125,6 @@ def _groups(binary: Path, flags: argparse.Namespace, folder: Path) -> list[Group
     if "ray" in flags.against:
         groups.append(Group(Ray(), ["ray"], ("call",)))
     return groups
-
-
-def _checkout(commit: str, folder: Path) -> Path:
-    """Return a folder with the Python package of a commit. It gets today's generated modules."""
-    archive, source = folder / "before.tar", folder / "python/src"
-    processes.output_of(
-        ["git", "-C", SCRIPTS.parent, "archive", "-o", archive.resolve(), commit, "python/src"]
-    )
-    processes.output_of(["tar", "-xf", archive, "-C", folder])
-    archive.unlink()
-    for module in (SCRIPTS.parent / "python/src/snakepit/_proto").glob("*_pb2*.py"):
-        shutil.copy(module, source / "snakepit/_proto")
-    return source
 
 
 def _speedup(ours: list[dict[str, Any]], theirs: list[dict[str, Any]]) -> str:

@@ -43,9 +43,9 @@ class Results:
         return [run for run in self.runs if run.items() >= expected.items()]
 
 
-def report(results: Results, flags: argparse.Namespace, python_table: list[str]) -> str:
-    """Write the medians: tables for state, calls or Python clients, and a line for each extra measurement."""
-    lines = _state(results, flags) if flags.state and flags.ops else list(python_table)
+def report(results: Results, flags: argparse.Namespace, first: list[str]) -> str:
+    """Write the medians: the lines `first`, tables for state and calls, and the extra measurements."""
+    lines = [*first, *(_state(results, flags) if flags.state and flags.ops else [])]
     if not flags.python and any(run["op"] == "call" for run in results.runs):
         lines += _calls(results)
     for run in results.runs:
@@ -55,7 +55,8 @@ def report(results: Results, flags: argparse.Namespace, python_table: list[str])
         elif "unit" in run["result"]:
             result = run["result"]
             rounds = ", ".join(f"{value:,.0f}" for value in result["rounds"])
-            lines.append(f"\n{run['op']}: median {result['median']:,.0f} {result['unit']} ({rounds})")
+            name = run["op"] if run["system"] == "snakepit" else f"{run['op']}, {run['system']}"
+            lines.append(f"\n{name}: median {result['median']:,.0f} {result['unit']} ({rounds})")
     worst = max((run.get("others_cores", 0.0) for run in results.runs), default=0.0)
     lines.append(f"\nOther processes used up to {worst:.2f} cores during a measurement.")
     if worst > OTHERS_CORES_MAX:
@@ -71,10 +72,9 @@ def _state(results: Results, flags: argparse.Namespace) -> list[str]:
     for cell in state_cells(flags):
         snakepit, etcd = results.rounds("snakepit", cell), results.rounds("etcd", cell)
         ratio = f"{_rate(snakepit) / _rate(etcd):.2f}" if snakepit and etcd else "-"
+        name = f"{cell.op} | {cell.clients} | {cell.target}"
         rates = f"{_rate(snakepit):,.0f} | {_rate(etcd):,.0f} | {ratio}"
-        lines.append(
-            f"| {' | '.join(map(str, cell))} | {rates} | {_latencies(snakepit)} | {_latencies(etcd)} |"
-        )
+        lines.append(f"| {name} | {rates} | {_latencies(snakepit)} | {_latencies(etcd)} |")
     return lines
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import http.client
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -16,6 +17,7 @@ from snakepit import LocalCluster
 from bench_lib import processes
 from bench_lib.cells import Cell
 from bench_lib.system import first_row
+from bench_lib.talk import SCRIPTS
 
 ADAPTER = "bench_lib.tools"
 READY_S = 90.0
@@ -29,10 +31,16 @@ def version(binary: Path) -> str:
     return processes.output_of([binary, "--version"]).strip()
 
 
+def import_path(source: Path | None) -> dict[str, str]:
+    """Return the environment with which a process imports the package in this folder instead of today's."""
+    return {"PYTHONPATH": f"{source}{os.pathsep}{SCRIPTS}"} if source else {}
+
+
 class Cluster:
     """A cluster with one node for each number in `workers`, on ports from `base_port`.
 
     `pool` has further settings of the pools. `tool` is the tool of `bench_lib.tools` that is measured.
+    `source` is the folder of another Python package for the workers.
     """
 
     def __init__(
@@ -44,9 +52,11 @@ class Cluster:
         name: str = "snakepit",
         pool: Mapping[str, object] | None = None,
         tool: str = "noop",
+        adapter: str = ADAPTER,
+        source: Path | None = None,
     ) -> None:
         self.binary, self.base_port, self.workers, self.name = binary, base_port, workers, name
-        self.pool, self.tool = pool or {}, tool
+        self.pool, self.tool, self.adapter, self.source = pool or {}, tool, adapter, source
         self.folder = Path()
         self.endpoints = ",".join(f"127.0.0.1:{base_port + number}" for number in range(len(workers)))
         self.nodes: LocalCluster | None = None
@@ -61,8 +71,9 @@ class Cluster:
             binary=str(self.binary),
             dir=folder,
             base_port=self.base_port,
-            adapter=ADAPTER if workers else "",
+            adapter=self.adapter if workers else "",
             workers=workers,
+            environment=import_path(self.source),
         ).start()
         if not is_uniform:
             # All nodes of a local cluster get the same pool, but changes of their settings files are kept.
@@ -125,7 +136,7 @@ class Cluster:
 
     def _add_pool(self, settings: Path, workers: int) -> None:
         if workers:
-            pool = {"adapter": ADAPTER, "size": workers, "python": sys.executable, **self.pool}
+            pool = {"adapter": self.adapter, "size": workers, "python": sys.executable, **self.pool}
             # Strings and numbers have the same syntax in TOML as in JSON.
             lines = [f"{key} = {json.dumps(value)}" for key, value in pool.items()]
             with settings.open("a") as file:

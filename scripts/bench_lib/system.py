@@ -36,13 +36,6 @@ class System(Protocol):
         """Measure one cell. The result has the keys of `snakepit bench -o json`."""
 
 
-class Killable(System, Protocol):
-    """A cluster of three nodes with a leader."""
-
-    def failover(self, rounds: int) -> dict[str, Any]:
-        """Kill the leader `rounds` times, and measure how long writes pause."""
-
-
 @contextmanager
 def running(system: System, folder: Path, keep: bool) -> Iterator[None]:
     """Start a system with a new data folder. At the end, stop it and delete the folder."""

@@ -35,8 +35,12 @@ class Driver:
         """Measure one cell of the table."""
         request = {"op": cell.op, "value_bytes": flags.value_bytes, "clients": cell.clients}
         request |= {"warmup": flags.warmup, "duration": flags.duration}
+        return self.ask(request, flags.warmup + flags.duration + EXTRA_TIMEOUT_S)
+
+    def ask(self, request: Mapping[str, object], timeout_s: float) -> dict[str, Any]:
+        """Send a request, and return the response."""
         self.child.pipes[0].write(json.dumps(request).encode() + b"\n")
-        return self._response(flags.warmup + flags.duration + EXTRA_TIMEOUT_S)
+        return self._response(timeout_s)
 
     def _response(self, timeout_s: float) -> dict[str, Any]:
         output = self.child.pipes[1]

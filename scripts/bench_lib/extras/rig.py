@@ -25,10 +25,10 @@ class Rig:
         """Return one node with this number of workers."""
         return Cluster(self.binary, self.flags.base_port, [workers])
 
-    def add_result(self, name: str, unit: str, values: list[float]) -> None:
+    def add_result(self, name: str, unit: str, values: list[float], system: str = "snakepit") -> None:
         """Store the values of all rounds and their median."""
         median = statistics.median(values)
-        say(f"snakepit: {name}, median {median:,.0f} {unit}")
+        say(f"{system}: {name}, median {median:,.0f} {unit}")
         rounds = [round(value, 1) for value in values]
         result = {"unit": unit, "median": round(median, 1), "rounds": rounds}
-        self.results.add({"system": "snakepit", "op": name, "clients": 1, "result": result})
+        self.results.add({"system": system, "op": name, "clients": 1, "result": result})

@@ -1,1 +1,1 @@
-"""Driver programs that call an empty function, one for each system, each in its own virtual environment."""
+"""Drivers that call the measured systems, and the code that these systems run. Each has its own packages."""

@@ -1,0 +1,71 @@
+"""The ASGI processes and the HTTP client that the service on Postgres and Restate share."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+from bench_lib.environments import python_with
+from bench_lib.processes import Child
+from bench_lib.stepper import Stepper
+from bench_lib.talk import READY_S, SCRIPTS, Driver
+
+PACKAGES = ("asyncpg==0.32.0", "aiohttp==3.14.5", "granian==2.8.10", "uvloop==0.24.0", "restate-sdk==1.5.5")
+PROCESSES = 2
+
+
+class Served(Stepper):
+    """A system whose function runs in Granian, with uvloop and without a log of requests."""
+
+    def __init__(self, base_port: int) -> None:
+        super().__init__()
+        self.base_port, self.python = base_port, python_with(*PACKAGES)
+
+    def serve(
+        self, module: str, port: int, options: Sequence[object], folder: Path, env: Mapping[str, str]
+    ) -> None:
+        """Start a server for an application of `bench_lib.rivals`."""
+        command = [self.python, "-m", "granian", "--interface", "asgi", "--loop", "uvloop", "--no-ws"]
+        address = ["--host", "127.0.0.1", "--port", port]
+        self.workers.append(
+            Child(
+                [*command, *address, *options, f"bench_lib.rivals.{module}:app"],
+                folder / f"{module}-{port}.log",
+                env={"PYTHONPATH": str(SCRIPTS), **env},
+            )
+        )
+
+    def drive(self, ports: Sequence[int], folder: Path) -> None:
+        """Start the driver when all these ports accept connections."""
+        self.wait_until(lambda: all(map(_accepts, ports)))
+        urls = [f"http://127.0.0.1:{port}" for port in ports]
+        self.driver = Driver(self.python, "http_steps", *urls, log=folder / "log")
+        self.driver.wait_ready()
+
+    def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition is true. Exit with an error if a process ends, or after READY_S."""
+        deadline = time.monotonic() + READY_S
+        while not condition():
+            for child in (*self.servers, *self.workers):
+                if child.ended() or time.monotonic() > deadline:
+                    last = "\n".join(child.log.read_text(errors="replace").splitlines()[-8:])
+                    raise SystemExit(f"error: {self.name} does not start; end of {child.log.name}:\n{last}")
+            time.sleep(0.1)
+
+
+def require_free(ports: Sequence[int]) -> None:
+    """Exit if a port is in use. Granian would share it with the other program, which would get our calls."""
+    for port in ports:
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                raise SystemExit(f"error: port {port} is in use\nhint: choose another --base-port") from None
+
+
+def _accepts(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,0 +1,79 @@
+"""A service in two ASGI processes on one Postgres server."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from bench_lib import processes
+from bench_lib.asgi import PROCESSES, Served, require_free
+from bench_lib.processes import Child
+from bench_lib.system import say
+
+SCHEMA = """
+create table sessions (id text primary key, count bigint not null default 0, last text)
+    with (fillfactor = 50);
+create table audit (
+    id bigint generated always as identity primary key, at timestamptz not null default now(),
+    session text not null, count bigint not null, last text not null
+);
+"""
+# Clients use the Unix socket. fsync and synchronous_commit are on by default.
+SETTINGS = ("listen_addresses=", "shared_buffers=512MB", "fsync=on", "synchronous_commit=on")
+# Unlike /tmp, this folder is on a disk on all systems.
+TEMPORARY = "/var/tmp"  # noqa: S108
+
+
+def programs() -> Path:
+    """Return the folder of the programs of Postgres. Debian does not put them on the path."""
+    folders = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
+    initdb = folders[-1] if folders else shutil.which("initdb")
+    if initdb is None:
+        raise SystemExit("error: Postgres is not installed\nhint: sudo apt-get install postgresql")
+    return Path(initdb).resolve().parent
+
+
+def version() -> str:
+    """Return the version of the installed Postgres."""
+    return processes.output_of([programs() / "postgres", "--version"]).strip()
+
+
+class Postgres(Served):
+    """Each process of the service has its own port, so that both get the same number of calls."""
+
+    name = "postgres"
+    home: Path | None = None
+
+    def start(self, folder: Path) -> None:
+        """Create a database, and start the server, the service and the driver."""
+        ports = [self.base_port + number for number in range(PROCESSES)]
+        require_free(ports)
+        # Only its owner can enter this folder, so only the owner can use the socket.
+        self.home = home = Path(tempfile.mkdtemp(prefix="sp-postgres-", dir=TEMPORARY))
+        # Postgres does not run as root, and another user cannot reach the folders of root.
+        user = "nobody" if os.geteuid() == 0 else None
+        data = (home if user else folder) / "data"
+        if user:
+            shutil.chown(home, user)
+            if home.stat().st_dev != folder.stat().st_dev:
+                say(f"warning: Postgres has another disk than the others; use --results {TEMPORARY}/bench")
+        initdb = [programs() / "initdb", "--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust"]
+        processes.output_of([*initdb, "-U", "postgres", "-D", data], user=user)
+        command = [programs() / "postgres", "-D", data, "-k", home, *(f"--{text}" for text in SETTINGS)]
+        self.servers.append(Child(command, folder / "postgres.log", user=user))
+        psql = [str(programs() / "psql"), "-X", "-h", str(home), "-U", "postgres", "-c"]
+        self.wait_until(lambda: subprocess.run([*psql, ""], capture_output=True, check=False).returncode == 0)
+        # The checkpoint writes the new files now, instead of during a measurement.
+        processes.output_of([*psql, SCHEMA, "-c", "checkpoint"])
+        for port in ports:
+            self.serve("postgres_app", port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
+        self.drive(ports, folder)
+
+    def stop(self) -> None:
+        """Stop all processes, and delete the temporary folder."""
+        super().stop()
+        if self.home:
+            shutil.rmtree(self.home, ignore_errors=True)

@@ -1,0 +1,105 @@
+"""Restate on three nodes, with a virtual object in two ASGI processes."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import platform
+from contextlib import closing
+from pathlib import Path
+
+from bench_lib.asgi import PROCESSES, Served, require_free
+from bench_lib.environments import npm_package
+from bench_lib.processes import Child
+
+VERSION = "1.8.1"
+NODES = 3
+# Distances from the port on which a node talks to the others.
+INGRESS, ADMIN, SERVICE = 10, 20, 30
+# One for each node. With the default of 24, fewer writes share an fsync, and 64 sessions are half as fast.
+PARTITIONS = 3
+# As in Snakepit, a write is confirmed when it is on the disks of two nodes.
+SETTINGS = """
+node-name = "node-{number}"
+force-node-id = {number}
+base-dir = {folder}
+auto-provision = {is_first}
+default-replication = 2
+default-num-partitions = {partitions}
+disable-telemetry = true
+disable-prometheus = true
+log-filter = "warn"
+listen-mode = "tcp"
+bind-ip = "127.0.0.1"
+advertised-host = "127.0.0.1"
+bind-port = {port}
+advertised-address = "http://127.0.0.1:{port}"
+
+[metadata-client]
+addresses = {addresses}
+
+[ingress]
+bind-address = "127.0.0.1:{ingress}"
+advertised-address = "http://127.0.0.1:{ingress}"
+
+[admin]
+bind-address = "127.0.0.1:{admin}"
+advertised-address = "http://127.0.0.1:{admin}"
+disable-web-ui = true
+"""
+
+
+class Restate(Served):
+    """All nodes have all roles."""
+
+    name = "restate"
+
+    def __init__(self, base_port: int) -> None:
+        super().__init__(base_port)
+        # The package @restatedev/restate-server only selects this one, and reports its installation.
+        processor = "arm64" if platform.machine() == "aarch64" else "x64"
+        package = npm_package(f"@restatedev/restate-server-linux-{processor}", VERSION)
+        self.binary = package / "bin/restate-server"
+
+    def start(self, folder: Path) -> None:
+        """Start the nodes and the service, register it, and start the driver."""
+        ports, service = [self.base_port + number for number in range(NODES)], self.base_port + SERVICE
+        require_free([service, *(port + offset for port in ports for offset in (0, INGRESS, ADMIN))])
+        for number, port in enumerate(ports, start=1):
+            settings = folder / f"node-{number}.toml"
+            settings.write_text(
+                SETTINGS.format(
+                    number=number,
+                    folder=json.dumps(str(folder)),
+                    is_first=json.dumps(number == 1),
+                    partitions=PARTITIONS,
+                    addresses=json.dumps([f"http://127.0.0.1:{other}" for other in ports]),
+                    port=port,
+                    ingress=port + INGRESS,
+                    admin=port + ADMIN,
+                )
+            )
+            self.servers.append(
+                Child([self.binary, "--no-logo", "-c", settings], folder / f"node-{number}.log")
+            )
+        self.serve("restate_app", service, ["--http", "2", "--workers", PROCESSES], folder, {})
+        deployment = {"uri": f"http://127.0.0.1:{service}"}
+        self.wait_until(lambda: _post(ports[0] + ADMIN, "/deployments", deployment))
+        self.wait_until(lambda: all(_post(port + INGRESS, "/Steps/ready/count", "") for port in ports))
+        self.drive([port + INGRESS for port in ports], folder)
+
+    def stop(self) -> None:
+        """Kill the nodes. Their data is not needed, and the last one would wait in vain for the others."""
+        for child in self.servers:
+            child.process.kill()
+        super().stop()
+
+
+def _post(port: int, path: str, content: object) -> bool:
+    """Return whether a request succeeds."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=5.0)) as connection:
+        try:
+            connection.request("POST", path, json.dumps(content), {"content-type": "application/json"})
+            return connection.getresponse().status < 300
+        except (OSError, http.client.HTTPException):
+            return False

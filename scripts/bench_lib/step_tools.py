@@ -1,0 +1,32 @@
+"""The adapter of the workers that read and write their session."""
+
+from __future__ import annotations
+
+import secrets
+
+from snakepit import Session, Transaction, tool
+
+
+@tool("Count the call and keep its text. The changes are written together.")
+def atomic(session: Transaction, text: str) -> int:
+    """Read two variables, and write both."""
+    count: int = session.get("count", 0) + 1
+    session.get("last")
+    session["count"], session["last"] = count, text
+    return count
+
+
+@tool("Count the call and keep its text. Each read and each write is a request.")
+def plain(session: Session, text: str) -> int:
+    """Read two variables, and write both."""
+    count: int = session.get("count", 0) + 1
+    session.get("last")
+    session["count"], session["last"] = count, text
+    return count
+
+
+@tool("Add variables that the other tools do not use.")
+def fill(session: Transaction, variables: int, value_bytes: int) -> None:
+    """Give each variable a random text."""
+    for number in range(variables):
+        session[f"v{number}"] = secrets.token_urlsafe(value_bytes)[:value_bytes]

@@ -16,6 +16,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Routes, RoutesBuilder};
 
 use crate::members::addresses::Addresses;
+use crate::members::failover::{Contacts, Failover};
 use crate::members::introduction::{Guard, LocalNode};
 use crate::members::leadership::Leadership;
 use crate::members::recovery::{cover_missing_log, cut_wrong_log, replace_short_snapshot};
@@ -31,6 +32,7 @@ use crate::propose::forward::{ForwardService, Forwarder};
 use crate::propose::intake::Intake;
 use crate::propose::proposer::{NO_SPACE, Proposer};
 use crate::read::applied::AppliedIndex;
+use crate::read::lease::Leases;
 use crate::read::reads::{Barrier, Consistency, ReadParts, Reads};
 use crate::runtime::{self, Instant, LogBackend, StateBackend, planted};
 use crate::server::RaftService;
@@ -76,6 +78,7 @@ pub(crate) struct Inner {
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
     votes_from: Instant,
+    failover: Failover,
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
     pub(crate) unlogged_goal: std::sync::Mutex<Option<BTreeMap<u64, NodeRow>>>,
@@ -150,10 +153,12 @@ impl Group {
         let commit_delay_max = options.apply_lag_max / COMMIT_DELAY_DIVISOR;
         let state = State::new(store.clone(), options.apply_lag_max - commit_delay_max)?;
         state.skip(options.skip_entry).await;
+        let leases = Arc::new(Leases::new(options.lease(), votes_from));
         let network = Network {
             channels: channels.clone(),
             commit_delay_max,
             trust: trust.clone(),
+            leases: leases.clone(),
         };
         let log_store = log.clone();
         let log_size = LogSize::new(options.log_bytes_max / LOG_SIZE_PARTS);
@@ -198,10 +203,22 @@ impl Group {
             stop: stop.clone(),
         };
         runtime::spawn(proposer.run());
+        let failover = Failover {
+            raft: raft.clone(),
+            options: options.clone(),
+            leadership: leadership.clone(),
+            channels: channels.clone(),
+            leases: leases.clone(),
+            trust: trust.clone(),
+            contacts: Contacts::default(),
+            stop: stop.clone(),
+        };
+        runtime::spawn(failover.clone().run());
         let reads = Reads::start(ReadParts {
             raft: raft.clone(),
             leadership: leadership.clone(),
             voted_term: options.reads_with_votes.then_some(voted_term),
+            leases,
             forwarder,
             applied: state.applied_index(),
             clock: clock.clone(),
@@ -244,6 +261,7 @@ impl Group {
                 state,
                 trust,
                 votes_from,
+                failover,
                 guard,
                 unlogged_goal: Default::default(),
                 admission: Mutex::default(),
@@ -329,6 +347,7 @@ impl Group {
             receiving: Arc::new(Mutex::default()),
             votes_from: self.inner.votes_from,
             channels: self.inner.channels.clone(),
+            failover: self.inner.failover.clone(),
             stopped: self.inner.stopped.clone(),
         };
         let forward = ForwardService {

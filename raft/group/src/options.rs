@@ -94,6 +94,12 @@ impl RaftOptions {
         Duration::from_millis(self.election_timeout_max_ms)
     }
 
+    /// How long a voter waits for the remaining ones after a quorum has lost the leader. Voters that choose a candidate
+    /// from different answers may split the vote.
+    pub(crate) fn straggler_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_timeout_min_ms) / 10
+    }
+
     /// The settings for openraft. Without `elects_at_once`, the node starts no election until this is enabled at run
     /// time.
     pub(crate) fn config(

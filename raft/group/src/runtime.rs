@@ -65,6 +65,10 @@ pub enum Bug {
     IgnoreMajority,
     /// A removed node stops although it still has a vote.
     StopEarly,
+    /// A follower votes for a new leader although the old one has announced a lease.
+    IgnoreLease,
+    /// The leader answers reads from a lease that no majority has promised.
+    ReadWithoutPromises,
 }
 
 /// Whether a known bug is enabled. Always false outside the simulation.

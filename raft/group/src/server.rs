@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::members::failover::Failover;
 use crate::network::Channels;
 use crate::read::applied::AppliedIndex;
 use crate::runtime::{self, Instant, StateBackend};
@@ -35,6 +36,7 @@ pub(crate) struct RaftService {
     /// reads depend on it.
     pub(crate) votes_from: Instant,
     pub(crate) channels: Arc<Channels>,
+    pub(crate) failover: Failover,
     /// Cancelled when raft has stopped and all requests are answered. An idle leader does not close its stream, so this
     /// node must.
     pub(crate) stopped: CancellationToken,
@@ -79,8 +81,10 @@ impl raft_server::Raft for RaftService {
     ) -> Result<Response<Self::AppendStream>, Status> {
         // An invalid message ends the stream. The leader then opens a new one.
         let reports = self.channels.reports.clone();
+        let mut stream = self.failover.stream();
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let message = message.ok()?;
+            stream.receive(&message);
             let term = message.vote.as_ref().map_or(0, |vote| vote.term);
             let time_ms = message.time_ms;
             let request = wire::from_append(message)
@@ -92,11 +96,15 @@ impl raft_server::Raft for RaftService {
         });
         let requests = requests.take_until(self.stopped.clone().cancelled_owned());
         let (applied, reports) = (self.applied.clone(), self.channels.reports.clone());
+        let leases = self.failover.leases.clone();
         let results = self
             .raft
             .stream_append(requests)
             .map(move |result| match result {
-                Ok(result) => Ok(wire::appended(&result, applied.has_demand(), reports.own())),
+                Ok(result) => {
+                    let (eager, released_term) = (applied.has_demand(), leases.released_term());
+                    Ok(wire::appended(&result, eager, reports.own(), released_term))
+                }
                 Err(fatal) => Err(stopped(fatal)),
             });
         let results = results.take_until(self.stopped.clone().cancelled_owned());
@@ -107,7 +115,11 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
-        let request = self.check_vote_request(request)?;
+        let mut request = self.check_vote_request(request)?;
+        // The mark of a transfer makes openraft skip its wait after the last message of the leader.
+        let term = wire::vote(&request.vote).term;
+        request.leadership_transfer =
+            request.leadership_transfer || self.failover.release_for(term);
         self.vote_response(self.raft.vote(request).await)
     }
 
@@ -141,6 +153,15 @@ impl raft_server::Raft for RaftService {
             accepted: result.is_ok(),
             reason,
         }))
+    }
+
+    async fn check_leader(
+        &self,
+        request: Request<peer::CheckLeaderRequest>,
+    ) -> Result<Response<peer::CheckLeaderResponse>, Status> {
+        let answer = self.failover.answer(request.into_inner().term).await;
+        let answer = answer.ok_or_else(|| stopped("the node is stopping"))?;
+        Ok(Response::new(answer))
     }
 
     async fn acknowledged(

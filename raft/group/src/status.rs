@@ -105,6 +105,11 @@ pub(crate) fn spare_voters(sets: &[BTreeSet<u64>], responds: impl Fn(u64) -> boo
     spare.min().unwrap_or(0)
 }
 
+/// Whether the nodes with a property are a majority of each set of voters.
+pub(crate) fn is_quorum(sets: &[BTreeSet<u64>], holds: impl Fn(u64) -> bool) -> bool {
+    !sets.is_empty() && spare_voters(sets, holds) >= 0
+}
+
 impl GroupStatus {
     pub(crate) fn of(metrics: &RaftMetrics<TypeConfig>) -> Self {
         let membership = metrics.membership_config.membership();

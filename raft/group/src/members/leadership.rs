@@ -1,7 +1,8 @@
 //! The current leader, as far as this node knows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::Membership;
 use openraft::async_runtime::WatchReceiver as _;
@@ -14,8 +15,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::members::addresses::Addresses;
 use crate::read::voted_term;
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::types::TypeConfig;
+
+/// Shortest and longest wait before a request to the leader is repeated.
+const RETRY_MIN: Duration = Duration::from_millis(1);
+const RETRY_MAX: Duration = Duration::from_millis(20);
 
 pub(crate) type Metrics =
     openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
@@ -27,13 +32,15 @@ pub(crate) struct Leadership {
     pub(crate) local: u64,
     metrics: Metrics,
     addresses: Arc<Addresses>,
-    leader_changes: watch::Receiver<Option<u64>>,
+    /// The leader, and when it has changed.
+    leader_changes: watch::Receiver<(Option<u64>, Instant)>,
     _watcher: Arc<DropGuard>,
 }
 
 impl Leadership {
     pub(crate) fn new(local: u64, metrics: Metrics, addresses: Arc<Addresses>) -> Self {
-        let (sender, leader_changes) = watch::channel(metrics.borrow_watched().current_leader);
+        let leader = metrics.borrow_watched().current_leader;
+        let (sender, leader_changes) = watch::channel((leader, Instant::now()));
         let mut changes = metrics.clone();
         let stop = CancellationToken::new();
         let watcher = async move {
@@ -42,8 +49,10 @@ impl Leadership {
                     let metrics = changes.borrow_and_update();
                     (metrics.current_leader, metrics.vote.leader_id().term())
                 };
-                let changed =
-                    sender.send_if_modified(|current| std::mem::replace(current, leader) != leader);
+                let changed = sender.borrow().0 != leader;
+                if changed {
+                    sender.send_replace((leader, Instant::now()));
+                }
                 match leader {
                     Some(leader) if changed => tracing::info!(leader, term, "a leader is known"),
                     None if changed => tracing::warn!(term, "no leader is known"),
@@ -98,6 +107,38 @@ impl Leadership {
 
     pub(crate) fn are_quorum(&self, pair: [u64; 2]) -> bool {
         self.membership(|members| voted_term::are_quorum(pair, members))
+    }
+
+    /// The term in which this node leads, if a condition holds for this term and its sets of voters.
+    pub(crate) fn own_term_if(
+        &self,
+        holds: impl FnOnce(u64, &[BTreeSet<u64>]) -> bool,
+    ) -> Option<u64> {
+        let metrics = self.metrics.borrow_watched();
+        let term = metrics.vote.leader_id().term();
+        let voters = metrics.membership_config.membership().get_joint_config();
+        (metrics.current_leader == Some(self.local) && holds(term, voters)).then_some(term)
+    }
+
+    /// The wait before a failed request is repeated, unless the leader changes earlier. It is short after a change: a new
+    /// leader refuses writes until a quorum has answered it, and no event tells other nodes when that is.
+    pub(crate) fn retry_after(&self) -> Duration {
+        let since_change = self.leader_changes.borrow().1.elapsed();
+        (since_change / 8).clamp(RETRY_MIN, RETRY_MAX)
+    }
+
+    /// Wait for a call to a leader; `None` if it is replaced first. A process that has restarted accepts connections long
+    /// before it answers.
+    pub(crate) async fn while_led_by<F: Future>(&self, leader: u64, call: F) -> Option<F::Output> {
+        let replaced = async {
+            let mut changes = self.leader_changes.clone();
+            while self.leader() == Some(leader) && changes.changed().await.is_ok() {}
+        };
+        tokio::select! {
+            biased;
+            output = call => Some(output),
+            () = replaced => None,
+        }
     }
 
     /// Wait until the leader has changed since the last call.

@@ -6,7 +6,7 @@
 //! | `introduction` | Which nodes and data directories may take part |
 //! | `admission`, `change`, `next_step`, `membership` | How the members change |
 //! | `inquiry` | Whether this node may run, or stop |
-//! | `leadership`, `transfer` | The leader, and how another one takes over |
+//! | `leadership`, `transfer`, `failover` | The leader, and how another one takes over |
 //! | `reports`, `stalled` | What members tell the leader, and members that accept no entries |
 //! | `recovery`, `trust` | Repairs when a node starts, and whether its data is right |
 
@@ -14,6 +14,7 @@ pub(crate) mod addresses;
 pub(crate) mod admission;
 pub(crate) mod announce;
 pub(crate) mod change;
+pub(crate) mod failover;
 pub(crate) mod inquiry;
 pub(crate) mod introduction;
 pub(crate) mod leadership;

@@ -9,6 +9,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::AppendEntriesRequest;
+use snakepit_proto::peer::LeaseUse;
 
 use super::commit_delay::{self, ImmediateCommits};
 use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
@@ -66,7 +67,7 @@ where
             return None;
         }
         sent_commit.fetch_max(commit, Ordering::Relaxed);
-        wire::append(request, clock.now_ms())
+        wire::append(request, clock.now_ms(), LeaseUse::Unused)
             .inspect_err(|error| tracing::error!(%error, "a log entry cannot be sent"))
             .ok()
     });
@@ -113,6 +114,7 @@ mod tests {
     use crate::members::reports::Reports;
     use crate::network::{Channels, Network, Purpose};
     use crate::propose::clock::{ClusterClock, SystemClocks};
+    use crate::read::lease::Leases;
 
     #[tokio::test]
     async fn a_queued_request_does_not_keep_its_channel() {
@@ -126,6 +128,7 @@ mod tests {
             channels: Arc::new(Channels::new(LocalNode::new(identity), reports, addresses)),
             commit_delay_max: Duration::ZERO,
             trust: Default::default(),
+            leases: Arc::new(Leases::new(Duration::ZERO, runtime::Instant::now())),
         };
         let channels = Arc::downgrade(&network.channels);
         let mut connection = network.connection(2, &NodeAddress::default(), Purpose::Append);

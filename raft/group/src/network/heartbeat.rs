@@ -5,10 +5,11 @@ use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use snakepit_proto::peer;
+use snakepit_proto::peer::{self, LeaseUse};
 
 use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
 use crate::network::request_stream::Exchange;
+use crate::runtime::Instant;
 use crate::store::convert::wire;
 use crate::types::TypeConfig;
 
@@ -42,7 +43,9 @@ async fn send(
     option: &RPCOption,
 ) -> RpcResult<StreamAppendResult<TypeConfig>> {
     let time_ms = connection.channels.reports.clock.now_ms();
-    let request = wire::append(request, time_ms).map_err(bad_message)?;
+    let (term, sent) = (wire::vote(&request.vote).term, Instant::now());
+    let lease = connection.leases.announcement(sent);
+    let request = wire::append(request, time_ms, lease).map_err(bad_message)?;
     let idle = match connection.idle.take() {
         Some(idle) => idle,
         None => open(connection, option).await?,
@@ -51,7 +54,12 @@ async fn send(
     let (mut response, idle) = response.map_err(|status| unreachable_peer(&status))?;
     let reports = &connection.channels.reports;
     reports.record(connection.target, response.report.take());
+    let released_term = response.released_term;
     let result = wire::from_appended(response).map_err(bad_message)?;
+    if result.is_ok() && lease == LeaseUse::Wanted {
+        let leases = &connection.leases;
+        leases.count(connection.target, term, sent, released_term);
+    }
     // After a conflict or a higher vote, the other node closes the stream.
     if result.is_ok() {
         connection.idle = Some(idle);

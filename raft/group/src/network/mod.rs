@@ -34,6 +34,7 @@ use tonic::Code;
 
 use crate::PEER_MESSAGE_BYTES_MAX;
 use crate::members::trust::SharedTrust;
+use crate::read::lease::Leases;
 use crate::runtime;
 use crate::store::convert::wire;
 use crate::types::{Snapshot, TypeConfig, Vote};
@@ -50,6 +51,7 @@ pub(crate) struct Network {
     /// Maximum delay of a message that contains only a commit index.
     pub(crate) commit_delay_max: Duration,
     pub(crate) trust: SharedTrust,
+    pub(crate) leases: Arc<Leases>,
 }
 
 impl Network {
@@ -58,6 +60,7 @@ impl Network {
             channels: self.channels.clone(),
             commit_delay_max: self.commit_delay_max,
             trust: self.trust.clone(),
+            leases: self.leases.clone(),
             target,
             member: node.clone(),
             acknowledged: self.channels.acknowledged(node),
@@ -89,6 +92,7 @@ pub(crate) struct Connection {
     channels: Arc<Channels>,
     commit_delay_max: Duration,
     trust: SharedTrust,
+    leases: Arc<Leases>,
     target: u64,
     /// The node's addresses in the membership, which may be old.
     member: NodeAddress,

@@ -16,7 +16,12 @@ pub(super) async fn request(
     option: RPCOption,
     is_pre_vote: bool,
 ) -> RpcResult<VoteResponse<TypeConfig>> {
-    let message = wire::vote_request(request);
+    let mut message = wire::vote_request(request);
+    // After a release, this node has started the election, not the leader. So each voter must check its own promise.
+    let released_term = connection.leases.released_term();
+    if wire::vote(&request.vote).term <= released_term.saturating_add(1) {
+        message.leadership_transfer = false;
+    }
     // Votes must not wait for log entries.
     let mut client = connection.client(Purpose::Control);
     let call = async move {

@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -22,9 +21,6 @@ use crate::propose::queue::CommandBatch;
 use crate::runtime::{self, StateBackend, planted};
 use crate::store::Raft;
 use crate::types::{EncodedProposal, TypeConfig};
-
-/// Wait before commands are retried, unless the leader changes earlier.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Upper estimate of the size of a message to another node without its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
@@ -88,7 +84,7 @@ impl Proposer {
                     let failed = finish_attempt(attempt);
                     if !failed.is_empty() {
                         retries.extend(failed);
-                        retry_at = Some(runtime::Instant::now() + RETRY_AFTER);
+                        retry_at = Some(runtime::Instant::now() + self.leadership.retry_after());
                     }
                 }
                 first = self.queue.recv(), if has_capacity && retries.is_empty() => {
@@ -231,7 +227,10 @@ impl Proposer {
             return Some(Box::pin(std::future::ready(Attempt::not_done(own))));
         };
         let (forwarder, options) = (self.forwarder.clone(), self.options.clone());
-        Some(Box::pin(forward(forwarder, options, leader, address, own)))
+        let leadership = self.leadership.clone();
+        Some(Box::pin(forward(
+            forwarder, options, leadership, leader, address, own,
+        )))
     }
 }
 
@@ -384,6 +383,7 @@ fn unsupported(since: u32, version: u32) -> ProposeError {
 async fn forward(
     forwarder: Forwarder,
     options: Arc<RaftOptions>,
+    leadership: Leadership,
     leader: u64,
     address: NodeAddress,
     batches: Vec<CommandBatch>,
@@ -397,7 +397,8 @@ async fn forward(
         };
     }
     // Connect before the batches are marked as sent: without a connection they are definitely not done.
-    if !forwarder.connect(leader, &address).await {
+    let connected = leadership.while_led_by(leader, forwarder.connect(leader, &address));
+    if connected.await != Some(true) {
         return Attempt::not_done(batches);
     }
     let batches = mark_sent(batches);

@@ -14,14 +14,13 @@ use crate::members::leadership::Leadership;
 use crate::propose::clock::ClusterClock;
 use crate::propose::forward::{Forwarder, ReadIndexes};
 use crate::read::applied::AppliedIndex;
+use crate::read::lease::Leases;
 use crate::read::voted_term::VotedTerm;
 use crate::runtime;
 use crate::store::Raft;
 
 /// Maximum number of reads that wait for a barrier.
 const READERS_MAX: usize = 65_536;
-/// Wait before a failed request for a read index is retried, unless the leader changes earlier.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,6 +61,7 @@ pub(crate) struct ReadParts {
     pub(crate) leadership: Leadership,
     /// `None` if the votes of reading nodes do not count.
     pub(crate) voted_term: Option<VotedTerm>,
+    pub(crate) leases: Arc<Leases>,
     pub(crate) forwarder: Forwarder,
     pub(crate) applied: AppliedIndex,
     pub(crate) clock: Arc<ClusterClock>,
@@ -153,10 +153,11 @@ async fn run_barriers(
             if result.is_ok() || local || waiting.is_empty() || stop.is_cancelled() {
                 break result;
             }
+            let retry_after = parts.leadership.retry_after();
             tokio::select! {
                 biased;
                 () = parts.leadership.changed() => {}
-                () = runtime::sleep(RETRY_AFTER) => {}
+                () = runtime::sleep(retry_after) => {}
                 () = stop.cancelled() => {}
             }
         };
@@ -176,12 +177,10 @@ async fn confirm(
     match (parts.leadership.leader(), remote) {
         (Some(leader), _) if leader == parts.leadership.local => {
             let time_ms = parts.clock.now_ms();
-            let policy = if lease {
-                ReadPolicy::LeaseRead
-            } else {
-                ReadPolicy::ReadIndex
-            };
-            match parts.raft.get_read_linearizer(policy).await {
+            if lease && let Some(index) = confirm_by_lease(parts).await {
+                return Ok(Barrier { index, time_ms });
+            }
+            match parts.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
                 Ok(linearizer) => Ok(Barrier {
                     index: linearizer.read_log_id().index(),
                     time_ms,
@@ -197,7 +196,9 @@ async fn confirm(
                 });
                 let request = ReadIndexRequest { lease, vouch };
                 let timeout = parts.rpc_timeout;
-                remote.request(leader, &address, request, timeout).await
+                let barrier = remote.request(leader, &address, request, timeout);
+                let barrier = parts.leadership.while_led_by(leader, barrier).await;
+                barrier.unwrap_or(Err(ReadError::NoLeader { leader: None }))
             }
             None => Err(ReadError::NoLeader {
                 leader: Some(leader),
@@ -205,6 +206,18 @@ async fn confirm(
         },
         (leader, _) => Err(ReadError::NoLeader { leader }),
     }
+}
+
+/// The read index, if this node has the lease (see [`crate::read::lease`]). Otherwise `None`: then it must contact other
+/// nodes, and these heartbeats get the lease for later reads.
+async fn confirm_by_lease(parts: &ReadParts) -> Option<u64> {
+    let (leadership, leases) = (&parts.leadership, &parts.leases);
+    let term =
+        leadership.own_term_if(|term, voters| leases.claim(term, leadership.local, voters))?;
+    let linearizer = parts.raft.get_read_linearizer(ReadPolicy::LeaseRead).await;
+    let linearizer = linearizer.ok()?;
+    let read_id = linearizer.read_log_id();
+    (**read_id.committed_leader_id() == term).then(|| read_id.index())
 }
 
 /// The read index and the time, if the requesting node and this one are a quorum (see [`crate::read::voted_term`]). Otherwise

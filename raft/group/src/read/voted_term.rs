@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::Membership;
 use snakepit_storage::NodeAddress;
 
+use crate::status::is_quorum;
+
 /// The latest term in which this node may have voted. It is raised before another node can learn of the vote.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VotedTerm(Arc<AtomicU64>);
@@ -35,12 +37,7 @@ impl VotedTerm {
 
 /// Whether two nodes are a quorum. During a membership change, they must be a quorum of both sets of voters.
 pub(crate) fn are_quorum(pair: [u64; 2], members: &Membership<u64, NodeAddress>) -> bool {
-    let configs = members.get_joint_config();
-    !configs.is_empty()
-        && configs.iter().all(|voters| {
-            let votes = voters.iter().filter(|id| pair.contains(id)).count();
-            2 * votes > voters.len()
-        })
+    is_quorum(members.get_joint_config(), |id| pair.contains(&id))
 }
 
 #[cfg(test)]

@@ -153,6 +153,7 @@ pub(crate) mod wire {
     pub(crate) fn append(
         request: AppendEntriesRequest<TypeConfig>,
         time_ms: u64,
+        lease: peer::LeaseUse,
     ) -> io::Result<peer::AppendRequest> {
         let entries = request.entries.iter().map(|entry| {
             Ok(peer::Entry {
@@ -166,6 +167,7 @@ pub(crate) mod wire {
             entries: entries.collect::<io::Result<_>>()?,
             leader_commit: request.leader_commit.as_ref().map(id),
             time_ms,
+            lease: lease.into(),
         })
     }
 
@@ -206,6 +208,7 @@ pub(crate) mod wire {
         result: &StreamAppendResult<TypeConfig>,
         eager: bool,
         report: peer::Report,
+        released_term: u64,
     ) -> peer::AppendResponse {
         use peer::append_response::Result as AppendResult;
         let result = match result {
@@ -219,6 +222,7 @@ pub(crate) mod wire {
             result: Some(result),
             eager,
             report: Some(report),
+            released_term,
         }
     }
 

@@ -19,11 +19,16 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Time between two checks whether the store accepts entries again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum size of a read for a follower that does not continue the last one. A new leader finds the end of a follower's
+/// log by bisection, and commits nothing until then. Each step sends entries that the follower usually has.
+const PROBE_BYTES_MAX: usize = 1 << 10;
 
 /// The access of openraft to a log store. Cheap to clone.
 pub struct RaftLog<L> {
     store: Arc<L>,
     read_bytes_max: usize,
+    /// The entry after the last read for a follower. openraft has a clone for each follower.
+    next_read: Option<u64>,
     voted_term: VotedTerm,
     size: LogSize,
 }
@@ -34,6 +39,7 @@ impl<L> RaftLog<L> {
         Self {
             store,
             read_bytes_max,
+            next_read: None,
             voted_term: VotedTerm::default(),
             size: LogSize::new(1 << 20),
         }
@@ -55,6 +61,7 @@ impl<L> Clone for RaftLog<L> {
         Self {
             store: self.store.clone(),
             read_bytes_max: self.read_bytes_max,
+            next_read: None,
             voted_term: self.voted_term.clone(),
             size: self.size.clone(),
         }
@@ -107,7 +114,12 @@ impl<L: LogStorage> RaftLogReader<TypeConfig> for RaftLog<L> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.read(start..end, self.read_bytes_max)?;
+        let bytes_max = match self.next_read == Some(start) {
+            true => self.read_bytes_max,
+            false => self.read_bytes_max.min(PROBE_BYTES_MAX),
+        };
+        let entries = self.read(start..end, bytes_max)?;
+        self.next_read = entries.last().map(|last| last.log_id.index() + 1);
         // The first entries may have been purged in the meantime. openraft would send the rest as if nothing was
         // missing. With no entries it sends a heartbeat, and then detects that the follower needs a snapshot.
         let is_complete = entries

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -210,8 +211,13 @@ impl Cluster {
     }
 
     pub fn kill(&mut self, id: u64) {
+        self.kill_behind(id, None);
+    }
+
+    /// Kill a node, and let its proxy forward new connections to another address.
+    pub fn kill_behind(&mut self, id: u64, target: Option<SocketAddr>) {
         let node = self.nodes.get_mut(&id).unwrap();
-        node.proxy.set_target(None);
+        node.proxy.set_target(target);
         node.running.take().unwrap().runtime.shutdown_background();
     }
 

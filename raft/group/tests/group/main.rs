@@ -1,6 +1,7 @@
 //! Three nodes over real loopback connections, with stores on disk.
 
 mod cluster;
+mod failover;
 mod faults;
 mod life;
 mod limits;

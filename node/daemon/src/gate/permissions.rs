@@ -86,7 +86,7 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ("snakepit.peer.v1.Forward", Node, &["Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
     ("snakepit.peer.v1.Raft", Node, &[
-        "Acknowledged", "Append", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
+        "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),

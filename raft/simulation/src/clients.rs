@@ -26,6 +26,8 @@ const OPERATIONS: u64 = 540;
 const TRANSFER_CLIENTS: u64 = 3;
 const TRANSFERS: u64 = 40;
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Reads use the lease during this number of operations, and then not for twice as long.
+const LEASE_OPERATIONS: u64 = 60;
 const PAUSE: Duration = Duration::from_millis(40);
 /// The permanent session, which contains the registers.
 pub const SESSION: &str = "s";
@@ -195,7 +197,11 @@ async fn run_operation(world: &World, client: u64, count: u64) {
     let version_min = world.checks.version_min(&key);
     match world.random(4) {
         0 => {
-            if let Some((version, value)) = read(world, &key).await {
+            let consistency = match count / LEASE_OPERATIONS % 3 {
+                0 => Consistency::Lease,
+                _ => Consistency::Linearizable,
+            };
+            if let Some((version, value)) = read(world, &key, consistency).await {
                 world
                     .checks
                     .check_value(&key, version, &value, version_min, "a read");
@@ -359,21 +365,26 @@ async fn lead(world: &World, node: u64) -> Result<(), String> {
         .await
 }
 
-/// Read the version and value of a register from a random node, linearizable.
-async fn read(world: &World, key: &Key) -> Option<(u64, String)> {
+/// Read the version and value of a register from a random node.
+async fn read(world: &World, key: &Key, consistency: Consistency) -> Option<(u64, String)> {
     let nodes = world.running_ids();
     let node = *nodes.get(world.random(nodes.len() as u64) as usize)?;
-    read_from(world, node, key).await
+    read_from(world, node, key, consistency).await
 }
 
-async fn read_from(world: &World, node: u64, key: &Key) -> Option<(u64, String)> {
+async fn read_from(
+    world: &World,
+    node: u64,
+    key: &Key,
+    consistency: Consistency,
+) -> Option<(u64, String)> {
     let deadline = Instant::now() + ATTEMPT_TIMEOUT;
     let state = world
         .machines()
         .get(&node)
         .map(|machine| machine.state.clone())?;
     let barrier = world.call(node, move |group| async move {
-        group.barrier(Consistency::Linearizable, deadline).await
+        group.barrier(consistency, deadline).await
     });
     barrier.await?.ok()?;
     let row = state
@@ -391,7 +402,7 @@ pub async fn check_registers(world: &World) -> Result<(), String> {
         for number in 0..REGISTERS {
             let key = key(number);
             let version_min = world.checks.version_min(&key);
-            let read = read_from(world, node, &key).await;
+            let read = read_from(world, node, &key, Consistency::Linearizable).await;
             let (version, value) =
                 read.ok_or_else(|| format!("node {node} does not respond to reads"))?;
             world

@@ -8,7 +8,7 @@ use simulated_raft::simulation::sleep;
 
 use crate::clients::{self, Clients};
 use crate::world::World;
-use crate::{members, restore};
+use crate::{members, restore, suspicions};
 
 const FAULTS_MIN: u64 = 10;
 /// Maximum number of faults. If the clients have not finished by then, they are stuck.
@@ -31,7 +31,7 @@ pub async fn run(world: &World, clients: Clients) -> Result<u64, String> {
             return Err(format!("the clients do not finish; {}", world.describe()));
         }
         world.pause(FAULT_PAUSE_MAX).await;
-        match world.random(10) {
+        match world.random(12) {
             0 => cut_power(world, 1).await?,
             1 => {
                 let count = 1 + world.random(3) as usize;
@@ -43,6 +43,8 @@ pub async fn run(world: &World, clients: Clients) -> Result<u64, String> {
             6 => replace_state_of_leader(world).await?,
             7 => members::change(world).await?,
             8 => members::relocate(world).await?,
+            9 => suspicions::refuse_leader(world).await,
+            10 => suspicions::kill_leader(world).await?,
             _ if lost < LOST_DISKS_MAX && world.random(3) == 0 => {
                 lost += 1;
                 members::lose_disk(world).await?;
@@ -69,6 +71,10 @@ async fn cut_power(world: &World, count: usize) -> Result<(), String> {
     let ids = random_machines(world, count);
     for id in &ids {
         world.cut_power(*id);
+        // Otherwise the others see what they see after the death of a process: connections end and are refused.
+        if world.random(2) == 0 {
+            world.network.silence(*id);
+        }
     }
     world.pause(FAULT_DURATION_MAX).await;
     world.extend_outage(OUTAGE);

@@ -18,6 +18,7 @@ mod faults;
 mod members;
 mod network;
 mod restore;
+mod suspicions;
 mod transfers;
 mod world;
 
@@ -39,7 +40,7 @@ struct Options {
     bugs: bool,
 }
 
-const BUGS: [Bug; 18] = [
+const BUGS: [Bug; 20] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
@@ -58,6 +59,8 @@ const BUGS: [Bug; 18] = [
     Bug::IgnoreSeen,
     Bug::IgnoreMajority,
     Bug::StopEarly,
+    Bug::IgnoreLease,
+    Bug::ReadWithoutPromises,
 ];
 
 fn options() -> Result<Options, String> {

@@ -1,5 +1,6 @@
 //! Simulated connections between machines. Messages arrive in order and with a random delay. While a link is cut, they
-//! wait. A connection breaks if its link is cut for too long or if one of its processes ends.
+//! wait. A connection breaks if its link is cut for too long or if one of its processes ends. The address of an ended
+//! process refuses connections, unless its machine is silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -45,6 +46,10 @@ struct Shared {
     servers: BTreeMap<String, Server>,
     /// Cut links, as pairs of sender and receiver.
     cut: BTreeSet<(u64, u64)>,
+    /// Links on which connections break at once, and new ones are refused.
+    refused: BTreeSet<(u64, u64)>,
+    /// Machines that are off. All their links are cut until they start again.
+    silent: BTreeSet<u64>,
     random: StdRng,
 }
 
@@ -54,6 +59,8 @@ impl Network {
             shared: Arc::new(Mutex::new(Shared {
                 servers: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                refused: BTreeSet::new(),
+                silent: BTreeSet::new(),
                 random: StdRng::seed_from_u64(seed),
             })),
             process: Process::default(),
@@ -66,6 +73,7 @@ impl Network {
 
     /// Register the process that serves an address. A node that has moved no longer serves its old one.
     pub fn serve(&self, address: &str, server: Server) {
+        self.shared().silent.remove(&server.node);
         let servers = &mut self.shared().servers;
         servers.retain(|_, other| other.node != server.node);
         servers.insert(address.to_owned(), server);
@@ -84,12 +92,38 @@ impl Network {
         self.cut(pairs.flat_map(|(one, other)| [(one, other), (other, one)]));
     }
 
+    /// Refuse exactly the connections between one machine and some others, as a firewall does.
+    pub fn refuse(&self, one: u64, others: &[u64]) {
+        let links = others
+            .iter()
+            .flat_map(|other| [(one, *other), (*other, one)]);
+        self.shared().refused = links.collect();
+    }
+
+    /// Let no message pass to or from a machine until it starts again.
+    pub fn silence(&self, node: u64) {
+        self.shared().silent.insert(node);
+    }
+
+    fn is_refused(&self, link: (u64, u64)) -> bool {
+        self.shared().refused.contains(&link)
+    }
+
+    fn is_cut(&self, from: u64, to: u64) -> bool {
+        let shared = self.shared();
+        let is_silent = shared.silent.contains(&from) || shared.silent.contains(&to);
+        is_silent || shared.cut.contains(&(from, to))
+    }
+
     /// Wait until a message arrives. Fails if the connection breaks.
     async fn deliver(&self, from: u64, to: u64) -> Result<(), Status> {
         let micros = self.shared().random.random_range(50..800);
         sleep(Duration::from_micros(micros)).await;
         for _ in 0..CHECKS_MAX {
-            if !self.shared().cut.contains(&(from, to)) {
+            if self.is_refused((from, to)) {
+                return Err(Status::unavailable("the connection was refused"));
+            }
+            if !self.is_cut(from, to) {
                 return Ok(());
             }
             sleep(CHECK_INTERVAL).await;
@@ -109,7 +143,7 @@ impl Network {
                     true => Poll::Pending,
                     false => body.as_mut().poll_frame(context),
                 });
-                let frame = while_alive(&processes, frame);
+                let frame = this.while_open(link, &processes, frame);
                 let frame = match select(Box::pin(frame), Box::pin(sender.closed())).await {
                     Either::Left((Ok(Some(frame)), _)) => frame,
                     Either::Left((Ok(None), _)) | Either::Right(_) => return,
@@ -127,21 +161,26 @@ impl Network {
         });
         Body::new(TransferredBody(receiver))
     }
-}
 
-/// Wait for a future that depends on two processes. Fails if one of them ends first.
-async fn while_alive<T>(
-    processes: &[Process; 2],
-    future: impl Future<Output = T>,
-) -> Result<T, Status> {
-    let mut future = Box::pin(future);
-    loop {
-        match select(future, Box::pin(sleep(CHECK_INTERVAL))).await {
-            Either::Left((output, _)) => return Ok(output),
-            Either::Right((_, _)) if processes.iter().any(Process::is_killed) => {
-                return Err(Status::unavailable("one side of the connection has ended"));
+    /// Wait for a future that depends on a connection between two processes. Fails if it is closed first.
+    async fn while_open<T>(
+        &self,
+        link: (u64, u64),
+        processes: &[Process; 2],
+        future: impl Future<Output = T>,
+    ) -> Result<T, Status> {
+        let mut future = Box::pin(future);
+        loop {
+            match select(future, Box::pin(sleep(CHECK_INTERVAL))).await {
+                Either::Left((output, _)) => return Ok(output),
+                Either::Right((_, _)) if processes.iter().any(Process::is_killed) => {
+                    return Err(Status::unavailable("one side of the connection has ended"));
+                }
+                Either::Right((_, _)) if self.is_refused(link) => {
+                    return Err(Status::unavailable("the connection was reset"));
+                }
+                Either::Right((_, pending)) => future = pending,
             }
-            Either::Right((_, pending)) => future = pending,
         }
     }
 }
@@ -192,7 +231,7 @@ impl simulated_raft::simulation::Network for Network {
                     .await
                     .unwrap_or_else(|never| match never {})
             });
-            let response = while_alive(&processes, response).await?;
+            let response = this.while_open((to, from), &processes, response).await?;
             let response = response.map_err(|_| Status::unavailable("the server task failed"))?;
             this.deliver(to, from).await?;
             Ok(response.map(|body| this.transfer(body, (to, from), processes)))

@@ -46,6 +46,18 @@ def test_nodes_are_tried_in_turn_with_backoff() -> None:
     assert [bool(backoff_s) for backoff_s in pauses] == [False, False, True, False, False, True]
 
 
+def test_newly_named_nodes_are_tried_without_a_pause() -> None:
+    targets, named = ["a"], ["b", "c"]
+
+    def add_named() -> None:
+        targets.extend(named)
+        named.clear()
+
+    attempts = Attempts(targets, 0, 30, deduplicated=True, add_targets=add_named)
+    steps = [(bool(attempts.delay_after(Status(CODE.UNAVAILABLE))), attempts.target) for _ in range(3)]
+    assert steps == [(False, "b"), (False, "c"), (True, "a")]
+
+
 def test_retry_is_marked_if_the_first_attempt_may_have_run() -> None:
     attempts = new_attempts([0.0])
     headers = (("x-snakepit-request-id", "1"),)

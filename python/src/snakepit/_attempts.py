@@ -212,7 +212,11 @@ class Attempts:
         if is_unanswered:
             self._allow_for_slow_link(error)
         if self._add_targets is not None and self._attempt >= len(self._targets):
+            known = len(self._targets)
             self._add_targets()
+            if len(self._targets) > known:
+                # The round goes on with the new nodes.
+                delay_s = 0.0
         self.index = self._next(_status.read_trailers(error).get(_status.LEADER, ""))
         return delay_s
 

@@ -22,6 +22,7 @@ mod encryption;
 mod erasure;
 mod evidence;
 mod expiry;
+mod failover;
 mod first_tools;
 mod floods;
 mod handover;

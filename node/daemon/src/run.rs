@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_evidence::terminal::{Keep, Stream};
 use snakepit_pool::Pools;
@@ -28,7 +27,7 @@ use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, Replica, Stored, too_full};
 use crate::router::{Router, wanted_pools};
-use crate::servers::{serve_clients, serve_peers, serve_workers};
+use crate::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::services::{Node, ProcessChecks, Progress, Readiness};
 use crate::{founding, hardware, http, joining, open_files, signals, telemetry, web};
 
@@ -165,8 +164,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     let group = Group::start(local, options, log, state, Arc::new(SystemClocks)).await?;
     let copies = copies(&group, &stores);
     let socket = snakepit_pool::socket_path(&settings.node.data_dir)?;
-    let workers = snakepit_pool::listen_unix(&socket)
-        .with_context(|| format!("cannot listen on {}", socket.display()))?;
+    let workers = WorkerSockets::listen(&socket)?;
     let pool_settings = wanted_pools(&settings, &stores.state)?;
     let pools = Pools::start(pool_settings, settings.node.id, socket)?;
     let keys = Arc::new(KeyStore::open(&settings.node.data_dir)?);

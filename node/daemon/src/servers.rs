@@ -1,24 +1,28 @@
 //! The gRPC servers of a node: for clients, for other nodes, and for its workers.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::FutureExt as _;
+use snakepit_pool::{OwnProcesses, listen_unix};
 use snakepit_proto::bridge::bridge_service_server::BridgeServiceServer;
 use snakepit_proto::cluster::audit_server::AuditServer;
 use snakepit_proto::cluster::cluster_server::ClusterServer;
 use snakepit_proto::peer::calls_server::CallsServer;
 use snakepit_proto::peer::copies_server::CopiesServer;
 use snakepit_proto::peer::keys_server::KeysServer;
-use snakepit_proto::session::sessions_server::SessionsServer;
+use snakepit_proto::session::sessions_server::{self, SessionsServer};
 use snakepit_raft::{CopiesService, Guard, PEER_MESSAGE_BYTES_MAX};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
+use tower::{Layer as _, Service as _};
 
 use crate::gate::{Gate, HistoryGate, Users};
-use crate::listen::{Listener, with_grace_period};
+use crate::listen::{Listener, tool_frames, with_grace_period};
 use crate::services::{
     AuditService, Bridge, CallService, ClusterService, KeyService, Node, Readiness, SessionService,
     report_health,
@@ -135,27 +139,51 @@ pub(crate) async fn serve_peers(
     serve("other nodes", routes, (gate, &node), listener, stop).await
 }
 
+/// The sockets for the workers of this node.
+pub(crate) struct WorkerSockets {
+    grpc: OwnProcesses,
+    frames: OwnProcesses,
+}
+
+impl WorkerSockets {
+    /// Listen on the socket for gRPC, and on the one for frames beside it.
+    pub(crate) fn listen(socket: &Path) -> anyhow::Result<Self> {
+        let listen = |path: &Path| {
+            listen_unix(path).with_context(|| format!("cannot listen on {}", path.display()))
+        };
+        Ok(Self {
+            grpc: listen(socket)?,
+            frames: listen(&tool_frames::socket_path(socket))?,
+        })
+    }
+}
+
 /// Serve the workers of this node until `stop`.
 pub(crate) async fn serve_workers(
     node: Arc<Node>,
-    workers: snakepit_pool::OwnProcesses,
+    sockets: WorkerSockets,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let server = server()
-        .layer(Gate::for_workers(&node.replica.settings))
-        .add_service(sized_service!(
-            BridgeServiceServer,
-            Bridge(node.clone()),
-            node
-        ))
-        .add_service(sized_service!(
-            SessionsServer,
-            SessionService(node.clone()),
-            node
-        ))
-        .add_service(node.router.pools.worker_service());
-    let server = server.serve_with_incoming_shutdown(workers, stop.clone().cancelled_owned());
-    with_grace_period(server, stop)
+    let gate = Gate::for_workers(&node.replica.settings);
+    let mut bridge = sized_service!(BridgeServiceServer, Bridge(node.clone()), node);
+    let mut sessions = sized_service!(SessionsServer, SessionService(node.clone()), node);
+    let grpc = server()
+        .layer(gate.clone())
+        .add_service(bridge.clone())
+        .add_service(sessions.clone())
+        .add_service(node.router.pools.worker_service())
+        .serve_with_incoming_shutdown(sockets.grpc, stop.clone().cancelled_owned());
+    // Both services are always ready, and answer unknown paths with `Unimplemented`.
+    let services = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {
+        let path = request.uri().path().trim_start_matches('/');
+        match path.starts_with(sessions_server::SERVICE_NAME) {
+            true => sessions.call(request),
+            false => bridge.call(request),
+        }
+    });
+    let frames = tool_frames::serve(sockets.frames, gate.layer(services), stop.clone());
+    let both = async { tokio::try_join!(grpc, frames.map(Ok)).map(|_| ()) };
+    with_grace_period(both, stop)
         .await
         .context("cannot serve workers")
 }

@@ -24,6 +24,7 @@ from snakepit._nodes import ASK_TIMEOUT_S, Nodes, may_follow
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._running import current
 from snakepit._status import from_rpc_error
+from snakepit._tool_frames import FrameChannel
 from snakepit.errors import Invalid, SnakepitError
 
 __all__ = ["MESSAGE_BYTES_MAX", "TIMEOUT_S", "Endpoints", "Stream", "from_rpc_error"]
@@ -36,7 +37,7 @@ class Endpoints:
 
     A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
     successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
-    response use `_http2`, and streams use grpcio.
+    response use `_http2`, and streams use grpcio. In a worker, `frames` carries the small ones.
     """
 
     def __init__(
@@ -49,6 +50,7 @@ class Endpoints:
         message_bytes_max: int = MESSAGE_BYTES_MAX,
         spread: bool = False,
         finds_nodes: bool = False,
+        frames: FrameChannel | None = None,
     ) -> None:
         if not targets:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
@@ -65,6 +67,7 @@ class Endpoints:
         self._spread = spread
         self._lock = threading.Lock()
         self._wants_grpcio = wants_grpcio()
+        self._frames = None if self._wants_grpcio else frames
         self._http2: dict[str, Channel] = {}
         self._channels: dict[tuple[str, bool], grpc.Channel] = {}
         self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
@@ -177,6 +180,8 @@ class Endpoints:
             self._http2.clear()
             self._channels.clear()
             self._callables.clear()
+        if self._frames is not None:
+            self._frames.close()
         for channel in channels:
             channel.close()
 
@@ -220,6 +225,10 @@ class Endpoints:
         is_patient: bool = False,
     ) -> A:
         """One attempt. Raises grpc.RpcError."""
+        if self._frames is not None:
+            framed = self._frames.call(method, request, timeout_s, headers, last_deadline)
+            if framed is not None:
+                return framed
         channel = self._http2.get(target) or self._open_http2(target)
         headers += self._histories.headers
         response: A

@@ -13,6 +13,7 @@ mod stop;
 #[cfg(test)]
 mod tests;
 mod tls;
+pub(crate) mod tool_frames;
 mod write_batching;
 
 pub(crate) use caller::{Caller, Remote, Stranger};

@@ -13,7 +13,7 @@ from grpc import StatusCode
 from snakepit import _attempts
 from snakepit._http2 import headers
 from snakepit._http2.failure import Failure, too_late
-from snakepit._http2.frames import ProtocolError
+from snakepit._http2.frames import NUMBER_MAX, ProtocolError
 from snakepit._methods import A, Metadata
 
 if TYPE_CHECKING:
@@ -42,6 +42,29 @@ def encode_message(request: Message, bytes_max: int) -> bytes:
     if len(message) > bytes_max:
         raise _too_large("Sent", len(message), bytes_max)
     return _PREFIX.pack(0, len(message)) + message
+
+
+def decode_message(body: bytes, kind: type[A], bytes_max: int) -> A:
+    """The message in the body of a response. Raises Failure."""
+    size = len(body) - _PREFIX.size
+    if size > bytes_max:
+        raise _too_large("Received", size, bytes_max)
+    if size < 0 or _PREFIX.unpack_from(body) != (0, size):
+        raise _not_valid("it is not one complete message without compression")
+    try:
+        return kind.FromString(body[_PREFIX.size :])
+    except DecodeError as error:
+        raise _not_valid(error) from None
+
+
+def failure_of(trailers: Metadata, deadline: float) -> Failure:
+    """The error in the trailers of a response."""
+    values = dict(trailers)
+    code = _CODES.get(values.get("grpc-status", ""), StatusCode.UNKNOWN)
+    if code is StatusCode.CANCELLED and time.monotonic() >= deadline:
+        # The node has noticed the time limit before the client.
+        return too_late()
+    return Failure(code, unquote(values.get("grpc-message", "")), trailers)
 
 
 class Call:
@@ -98,12 +121,9 @@ class Call:
             trailers = headers.decode(self.trailers)
             if _SUCCESS not in trailers:
                 raise self._status(trailers)
-            body = b"".join(self.parts)
-            if len(body) < _PREFIX.size or _PREFIX.unpack_from(body) != (0, len(body) - _PREFIX.size):
-                raise ProtocolError("it is not one complete message without compression")
-            return kind.FromString(body[_PREFIX.size :])
-        except (ProtocolError, DecodeError) as error:
-            raise Failure(StatusCode.INTERNAL, f"the response is not valid: {error}") from None
+        except ProtocolError as error:
+            raise _not_valid(error) from None
+        return decode_message(b"".join(self.parts), kind, NUMBER_MAX)
 
     def is_late(self, now: float) -> bool:
         """Whether the time is over. A response that has grown since the last limit gets more time."""
@@ -121,16 +141,15 @@ class Call:
         return _too_large("Received", max(size, int.from_bytes(start[1 : _PREFIX.size])), bytes_max)
 
     def _status(self, trailers: Metadata) -> Failure:
-        values = dict(trailers)
-        if "grpc-status" not in values:
+        if "grpc-status" not in dict(trailers):
             status = dict(headers.decode(self.headers or self.trailers)).get(":status", "none")
             text = f"the response has the HTTP status {status} and no gRPC status; a proxy may have sent it"
             return Failure(_HTTP_CODES.get(status, StatusCode.UNKNOWN), text)
-        code = _CODES.get(values["grpc-status"], StatusCode.UNKNOWN)
-        if code is StatusCode.CANCELLED and time.monotonic() >= self.deadline:
-            # The node has noticed the time limit before the client.
-            return too_late()
-        return Failure(code, unquote(values.get("grpc-message", "")), trailers)
+        return failure_of(trailers, self.deadline)
+
+
+def _not_valid(reason: object) -> Failure:
+    return Failure(StatusCode.INTERNAL, f"the response is not valid: {reason}")
 
 
 def _too_large(verb: str, size: int, limit: int) -> Failure:

@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 
+from snakepit import _tool_frames
 from snakepit._channels import Tls
 from snakepit._endpoints import TIMEOUT_S, Endpoints
 from snakepit._methods import CALL_TOKEN, A, Metadata, Method, Q, Transport
@@ -41,7 +42,8 @@ class Callbacks:
         self._target = target
         self._tls = tls
         self._bytes_max = message_bytes_max
-        self._endpoints = Endpoints((target,), tls, message_bytes_max=message_bytes_max)
+        frames = _tool_frames.beside(target, message_bytes_max)
+        self._endpoints = Endpoints((target,), tls, message_bytes_max=message_bytes_max, frames=frames)
         self._async_endpoints: AsyncEndpoints | None = None
 
     def session(self, job: Caller) -> Session:
@@ -75,15 +77,18 @@ class Callbacks:
 class _CallTransport:
     """Sends the requests of one call. The call's deadline limits them, and streams as a whole."""
 
-    __slots__ = ("_endpoints", "_job")
+    __slots__ = ("_endpoints", "_job", "_metadata")
 
     def __init__(self, endpoints: Endpoints, job: Caller) -> None:
         self._endpoints = endpoints
         self._job = job
+        # Empty until the first request, which most calls never send.
+        self._metadata: Metadata = ()
 
     def unary(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> A:
         """Send a request."""
-        limit_s, metadata = _remaining_s(self._job, timeout_s), _metadata(self._job)
+        limit_s = _remaining_s(self._job, timeout_s)
+        metadata = self._metadata = self._metadata or _metadata(self._job)
         return self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata)
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Iterator[A]:

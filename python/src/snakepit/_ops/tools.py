@@ -106,6 +106,8 @@ class _Arguments(dict[str, Any]):
 
 DEFAULT_OPTIONS: Final = CallOptions()
 _REPEATABLE_CALL: Final = replace(_methods.EXECUTE_TOOL, repeatable=True)
+# Arguments of these types need no description, and most arguments have one of them.
+_SELF_DESCRIBING: Final = frozenset((type(None), bool, int, float, str, bytes, list, dict))
 # The types of options that `call` accepts by name. `principal` and `wait` are missing, because tools may have
 # arguments with these names.
 _OPTION_TYPES: Final[dict[str, tuple[type, ...]]] = {
@@ -129,6 +131,8 @@ def separate_options(
     But `metadata` with other values than texts leaves the other options as they are.
     """
     names = _OPTION_TYPES.keys() & arguments.keys()
+    if not names:
+        return options, arguments
     if stream:
         # A stream cannot have an idempotency key.
         names.discard("idempotency_key")
@@ -158,7 +162,7 @@ def _can_be_option(name: str, value: object) -> bool:
 
 def for_user_of(scope: Scope, options: CallOptions) -> CallOptions:
     """The options of a call with this session. They name the session's user, unless they name another."""
-    if not scope.principal or options.principal:
+    if not scope.metadata or not scope.principal or options.principal:
         return options
     return replace(options, principal=scope.principal)
 
@@ -224,7 +228,7 @@ def _request(
         request.parameters[name].CopyFrom(encoded)
         if payload is not None:
             request.binary_parameters[name] = payload
-        if types := _argument_types.describe(value):
+        if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
     if isinstance(arguments, _Arguments):
         for name, value in arguments.if_declared.items():

@@ -75,7 +75,8 @@ def set_value(
         session_id=scope.id,
         variable_identifier=name,
         value=encoded,
-        metadata=or_empty(metadata),
+        # An empty map costs as much as all other fields.
+        metadata=metadata or None,
         expected_version=expected_version,
         binary_value=payload or b"",
     )

@@ -63,6 +63,17 @@ def test_single_calls_are_answered_in_order(node: FakeNode) -> None:
     assert answered == sorted(answered)
 
 
+def test_slow_calls_are_answered_in_order_and_free_their_credits(node: FakeNode) -> None:
+    link, _ = node.start(SNAKEPIT_WORKER_SLOTS="1", SNAKEPIT_WORKER_CREDITS="4")
+    calls: list[tuple[str, dict[str, Any]]] = [("echo", {"value": 1}), ("nap", {"ms": 2})]
+    for _ in range(20):
+        assert all(link.result(sequence).success for sequence in link.call_many(calls * 2))
+    answered = [result.sequence for message in link.messages for result in message.results.results]
+    assert answered == sorted(set(answered))
+    link.send(wire.ToWorker(drain=wire.Drain(deadline_ms=FOREVER_MS)))
+    assert link.wait(lambda: link.goodbye)
+
+
 def quick_until_now(node: FakeNode, gate: Gate) -> Link:
     """A worker that knows `hold` as a quick tool. Its next call waits for the gate."""
     link = quick(node)
@@ -95,6 +106,16 @@ def test_results_are_sent_before_a_slow_call_ends(node: FakeNode, gate: Gate) ->
     assert slow not in link.results
     gate.open()
     assert link.value(last) == 2
+
+
+def test_results_are_not_held_back_after_a_slow_call(node: FakeNode, gate: Gate) -> None:
+    link = quick_until_now(node, gate)
+    link.ask("nap", ms=30)
+    first, slow = link.call_many([("echo", {"value": 1}), ("hold", {"gate": gate.path})])
+    assert link.value(first) == 1
+    assert slow not in link.results
+    gate.open()
+    assert link.result(slow).success
 
 
 def test_other_calls_use_the_loop(node: FakeNode) -> None:

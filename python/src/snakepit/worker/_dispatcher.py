@@ -128,6 +128,7 @@ class Dispatcher:
                 outbox,
                 can_run_inline=self._can_run_inline,
                 accept=self._accept_on_thread,
+                can_finish=self._can_finish_on_thread,
                 start_checks=self._check_inline_reader,
                 waiting=contextlib.nullcontext if self._main is None else Waiting,
             )
@@ -380,8 +381,10 @@ class Dispatcher:
         return self._runner.run(job)
 
     def _schedule_sweep(self) -> None:
-        """Start the sweep, or reset its interval."""
-        self._sweep_s = _SWEEP_MIN_S
+        """Start the sweep, or reset its interval. It wakes this loop, and few slow calls hold a result."""
+        if len(self._jobs) < 2 and not self._on_loop:
+            return
+        self._sweep_s = _SWEEP_MAX_S if self._sync.is_slow and not self._on_loop else _SWEEP_MIN_S
         if self._sweep_timer is None:
             self._sweep_timer = asyncio.get_running_loop().call_later(self._sweep_s, self._sweep)
 
@@ -432,6 +435,12 @@ class Dispatcher:
             return not self._host.find(call.tool).is_async
         except NotFound:
             return False
+
+    def _can_finish_on_thread(self) -> bool:
+        """Whether `finished` needs no loop, and no result must follow other messages."""
+        if self._waiting or self._on_loop or self._draining:
+            return False
+        return not any(job.call.stream or job.call.chain for job in self._jobs.values())
 
     def _accept_on_thread(self, message: ToWorker, idle: bool) -> Job | None:
         """Accept calls on the thread that reads the stream. An idle thread gets a single call at once."""

@@ -29,7 +29,7 @@ class InlineReader:
     `lock` protects the dispatcher's tables, which the current reader changes. `accept` adds calls to them,
     while the lock is held. For a single call it can return a job, which the thread then runs immediately.
     `can_run_inline` returns whether a call can run without the loop. The thread waits for the stream within
-    `waiting`.
+    `waiting`. While the loop reads, the thread still writes a single result, if `can_finish` allows it.
     """
 
     def __init__(
@@ -39,6 +39,7 @@ class InlineReader:
         *,
         can_run_inline: Callable[[Call], bool],
         accept: Callable[[ToWorker, bool], Job | None],
+        can_finish: Callable[[], bool],
         start_checks: Callable[[], None],
         waiting: Callable[[], AbstractContextManager[None]],
     ) -> None:
@@ -47,6 +48,7 @@ class InlineReader:
         self._outbox = outbox
         self._can_run_inline = can_run_inline
         self._accept = accept
+        self._can_finish = can_finish
         self._start_checks = start_checks
         self._waiting = waiting
         self._stream: FrameStream | None = None
@@ -69,7 +71,8 @@ class InlineReader:
     def attach(self, stream: FrameStream | None) -> None:
         """Set the stream from which calls arrive; None after it has ended."""
         self.stop()
-        self._stream = stream
+        with self._lock:
+            self._stream = stream
 
     def start(self) -> bool:
         """Let the thread read the stream, if there is one. The caller must then wake the thread."""
@@ -135,9 +138,13 @@ class InlineReader:
     def write(self) -> bool:
         """Send the waiting results. Returns False if the loop must send them."""
         with self._lock:
-            if not self._active or self._stream is None:
+            if self._stream is None or not (self._active or self._may_pass_loop()):
                 return False
             return self._outbox.write_from_thread(self._stream.send)
+
+    def _may_pass_loop(self) -> bool:
+        # Only the loop can let the thread read, and it does so when it finishes a call.
+        return not self.requested and self._outbox.has_only_one and self._can_finish()
 
     def _can_handle(self, message: ToWorker, typical_ns: Mapping[str, int]) -> bool:
         kind = message.WhichOneof("message")

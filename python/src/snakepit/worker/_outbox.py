@@ -34,6 +34,8 @@ class Outbox:
         self._on_result = on_result
         self._posted: deque[Result | Chunk] = deque()
         self._woken = False
+        # Whether the loop may have items that it has not written yet.
+        self._is_writing = False
         self._ready: deque[Result | Chunk] = deque()
         self._control: deque[FromWorker] = deque()
         self._last: FromWorker | None = None
@@ -127,11 +129,13 @@ class Outbox:
                 await write(self._last)
                 return
             else:
+                self._is_writing = False
                 self._has_work.clear()
 
     def collect(self) -> None:
         """Take over the items that threads have added, and report each result. Call it from the loop."""
         self._woken = False
+        self._is_writing = True
         for item in self._pop_posted():
             if not self._discarded or item.sequence not in self._discarded:
                 self._ready.append(item)
@@ -141,8 +145,13 @@ class Outbox:
                 self._on_result(item.sequence)
         self._has_work.set()
 
+    @property
+    def has_only_one(self) -> bool:
+        """Whether one item waits, and all earlier ones are written. `collect` needs this order of checks."""
+        return len(self._posted) == 1 and not self._is_writing
+
     def write_from_thread(self, send: Callable[[FromWorker], None]) -> bool:
-        """Write the waiting results. Only the thread that reads the stream may call it.
+        """Write the waiting results. Only the thread of a single slot may call it.
 
         Returns False if the loop must write them, because the stream broke or there are other messages.
         """

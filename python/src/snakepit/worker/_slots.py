@@ -63,6 +63,8 @@ class Slots:
         self._inline_reader = inline_reader
         self._main = main
         self._count = len(names)
+        # Whether the last call was far from quick.
+        self.is_slow = False
         # None ends the thread that takes it. An InlineReader tells it to read the stream.
         self._queue: SimpleQueue[Job | InlineReader | None] = SimpleQueue()
         if main is not None:
@@ -136,6 +138,7 @@ class Slots:
             # Increase the value slowly, because a measurement can include time spent waiting for the
             # interpreter.
             typical_ns_by_tool[tool] = min(typical_ns + typical_ns // 4, duration_ns)
+            self.is_slow = duration_ns > _SLOW_NS
             if len(typical_ns_by_tool) > _TOOLS_MAX:
                 typical_ns_by_tool.clear()
             if inline_reader is not None:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 
+import pytest
+
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit.worker._outbox import Outbox
 from tests.fake_node import FakeNode, Link, drain
 from tests.waiting import FOREVER_MS, WAIT_S, Gate
 
@@ -64,6 +68,25 @@ def test_results_are_kept_while_disconnected(node: FakeNode, gate: Gate) -> None
     new_link = _next(node, link)
     assert list(new_link.hello.held) == [held]
     assert new_link.value(held)
+
+
+def test_a_result_is_kept_if_its_write_finds_the_stream_broken() -> None:
+    async def broken(_: wire.FromWorker) -> None:
+        raise ConnectionResetError
+
+    async def unsent_after(*items: wire.Result | wire.Chunk) -> list[int]:
+        outbox = Outbox(asyncio.get_running_loop(), lambda _: None)
+        for item in items:
+            outbox.enqueue(item)
+        outbox.collect()
+        with pytest.raises(ConnectionResetError):
+            await outbox.write_all(broken)
+        outbox.restart()
+        return outbox.unsent()
+
+    assert asyncio.run(unsent_after(wire.Result(sequence=1), wire.Result(sequence=2))) == [1, 2]
+    # Without its chunk, the result would end a stream that is not complete.
+    assert asyncio.run(unsent_after(wire.Chunk(sequence=1), wire.Result(sequence=1))) == []
 
 
 def test_reconnecting_has_a_time_limit(node: FakeNode) -> None:

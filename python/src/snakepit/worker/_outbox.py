@@ -122,7 +122,7 @@ class Outbox:
             if self._control:
                 await write(self._control.popleft())
             elif self._ready:
-                await write(FromWorker(results=self._batch()))
+                await self._write_batch(write)
             elif (message := self._next_extra()) is not None:
                 await write(message)
             elif self._last is not None:
@@ -131,6 +131,17 @@ class Outbox:
             else:
                 self._is_writing = False
                 self._has_work.clear()
+
+    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
+        has_chunks = bool(self._unacknowledged)
+        batch = self._batch()
+        try:
+            await write(FromWorker(results=batch))
+        except ConnectionError:
+            # The stream broke before the reader noticed it. A result must not outlive lost chunks.
+            if not has_chunks and not batch.chunks:
+                self._ready.extendleft(reversed(batch.results))
+            raise
 
     def collect(self) -> None:
         """Take over the items that threads have added, and report each result. Call it from the loop."""

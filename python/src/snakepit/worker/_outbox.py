@@ -34,6 +34,8 @@ class Outbox:
         self._on_result = on_result
         self._posted: deque[Result | Chunk] = deque()
         self._woken = False
+        # Whether the loop may have items that it has not written yet.
+        self._is_writing = False
         self._ready: deque[Result | Chunk] = deque()
         self._control: deque[FromWorker] = deque()
         self._last: FromWorker | None = None
@@ -120,18 +122,31 @@ class Outbox:
             if self._control:
                 await write(self._control.popleft())
             elif self._ready:
-                await write(FromWorker(results=self._batch()))
+                await self._write_batch(write)
             elif (message := self._next_extra()) is not None:
                 await write(message)
             elif self._last is not None:
                 await write(self._last)
                 return
             else:
+                self._is_writing = False
                 self._has_work.clear()
+
+    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
+        has_chunks = bool(self._unacknowledged)
+        batch = self._batch()
+        try:
+            await write(FromWorker(results=batch))
+        except ConnectionError:
+            # The stream broke before the reader noticed it. A result must not outlive lost chunks.
+            if not has_chunks and not batch.chunks:
+                self._ready.extendleft(reversed(batch.results))
+            raise
 
     def collect(self) -> None:
         """Take over the items that threads have added, and report each result. Call it from the loop."""
         self._woken = False
+        self._is_writing = True
         for item in self._pop_posted():
             if not self._discarded or item.sequence not in self._discarded:
                 self._ready.append(item)
@@ -141,8 +156,13 @@ class Outbox:
                 self._on_result(item.sequence)
         self._has_work.set()
 
+    @property
+    def has_only_one(self) -> bool:
+        """Whether one item waits, and all earlier ones are written. `collect` needs this order of checks."""
+        return len(self._posted) == 1 and not self._is_writing
+
     def write_from_thread(self, send: Callable[[FromWorker], None]) -> bool:
-        """Write the waiting results. Only the thread that reads the stream may call it.
+        """Write the waiting results. Only the thread of a single slot may call it.
 
         Returns False if the loop must write them, because the stream broke or there are other messages.
         """

@@ -156,6 +156,31 @@ fn each_change_sees_the_changes_before_it() {
 }
 
 #[test]
+fn changes_after_several_sets_see_all_of_them() {
+    let mut machine = machine();
+    machine.register(T0, "s", "c", 3).outcome.unwrap();
+    machine.register(T0, "s", "d", 4).outcome.unwrap();
+    let changes = vec![
+        set_to("a", int(5)),
+        add("b", int(5)),
+        set_to("x", int(5)),
+        set_to("c", int(5)),
+        unset("d"),
+        add("d", int(5)),
+    ];
+    let effects = machine.run(T0, Body::Commit(commit(changes)));
+    let Ok(Answer::Committed { changed, .. }) = &effects.outcome else {
+        panic!("{effects:?}")
+    };
+    // The id of a new variable has the position of its event.
+    let ids = ["x", "d"].map(|name| changed[name].id.as_str());
+    assert_eq!(ids, ["var_x_8", "var_d_11"]);
+    let values = ["a", "b", "c", "d", "x"].map(|name| machine.variable("s", name).value);
+    assert_eq!(values, [5, 7, 5, 5, 5].map(int));
+    machine.check_replay();
+}
+
+#[test]
 fn a_refused_change_refuses_all_and_names_its_line() {
     let mut machine = machine();
     let at_line = |change: VariableChange| VariableChange {

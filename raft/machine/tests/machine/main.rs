@@ -8,6 +8,7 @@ mod batches;
 mod bindings;
 mod calls;
 mod commits;
+mod conditions;
 mod dependencies;
 mod history;
 mod imports;

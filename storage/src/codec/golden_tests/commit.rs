@@ -46,6 +46,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_add", additions()),
         ("commit_list", list_changes()),
         ("commit_trimmed_list", trimmed_list()),
+        ("commit_expect", expectation()),
     ]
 }
 
@@ -136,6 +137,18 @@ fn trimmed_list() -> Body {
     Body::Commit(Commit {
         session_id: "session-1".into(),
         changes: vec![change("x", ChangeAction::TrimmedList { list, keep_last })],
+        ..Commit::default()
+    })
+}
+
+fn expectation() -> Body {
+    let expect = ChangeAction::Expect {
+        version: 300,
+        value: Value::String("seen".into()),
+    };
+    Body::Commit(Commit {
+        session_id: "session-1".into(),
+        changes: vec![change("x", expect)],
         ..Commit::default()
     })
 }

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Command, Commit, CommittedCall, Rejection, RowsExt, SeenVariable,
-    SessionState, Value, VariableChange,
+    Answer, Body, ChangeAction, Command, Commit, CommittedCall, Rejection, RejectionKind, RowsExt,
+    SeenVariable, SessionState, Value, VariableChange,
 };
 
 use super::acts::{session_id, value, variable_name};
@@ -61,9 +61,52 @@ pub(super) fn commit_body() -> impl Strategy<Value = Body> {
     })
 }
 
+/// Name, version and value. The first two variables of a run begin with version 1 and value 1.
+pub(super) fn condition() -> impl Strategy<Value = (&'static str, u64, Value)> {
+    let version = prop_oneof![4 => Just(1), 1 => 0..4u64];
+    let value = prop_oneof![4 => Just(int(1)), 1 => value()];
+    (variable_name(), version, value)
+}
+
+/// Check that a true condition has no effect on a commit, and that a false one refuses it.
+pub(super) fn check_condition(
+    before: &Machine,
+    time_ms: u64,
+    command: &Command,
+    effects: &Effects,
+    (name, version, value): &(&str, u64, Value),
+) {
+    let mut command = command.clone();
+    let Body::Commit(body) = &mut command.body else {
+        return;
+    };
+    let row = before.rows.variable_named(&body.session_id, name).unwrap();
+    let is_true = row.is_some_and(|row| (row.version, &row.value) == (*version, value));
+    body.changes.push(expect(name, *version, value.clone()));
+    let conditional = before.clone().step(time_ms, &command);
+    if is_true {
+        assert_eq!(conditional, *effects);
+        return;
+    }
+    assert_eq!(conditional.events, []);
+    if !effects.events.is_empty() {
+        let kind = conditional.outcome.unwrap_err().kind;
+        assert_eq!(kind, RejectionKind::Conflict);
+    }
+}
+
 /// A commit with arbitrary texts.
 pub(super) fn arbitrary_commit(session_id: String, texts: [String; 5], number: u64) -> Body {
     let [a, b, c, d, e] = texts;
+    let condition = (number % 7 == 1).then(|| expect(&b, number, text(&d)));
+    let changes = [
+        set_to(&c, text(&d)),
+        VariableChange {
+            written_at: e,
+            ..unset(&a)
+        },
+        add(&d, int(1)),
+    ];
     Body::Commit(Commit {
         session_id,
         seen: vec![SeenVariable {
@@ -77,14 +120,7 @@ pub(super) fn arbitrary_commit(session_id: String, texts: [String; 5], number: u
             updates: number % 5,
         }),
         whole: number.is_multiple_of(2),
-        ..commit(vec![
-            set_to(&c, text(&d)),
-            VariableChange {
-                written_at: e,
-                ..unset(&a)
-            },
-            add(&d, int(1)),
-        ])
+        ..commit(changes.into_iter().chain(condition).collect())
     })
 }
 
@@ -120,4 +156,30 @@ pub(super) fn check_commit(before: &Machine, command: &Command, effects: &Effect
         }
     }
     assert!(!body.whole, "it has no state");
+    check_one_by_one(before, command, &body.changes, effects);
+}
+
+/// Check that the changes have the same events if each is a commit of its own.
+fn check_one_by_one(
+    before: &Machine,
+    command: &Command,
+    changes: &[VariableChange],
+    effects: &Effects,
+) {
+    let mut machine = before.clone();
+    let mut single = command.clone();
+    single.origin.request_id.clear();
+    for change in changes {
+        single.body = Body::Commit(Commit {
+            session_id: command.body.session_id().into(),
+            ..commit(vec![change.clone()])
+        });
+        let time_ms = effects.events[0].time_ms;
+        machine.step(time_ms, &single).outcome.unwrap();
+    }
+    let events = &machine.events[before.events.len()..];
+    let payloads: Vec<_> = events.iter().map(|event| &event.payload).collect();
+    let has_call = matches!(&command.body, Body::Commit(body) if body.call.is_some());
+    let count = effects.events.len() - usize::from(has_call);
+    assert_eq!(payloads, effects.payloads()[..count]);
 }

@@ -15,7 +15,7 @@ use snakepit_machine::{
 
 use self::acts::{SESSIONS, TimedCommand, any_text, arbitrary_body, timed_command};
 use self::checks::{Answers, check_events, check_rows, check_step};
-use self::commits::check_commit;
+use self::commits::{check_commit, check_condition, commit_body, condition};
 use crate::support::*;
 
 fn small() -> Machine {
@@ -95,6 +95,22 @@ proptest! {
             effects.events.iter().for_each(|event| answers.learn(event));
         });
         check_events(&machine.events);
+    }
+
+    #[test]
+    fn conditions_only_refuse_commits(
+        bodies in prop::collection::vec(commit_body(), 1..10),
+        condition in condition(),
+    ) {
+        let steps = bodies.into_iter().map(|body| TimedCommand {
+            delay_ms: 0,
+            with_lock_id: false,
+            command: command("", body),
+        });
+        run(&steps.collect::<Vec<_>>(), |before, time_ms, command, effects, _| {
+            check_commit(before, command, effects);
+            check_condition(before, time_ms, command, effects, &condition);
+        });
     }
 
     #[test]

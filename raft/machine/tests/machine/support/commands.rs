@@ -182,6 +182,14 @@ pub fn add(name: &str, amount: Value) -> VariableChange {
     }
 }
 
+/// Let a commit depend on the version and the value of a variable.
+pub fn expect(name: &str, version: u64, value: Value) -> VariableChange {
+    VariableChange {
+        action: ChangeAction::Expect { version, value },
+        ..set_to(name, Value::Null)
+    }
+}
+
 /// Change the end of a list in a commit, and return the removed items.
 pub fn change_end(name: &str, remove_last: u64, items: &[&str]) -> VariableChange {
     let json = items.iter().map(|item| (*item).to_owned()).collect();

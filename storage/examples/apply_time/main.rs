@@ -1,8 +1,11 @@
 //! Measures how long a node needs to apply the largest commands that the default limits allow:
 //! `cargo run --release -p snakepit-storage --features jemalloc --example apply_time [part of a name]`.
 //! No command may need more than 100 ms of processor time, because nothing else is applied meanwhile.
+//! The cases whose names begin with `commits` measure the usual command instead.
 
 #![allow(clippy::print_stdout)]
+
+mod commits;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,20 +41,7 @@ impl Bench {
                 .map_err(io::Error::other)?;
             commands.push(command);
         }
-        self.index += 1;
-        let proposal = Proposal {
-            time_ms: NOW_MS + self.index,
-            version: *snakepit_machine::VERSIONS.end(),
-            limits: self.limits,
-            commands,
-        };
-        let entry = ApplyEntry {
-            id: EntryId {
-                term: 1,
-                index: self.index,
-            },
-            payload: EntryPayload::Proposal(proposal),
-        };
+        let entry = self.next_entry(commands);
         let started = processor_ms()?;
         let outcomes = self.state.apply(vec![entry])?;
         let elapsed_ms = processor_ms()? - started;
@@ -62,6 +52,23 @@ impl Bench {
             println!("    refused: {refused}");
         }
         Ok(elapsed_ms)
+    }
+
+    fn next_entry(&mut self, commands: Vec<Command>) -> ApplyEntry {
+        self.index += 1;
+        let proposal = Proposal {
+            time_ms: NOW_MS + self.index,
+            version: *snakepit_machine::VERSIONS.end(),
+            limits: self.limits,
+            commands,
+        };
+        ApplyEntry {
+            id: EntryId {
+                term: 1,
+                index: self.index,
+            },
+            payload: EntryPayload::Proposal(proposal),
+        }
     }
 
     /// Apply commands in groups, without measuring the time.
@@ -172,6 +179,10 @@ fn delete(session: &str) -> Body {
 
 fn main() -> io::Result<()> {
     let filter = std::env::args().nth(1).unwrap_or_default();
+    commits::run(&filter)?;
+    if filter.starts_with("commits") {
+        return Ok(());
+    }
     let limits = Limits::default();
     let (variables, batch) = (
         limits.variables_per_session_max as usize,

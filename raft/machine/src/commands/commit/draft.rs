@@ -1,35 +1,83 @@
 //! The rows as they are after the changes that a commit has made so far.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use crate::commands::Context;
 use crate::evolve::evolve;
-use crate::{Cause, Event, Overlay, Payload, Principal, Rows, RowsError};
+use crate::{Cause, Event, Overlay, Payload, Principal, Row, RowKey, Rows, RowsError};
 
 /// The events of a commit. Nothing is written: if a later change is refused, the draft is dropped.
+///
+/// Events are applied to its rows only when a read may depend on them. Most commits only set variables that exist, and
+/// never need this.
 pub(super) struct Draft<'a, R> {
-    rows: Overlay<&'a R>,
+    base: &'a R,
     context: Context<'a>,
     session_id: &'a str,
-    events: Vec<Payload>,
-    /// The last event, if `rows` do not have it yet. Most commits have only one, and need no other rows.
-    last: Option<Payload>,
+    state: RefCell<State<'a, R>>,
+}
+
+struct State<'a, R> {
+    rows: Overlay<&'a R>,
+    /// The first events, which `rows` have.
+    applied: Vec<Payload>,
+    /// The later ones.
+    pending: Vec<Payload>,
+    /// The variables that the pending events set; `None` if one of them does something else.
+    only_set: Option<BTreeSet<&'a str>>,
 }
 
 impl<'a, R: Rows> Draft<'a, R> {
     pub(super) fn new(rows: &'a R, context: Context<'a>, session_id: &'a str) -> Self {
         Self {
-            rows: Overlay::new(rows),
+            base: rows,
             context,
             session_id,
-            events: Vec::new(),
-            last: None,
+            state: RefCell::new(State {
+                rows: Overlay::new(rows),
+                applied: Vec::new(),
+                pending: Vec::new(),
+                only_set: Some(BTreeSet::new()),
+            }),
         }
     }
 
-    /// The rows and the context for the next event.
-    pub(super) fn next(&mut self) -> Result<(&Overlay<&'a R>, Context<'a>), RowsError> {
-        if let Some(payload) = self.last.take() {
+    /// The context for the next event.
+    pub(super) fn context(&self) -> Context<'a> {
+        let state = self.state.borrow();
+        let events = state.applied.len() + state.pending.len();
+        Context {
+            position: self.context.position + events as u64,
+            ..self.context
+        }
+    }
+
+    /// Add the event of a change of this variable.
+    pub(super) fn push(&mut self, name: &'a str, event: Payload) {
+        let state = self.state.get_mut();
+        match (&event, &mut state.only_set) {
+            (Payload::VariableSet(_), Some(names)) => {
+                names.insert(name);
+            }
+            _ => state.only_set = None,
+        }
+        state.pending.push(event);
+    }
+
+    pub(super) fn into_events(self) -> Vec<Payload> {
+        let mut state = self.state.into_inner();
+        if state.applied.is_empty() {
+            return state.pending;
+        }
+        state.applied.append(&mut state.pending);
+        state.applied
+    }
+
+    fn apply_pending(&self, state: &mut State<'a, R>) -> Result<(), RowsError> {
+        for payload in state.pending.drain(..) {
             let event = Event {
-                position: self.context.position,
+                position: self.context.position + state.applied.len() as u64,
                 session_id: self.session_id.to_owned(),
                 revision: 0,
                 raft_index: 0,
@@ -40,19 +88,28 @@ impl<'a, R: Rows> Draft<'a, R> {
                 answer: None,
                 payload,
             };
-            evolve(&mut self.rows, &event)?;
-            self.events.push(event.payload);
-            self.context.position += 1;
+            evolve(&mut state.rows, &event)?;
+            state.applied.push(event.payload);
         }
-        Ok((&self.rows, self.context))
+        state.only_set = Some(BTreeSet::new());
+        Ok(())
     }
+}
 
-    pub(super) fn push(&mut self, event: Payload) {
-        self.last = Some(event);
-    }
-
-    pub(super) fn into_events(mut self) -> Vec<Payload> {
-        self.events.extend(self.last);
-        self.events
+impl<R: Rows> Rows for Draft<'_, R> {
+    fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
+        let mut state = self.state.borrow_mut();
+        // To set a variable changes no other variable.
+        let is_current = matches!(
+            (key, &state.only_set),
+            (RowKey::Variable(_, name), Some(names)) if !names.contains(name.as_str())
+        );
+        if !is_current {
+            self.apply_pending(&mut state)?;
+        }
+        match state.applied.is_empty() {
+            true => self.base.get(key),
+            false => state.rows.get(key),
+        }
     }
 }

@@ -220,9 +220,8 @@ impl CommandBody for Commit {
         let seal = Seal::of_session(rows, &session)?;
         let mut changes = Changes::new(&self.session_id, seal, work);
         for change in to_make() {
-            let (rows, context) = draft.next()?;
-            match changes.decide(rows, context, change) {
-                Ok(Some(event)) => draft.push(event),
+            match changes.decide(&draft, draft.context(), change) {
+                Ok(Some(event)) => draft.push(&change.name, event),
                 Ok(None) => {}
                 Err(DecideError::Rejected(rejection)) => {
                     return Err(rejection.at_line(&change.written_at).into());

@@ -17,7 +17,21 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Returns `None` if another thread holds the lock.
 pub(crate) fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
-    match mutex.try_lock() {
+    unless_held(mutex.try_lock())
+}
+
+/// Returns `None` if another thread writes, or waits to write.
+pub(crate) fn try_read<T>(lock: &RwLock<T>) -> Option<RwLockReadGuard<'_, T>> {
+    unless_held(lock.try_read())
+}
+
+/// Returns `None` if another thread holds the lock.
+pub(crate) fn try_write<T>(lock: &RwLock<T>) -> Option<RwLockWriteGuard<'_, T>> {
+    unless_held(lock.try_write())
+}
+
+fn unless_held<G>(result: Result<G, TryLockError<G>>) -> Option<G> {
+    match result {
         Ok(guard) => Some(guard),
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Poisoned(error)) => Some(abort_poisoned(error)),

@@ -1,14 +1,14 @@
 //! Applies log entries to the state, with a cache of recently used rows.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, RwLockWriteGuard};
 
 use snakepit_machine::{Outcome, Row, RowKey, Rows, RowsExt as _};
 
 use super::cache::{ReadThrough, RowCache};
 use super::db::StateDb;
 use super::past::{self, PendingPoint};
-use super::rows::CachedRows;
+use super::rows::UndecodedRows;
 use super::{StateStore, commit};
 use crate::error::rows_error;
 use crate::fold::{self, Effects};
@@ -20,7 +20,6 @@ use crate::sync::{lock, try_lock, write};
 /// State that is kept from one apply to the next.
 #[derive(Debug, Default)]
 pub(super) struct ApplyContext {
-    cache: RowCache,
     /// Session points that must be written before the next entry is applied.
     pending_points: Vec<PendingPoint>,
 }
@@ -49,9 +48,10 @@ impl StateStore {
         let mut context = lock(&self.shared.apply);
         let db = self.db();
         context.write_points(&db, true)?;
-        let effects = self.compute_effects(&mut context.cache, &*db, entries)?;
+        let mut cache = write(db.cache());
+        let effects = self.compute_effects(&mut cache, &*db, entries)?;
         db.write(commit::batch(&db, &effects)?, true)?;
-        let outcomes = self.publish(&mut context, &db, effects)?;
+        let outcomes = self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(outcomes)
     }
@@ -69,16 +69,18 @@ impl StateStore {
         if !context.write_points(&db, false)? {
             return Ok(None);
         }
-        let cached_rows = CachedRows::new(Arc::clone(&db));
-        let effects = match self.compute_effects(&mut context.cache, &cached_rows, entries) {
-            Err(_) if cached_rows.missed() => return Ok(None),
+        // Readers hold this lock only for work in memory.
+        let mut cache = write(db.cache());
+        let rows = UndecodedRows::new(Arc::clone(&db));
+        let effects = match self.compute_effects(&mut cache, &rows, entries) {
+            Err(_) if rows.missed() => return Ok(None),
             effects => effects?,
         };
         // Clearing a prefix reads the rows under it, possibly from disk.
         if !effects.changes.cleared.is_empty() || !db.write(commit::batch(&db, &effects)?, false)? {
             return Ok(None);
         }
-        self.publish(&mut context, &db, effects).map(Some)
+        self.publish(&mut context, cache, &db, effects).map(Some)
     }
 
     /// Add the stored events of another log, which must continue this one, and apply them to the rows.
@@ -90,10 +92,11 @@ impl StateStore {
         let mut context = lock(&self.shared.apply);
         let db = self.db();
         context.write_points(&db, true)?;
-        let rows = ReadThrough::new(&mut context.cache, &*db);
+        let mut cache = write(db.cache());
+        let rows = ReadThrough::new(&mut cache, &*db);
         let effects = fold::replay_events(rows, &self.summary(), events)?;
         db.write(commit::batch(&db, &effects)?, true)?;
-        self.publish(&mut context, &db, effects)?;
+        self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(())
     }
@@ -111,6 +114,7 @@ impl StateStore {
     fn publish(
         &self,
         context: &mut ApplyContext,
+        mut cache: RwLockWriteGuard<'_, RowCache>,
         db: &StateDb,
         effects: Effects,
     ) -> io::Result<Vec<Vec<Outcome>>> {
@@ -121,11 +125,11 @@ impl StateStore {
             Some(_) => None,
             None => self.summary().nodes.clone(),
         };
-        context.cache.write(effects.changes);
+        cache.write(effects.changes);
         let row = if effects.events.is_empty() {
             self.summary().row.clone()
         } else {
-            let rows = ReadThrough::new(&mut context.cache, db);
+            let rows = ReadThrough::new(&mut cache, db);
             rows.head().map_err(rows_error)?
         };
         *write(&self.shared.summary) = Arc::new(StateSummary {

@@ -1,91 +1,226 @@
-//! Cache of decoded rows that were recently read or written, so that changes to a busy session do not read them
-//! again. Only applying uses it, under its lock. Cached rows always equal the stored rows.
+//! Cache of decoded rows that were recently read or written, so that requests on a busy session do not read them again.
+//!
+//! Applying locks the cache until it has changed both the stored rows and the cached ones. Readers never wait for the
+//! lock: they read the stored row instead. So a reader always gets the row that is stored at that moment.
 
 use std::cell::RefCell;
+use std::sync::{Arc, RwLock};
 
 use foldhash::HashMap;
-use snakepit_machine::{Changes, Row, RowKey, Rows, RowsError};
+use snakepit_machine::{Changes, Row, RowKey, RowPrefix, Rows, RowsError, SessionRow, VariableRow};
 
-/// Maximum number of cached rows, and their maximum total size in bytes. Then the cache is cleared.
-const ROWS_MAX: usize = 8_192;
+use crate::sync::{try_read, try_write};
+
+/// Maximum size of the cache, in bytes.
 const BYTES_MAX: usize = 64 << 20;
+/// What a row counts besides its texts and its value, in bytes. This allows about 60,000 small rows.
+const ROW_EXTRA_BYTES: usize = 1_024;
+/// A full cache drops one in so many rows. If it dropped all, every busy session would wait for the disk at once.
+const DROP_ONE_IN: usize = 8;
 /// Maximum size of a row in the cache, in bytes.
 const ROW_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of a variable's value in the cache, in bytes.
 const VALUE_BYTES_MAX: u64 = 4 << 10;
 
-/// The cache. It must be cleared when a snapshot replaces the stored rows.
+/// The cache of one generation of the state.
 #[derive(Debug, Default)]
 pub(super) struct RowCache {
-    rows: HashMap<RowKey, Option<Row>>,
+    head: Option<Option<Row>>,
+    outage_end: Option<Option<Row>>,
+    /// By session, so that the end of one does not search all rows.
+    sessions: HashMap<String, CachedSession>,
+    bytes: usize,
+    /// Number of writes. A row that was read before the last one may be outdated.
+    writes: u64,
+}
+
+#[derive(Debug, Default)]
+struct CachedSession {
+    row: Option<Cached<SessionRow>>,
+    variables: HashMap<String, Cached<VariableRow>>,
+}
+
+#[derive(Debug)]
+struct Cached<T> {
+    /// `None` if the row does not exist.
+    row: Option<Arc<T>>,
     bytes: usize,
 }
 
+impl CachedSession {
+    fn is_empty(&self) -> bool {
+        self.row.is_none() && self.variables.is_empty()
+    }
+}
+
 impl RowCache {
+    /// Follow changes that were just stored.
     pub(super) fn write(&mut self, changes: Changes) {
-        if !changes.cleared.is_empty() {
-            self.rows.retain(|key, row| {
-                let is_covered = changes.cleared.iter().any(|prefix| prefix.covers(key));
-                self.bytes -= if is_covered { size(row.as_ref()) } else { 0 };
-                !is_covered
-            });
+        self.writes += 1;
+        for prefix in &changes.cleared {
+            // No other prefix covers cached rows.
+            if let RowPrefix::Variables(id) = prefix
+                && let Some(session) = self.sessions.remove(id)
+            {
+                let variables = session.variables.values().map(|cached| cached.bytes);
+                self.bytes -= variables.sum::<usize>();
+                self.bytes -= session.row.map_or(0, |cached| cached.bytes);
+            }
         }
         for (key, row) in changes.rows {
-            if is_cacheable(&key, row.as_ref()) {
-                self.insert(key, row);
-            } else {
-                self.remove(&key);
+            match cached_bytes(&key, row.as_ref()) {
+                Some(bytes) => self.insert(key, row, bytes),
+                None => self.remove(&key),
             }
         }
     }
 
-    fn insert(&mut self, key: RowKey, row: Option<Row>) {
-        self.remove(&key);
-        let bytes = size(row.as_ref());
-        if self.rows.len() >= ROWS_MAX || self.bytes + bytes > BYTES_MAX {
-            *self = Self::default();
+    /// `None` if the cache does not know whether the row exists.
+    fn get(&self, key: &RowKey) -> Option<Option<Row>> {
+        match key {
+            RowKey::Head => self.head.clone(),
+            RowKey::OutageEnd => self.outage_end.clone(),
+            RowKey::Session(id) => {
+                let cached = self.sessions.get(id)?.row.as_ref()?;
+                Some(cached.row.clone().map(Row::Session))
+            }
+            RowKey::Variable(id, name) => {
+                let cached = self.sessions.get(id)?.variables.get(name)?;
+                Some(cached.row.clone().map(Row::Variable))
+            }
+            _ => None,
         }
-        self.bytes += bytes;
-        self.rows.insert(key, row);
+    }
+
+    /// `bytes` is the result of [`cached_bytes`].
+    fn insert(&mut self, key: RowKey, row: Option<Row>, bytes: usize) {
+        let replaced = match key {
+            RowKey::Head => {
+                self.head = Some(row);
+                return;
+            }
+            RowKey::OutageEnd => {
+                self.outage_end = Some(row);
+                return;
+            }
+            RowKey::Session(id) => {
+                let row = match row {
+                    Some(Row::Session(row)) => Some(row),
+                    _ => None,
+                };
+                let session = self.sessions.entry(id).or_default();
+                let replaced = session.row.replace(Cached { row, bytes });
+                replaced.map(|cached| cached.bytes)
+            }
+            RowKey::Variable(id, name) => {
+                let row = match row {
+                    Some(Row::Variable(row)) => Some(row),
+                    _ => None,
+                };
+                let session = self.sessions.entry(id).or_default();
+                let replaced = session.variables.insert(name, Cached { row, bytes });
+                replaced.map(|cached| cached.bytes)
+            }
+            _ => return,
+        };
+        self.bytes = self.bytes + bytes - replaced.unwrap_or(0);
+        while self.bytes > BYTES_MAX {
+            self.drop_some();
+        }
     }
 
     fn remove(&mut self, key: &RowKey) {
-        if let Some(row) = self.rows.remove(key) {
-            self.bytes -= size(row.as_ref());
+        let (id, name) = match key {
+            RowKey::Session(id) => (id, None),
+            RowKey::Variable(id, name) => (id, Some(name)),
+            RowKey::Head => {
+                self.head = None;
+                return;
+            }
+            RowKey::OutageEnd => {
+                self.outage_end = None;
+                return;
+            }
+            _ => return,
+        };
+        let Some(session) = self.sessions.get_mut(id) else {
+            return;
+        };
+        let bytes = match name {
+            Some(name) => session.variables.remove(name).map(|cached| cached.bytes),
+            None => session.row.take().map(|cached| cached.bytes),
+        };
+        self.bytes -= bytes.unwrap_or(0);
+        if session.is_empty() {
+            self.sessions.remove(id);
         }
+    }
+
+    /// Drop some rows, and at least one. The order of the maps is random, so the choice is too.
+    fn drop_some(&mut self) {
+        let mut number = 0_usize;
+        let mut keeps = |bytes: usize| {
+            let is_dropped = number.is_multiple_of(DROP_ONE_IN);
+            number += 1;
+            self.bytes -= if is_dropped { bytes } else { 0 };
+            !is_dropped
+        };
+        self.sessions.retain(|_, session| {
+            session.variables.retain(|_, cached| keeps(cached.bytes));
+            // Empty places of a map are not counted.
+            session.variables.shrink_to(2 * session.variables.len());
+            session.row.take_if(|cached| !keeps(cached.bytes));
+            !session.is_empty()
+        });
     }
 }
 
-/// Whether a row is small and is usually read again. Others are not worth caching.
-fn is_cacheable(key: &RowKey, row: Option<&Row>) -> bool {
-    let is_small = || size(row) <= ROW_BYTES_MAX;
-    match (key, row) {
-        (RowKey::Variable(..), Some(Row::Variable(row))) => {
-            row.value.size_bytes() <= VALUE_BYTES_MAX && is_small()
-        }
-        (RowKey::Head | RowKey::OutageEnd | RowKey::Session(_) | RowKey::Variable(..), _) => {
-            is_small()
-        }
-        _ => false,
-    }
-}
-
-/// Size of the parts of a row that can be large, in bytes.
-fn size(row: Option<&Row>) -> usize {
-    match row {
-        Some(Row::Variable(row)) => {
-            usize::try_from(row.value.size_bytes() + row.documents_bytes()).unwrap_or(usize::MAX)
-        }
-        Some(Row::Session(row)) => {
+/// What a row counts in the cache, in bytes. `None` unless it is small and is usually read again.
+fn cached_bytes(key: &RowKey, row: Option<&Row>) -> Option<usize> {
+    let bytes = match (key, row) {
+        (RowKey::Head | RowKey::OutageEnd, _) => 0,
+        (RowKey::Session(id), None) => id.len(),
+        (RowKey::Session(id), Some(Row::Session(row))) => {
             let bindings = row.bindings.iter();
             let bindings = bindings.flat_map(|(pool, binding)| [pool, &binding.worker]);
-            row.texts().chain(bindings).map(String::len).sum()
+            id.len() + row.texts().chain(bindings).map(String::len).sum::<usize>()
         }
-        _ => 0,
-    }
+        (RowKey::Variable(id, name), None) => id.len() + name.len(),
+        (RowKey::Variable(id, name), Some(Row::Variable(row)))
+            if row.value.size_bytes() <= VALUE_BYTES_MAX =>
+        {
+            let content = usize::try_from(row.value.size_bytes() + row.documents_bytes()).ok()?;
+            id.len() + name.len() + content
+        }
+        _ => return None,
+    };
+    (bytes <= ROW_BYTES_MAX).then_some(bytes + ROW_EXTRA_BYTES)
 }
 
-/// Reads rows through the cache.
+/// Read a row for a request, without waiting for the cache. `stored` reads the stored row.
+pub(super) fn read_shared(
+    cache: &RwLock<RowCache>,
+    key: &RowKey,
+    stored: impl FnOnce() -> Result<Option<Row>, RowsError>,
+) -> Result<Option<Row>, RowsError> {
+    let writes = match try_read(cache) {
+        Some(cache) => match cache.get(key) {
+            Some(row) => return Ok(row),
+            None => Some(cache.writes),
+        },
+        None => None,
+    };
+    let row = stored()?;
+    if let Some(bytes) = cached_bytes(key, row.as_ref())
+        && let Some(mut cache) = try_write(cache)
+        && writes == Some(cache.writes)
+    {
+        cache.insert(key.clone(), row.clone(), bytes);
+    }
+    Ok(row)
+}
+
+/// Reads rows through the cache, for applying.
 pub(super) struct ReadThrough<'a, R> {
     cache: RefCell<&'a mut RowCache>,
     source: R,
@@ -102,12 +237,14 @@ impl<'a, R: Rows> ReadThrough<'a, R> {
 
 impl<R: Rows> Rows for ReadThrough<'_, R> {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
-        if let Some(row) = self.cache.borrow().rows.get(key) {
-            return Ok(row.clone());
+        if let Some(row) = self.cache.borrow().get(key) {
+            return Ok(row);
         }
         let row = self.source.get(key)?;
-        if is_cacheable(key, row.as_ref()) {
-            self.cache.borrow_mut().insert(key.clone(), row.clone());
+        if let Some(bytes) = cached_bytes(key, row.as_ref()) {
+            self.cache
+                .borrow_mut()
+                .insert(key.clone(), row.clone(), bytes);
         }
         Ok(row)
     }
@@ -117,7 +254,7 @@ impl<R: Rows> Rows for ReadThrough<'_, R> {
     }
 
     fn keeps(&self, key: &RowKey, row: &Row) -> bool {
-        is_cacheable(key, Some(row))
+        cached_bytes(key, Some(row)).is_some()
     }
 }
 
@@ -130,6 +267,11 @@ mod tests {
     use crate::records::{ApplyEntry, EntryId, EntryPayload};
     use crate::state_store::StateStore;
     use crate::traits::StateStorage as _;
+
+    fn count(cache: &RowCache) -> usize {
+        let rows = |session: &CachedSession| session.row.iter().len() + session.variables.len();
+        cache.sessions.values().map(rows).sum()
+    }
 
     fn limits() -> Limits {
         Limits {
@@ -185,7 +327,7 @@ mod tests {
                 assert_eq!(rows.keeps(&key, &row), id == "small", "{key:?}");
             }
         }
-        assert_eq!(cache.rows.len(), 2);
+        assert_eq!(count(&cache), 2);
     }
 
     #[test]
@@ -203,9 +345,81 @@ mod tests {
         let row = state.rows().get(&RowKey::Session("s".into())).unwrap();
         let mut cache = RowCache::default();
         for number in 0..1_000 {
-            cache.insert(RowKey::Session(format!("s{number}")), row.clone());
+            let key = RowKey::Session(format!("s{number:03}"));
+            let bytes = cached_bytes(&key, row.as_ref()).unwrap();
+            assert!(bytes > 200_000);
+            cache.insert(key, row.clone(), bytes);
             assert!(cache.bytes <= BYTES_MAX);
-            assert_eq!(cache.bytes, cache.rows.len() * size(row.as_ref()));
+            assert_eq!(cache.bytes, count(&cache) * bytes);
+            assert!(number < 400 || cache.bytes > BYTES_MAX / 4 * 3, "most stay");
         }
+    }
+
+    fn missing_variable(session: usize, name: &str) -> RowKey {
+        RowKey::Variable(format!("s{session}"), name.into())
+    }
+
+    #[test]
+    fn ten_thousand_busy_sessions_fit() {
+        let cache = RwLock::default();
+        for session in 0..10_000 {
+            for name in ["a", "b", "c", "d"] {
+                read_shared(&cache, &missing_variable(session, name), || Ok(None)).unwrap();
+            }
+        }
+        assert_eq!(count(&cache.read().unwrap()), 40_000);
+    }
+
+    #[test]
+    fn names_of_missing_rows_count() {
+        let cache = RwLock::<RowCache>::default();
+        let name = "x".repeat(200_000);
+        for session in 0..400 {
+            read_shared(&cache, &missing_variable(session, &name), || Ok(None)).unwrap();
+        }
+        assert!(count(&cache.read().unwrap()) <= BYTES_MAX / name.len());
+    }
+
+    #[test]
+    fn an_ended_session_frees_its_rows() {
+        let cache = RwLock::<RowCache>::default();
+        let keys = [RowKey::Session("s1".into()), missing_variable(1, "v")];
+        for key in &keys {
+            read_shared(&cache, key, || Ok(None)).unwrap();
+        }
+        let mut cache = cache.into_inner().unwrap();
+        assert_eq!(count(&cache), 2);
+        cache.write(Changes {
+            cleared: [RowPrefix::Variables("s1".into())].into(),
+            ..Changes::default()
+        });
+        assert_eq!((cache.sessions.len(), cache.bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_row_that_was_read_before_a_write_is_not_cached() {
+        let cache = RwLock::<RowCache>::default();
+        let key = RowKey::OutageEnd;
+        let [old, new] = [1, 2].map(|time_ms| Some(Row::OutageEnd(time_ms)));
+        let overtaken = || {
+            cache.write().unwrap().write(Changes {
+                rows: [(key.clone(), new.clone())].into(),
+                ..Changes::default()
+            });
+            Ok(old.clone())
+        };
+        assert_eq!(read_shared(&cache, &key, overtaken).unwrap(), old);
+        let cached = read_shared(&cache, &key, || unreachable!());
+        assert_eq!(cached.unwrap(), new);
+    }
+
+    #[test]
+    fn readers_get_stored_rows_while_entries_are_applied() {
+        let cache = RwLock::default();
+        let key = RowKey::OutageEnd;
+        let [old, new] = [1, 2].map(|time_ms| Some(Row::OutageEnd(time_ms)));
+        read_shared(&cache, &key, || Ok(old)).unwrap();
+        let _applying = cache.write().unwrap();
+        assert_eq!(read_shared(&cache, &key, || Ok(new.clone())).unwrap(), new);
     }
 }

@@ -3,12 +3,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
 
-use rocksdb::{ColumnFamily, DB, ErrorKind, WriteBatch, WriteOptions};
+use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use snakepit_machine::RowsExt as _;
 
+use super::cache::RowCache;
 use super::columns;
 use super::deleted_ranges::{DeletedRange, DeletedRanges};
 use crate::codec::meta::{self, ChainMeta};
@@ -25,6 +26,8 @@ pub(crate) struct StateDb {
     folder: Folder,
     segments: Arc<SegmentFolder>,
     deleted_ranges: DeletedRanges,
+    cache: RwLock<RowCache>,
+    only_memory: ReadOptions,
 }
 
 struct Folder {
@@ -70,9 +73,13 @@ impl StateDb {
     }
 
     fn new(db: DB, path: &Path, segments: Arc<SegmentFolder>) -> Self {
+        let mut only_memory = ReadOptions::default();
+        only_memory.set_read_tier(ReadTier::BlockCache);
         Self {
             db,
             segments,
+            cache: RwLock::default(),
+            only_memory,
             deleted_ranges: DeletedRanges::default(),
             folder: Folder {
                 path: path.to_owned(),
@@ -92,6 +99,16 @@ impl StateDb {
 
     pub(super) fn deleted_ranges(&self) -> &DeletedRanges {
         &self.deleted_ranges
+    }
+
+    /// The decoded rows. Whoever changes rows must hold this lock, and change them here too.
+    pub(super) fn cache(&self) -> &RwLock<RowCache> {
+        &self.cache
+    }
+
+    /// Options for reads that fail instead of waiting for the disk.
+    pub(super) fn only_memory(&self) -> &ReadOptions {
+        &self.only_memory
     }
 
     pub(crate) fn raw(&self) -> &DB {

@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
-use rocksdb::{ColumnFamily, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{ColumnFamily, ErrorKind};
 use snakepit_machine::{Row, RowKey, Rows, RowsError};
 
+use super::cache;
 use super::commit::stored_key;
 use super::db::StateDb;
 use crate::codec;
@@ -24,38 +25,52 @@ impl Rows for LatestRows {
     }
 }
 
-/// Rows that RocksDB has in memory. Reads never wait for the disk: if a row is not in memory, they fail and
+/// Rows of the latest state that are in memory. Reads never wait for the disk: if a row is not in memory, they fail and
 /// [`Self::missed`] returns true.
-pub struct CachedRows {
-    db: Arc<StateDb>,
-    options: ReadOptions,
-    missed: Cell<bool>,
-}
+///
+/// Two reads may see different states, but a read never sees an earlier state than the one before it, and all entries
+/// of one apply become visible at once.
+pub struct CachedRows(UndecodedRows);
 
 impl CachedRows {
     pub(super) fn new(db: Arc<StateDb>) -> Self {
-        let mut options = ReadOptions::default();
-        options.set_read_tier(ReadTier::BlockCache);
-        Self {
-            db,
-            options,
-            missed: Cell::new(false),
-        }
+        Self(UndecodedRows::new(db))
     }
 
     /// Whether a row was not in memory. Then read it in a way that may wait.
     pub fn missed(&self) -> bool {
-        self.missed.get()
+        self.0.missed()
     }
 }
 
 impl Rows for CachedRows {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
-        read(&self.db, key, |family, bytes| {
-            let result = self
-                .db
-                .raw()
-                .get_pinned_cf_opt(family, bytes, &self.options);
+        cache::read_shared(self.0.db.cache(), key, || self.0.get(key))
+    }
+}
+
+/// Like [`CachedRows`], but only what RocksDB has in memory.
+pub(super) struct UndecodedRows {
+    db: Arc<StateDb>,
+    missed: Cell<bool>,
+}
+
+impl UndecodedRows {
+    pub(super) fn new(db: Arc<StateDb>) -> Self {
+        let missed = Cell::new(false);
+        Self { db, missed }
+    }
+
+    pub(super) fn missed(&self) -> bool {
+        self.missed.get()
+    }
+}
+
+impl Rows for UndecodedRows {
+    fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
+        let db = &*self.db;
+        read(db, key, |family, bytes| {
+            let result = db.raw().get_pinned_cf_opt(family, bytes, db.only_memory());
             result.inspect_err(|error| {
                 if error.kind() == ErrorKind::Incomplete {
                     self.missed.set(true);

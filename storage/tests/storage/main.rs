@@ -2,6 +2,7 @@
 
 mod archive;
 mod at_once;
+mod cached_rows;
 mod commits;
 mod deleting;
 mod identity;

@@ -14,6 +14,7 @@ from snakepit import (
     CallOptions,
     Session,
     Transaction,
+    _sent,
     connect,
     connect_async,
     errors,
@@ -24,6 +25,11 @@ from snakepit._running import current
 from snakepit_bridge.base_adapter import BaseAdapter
 from snakepit_bridge.base_adapter import tool as bridge_tool
 from snakepit_bridge_pb2 import PingRequest
+from tests.waiting import FOREVER_S
+
+# On a busy machine, any tool can be too slow for the values of its call.
+if "VALUES_EXPIRE" not in os.environ:
+    _sent.FRESH_S = FOREVER_S
 
 
 @tool
@@ -52,6 +58,8 @@ def do(session: Transaction, steps: list[list[Any]]) -> list[Any]:
         if verb == "wait":
             while not os.path.exists(arguments[0]):
                 time.sleep(0.005)
+        elif verb == "think":
+            time.sleep(0.06)
         elif verb == "touch":
             open(arguments[0], "w").close()
         elif verb == "as link":
@@ -65,6 +73,8 @@ def do(session: Transaction, steps: list[list[Any]]) -> list[Any]:
                 client.session(session.id)[arguments[1]] = arguments[2]
         elif verb == "connect_async":
             asyncio.run(put_async(session.id, *arguments))
+        elif verb == "step":
+            results.append(step(session))
         elif verb == "names":
             results.append(list(session))
         elif verb == "beside":

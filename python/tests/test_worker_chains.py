@@ -14,7 +14,7 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.fake_node import FakeNode, Link
-from tests.waiting import Gate, wait_until
+from tests.waiting import Gate, eventually, wait_until
 
 MODULE = "tests.linked_tools"
 NUMBERS = itertools.count(1)
@@ -221,6 +221,23 @@ def test_requests_through_a_context_make_values_void(node: FakeNode) -> None:
     bench.store(x=1)
     results = [bench.run(("read", {"way": way}), bench.values()) for way in ("", "stub", "context")]
     assert [(outcome(result), used(result)) for result in results] == [(1, [("x", 1)]), (1, []), (2, [])]
+
+
+def test_slow_tools_ask_for_what_they_read_late(node: FakeNode) -> None:
+    bench = Bench(node, node.start(MODULE, VALUES_EXPIRE="1")[0])
+    bench.store(a=1)
+    values = bench.values()
+    bench.store(a=2)
+    late = do(["think"], ["get", "a"])
+    result = bench.run(late, values)
+    assert (outcome(result), used(result), list(result.asked)) == ([2], [], ["a"])
+
+    def links_go_on_after_a_chained_value() -> None:
+        links = (STEP, do(["get", "count"], ["think"], ["get", "last"]), late, STEP)
+        assert bench.outcomes(*links) == [1, [1, ""], [2], RETURNED]
+
+    # The first reads must be in time.
+    eventually(links_go_on_after_a_chained_value)
 
 
 # --- chains ---

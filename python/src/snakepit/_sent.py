@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -11,6 +12,8 @@ from snakepit._proto.worker_v1_pb2 import Call
 # The limit of `Result.asked`.
 _ASKED_MAX: Final = 64
 _NAME_CHARS_MAX: Final = 256
+# A tool that reads later asks its node. So slow work before its reads does not make conflicts more likely.
+FRESH_S = 0.05
 
 
 class Uncommitted(NamedTuple):
@@ -26,6 +29,7 @@ class Sent:
     """What one call can read without a request. In `changes`, None is a change whose result is not known."""
 
     __slots__ = (
+        "_began",
         "_call",
         "_is_complete",
         "asked",
@@ -40,6 +44,7 @@ class Sent:
 
     def __init__(self, call: Call, changes: Mapping[str, Uncommitted | None]) -> None:
         self._call = call
+        self._began = time.monotonic()
         values = call.values
         self.state = values.state
         self._is_complete = values.complete
@@ -61,6 +66,12 @@ class Sent:
     def reader(self) -> tuple[str, str]:
         """What rules of access know of the call."""
         return self._call.principal, self._call.tool
+
+    def is_usable(self) -> bool:
+        """Whether the tool may get more values. A link that has used uncommitted ones has no other source."""
+        if not self.chained and time.monotonic() - self._began > FRESH_S:
+            self.is_void = True
+        return not self.is_void
 
     def has(self, name: str) -> bool:
         """Whether the node has sent the variable, or has said that it is missing."""

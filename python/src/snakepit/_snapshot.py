@@ -176,7 +176,7 @@ class Snapshot:
         return True
 
     def _use(self, sent: Sent, names: Collection[str]) -> bool:
-        if sent.is_void or len(sent.used) + len(names) > _SEEN_MAX:
+        if not sent.is_usable() or len(sent.used) + len(names) > _SEEN_MAX:
             return False
         for name in names:
             if not sent.has(name):

@@ -81,7 +81,7 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
     ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
     ("snakepit.cluster.v1.Cluster", Run, &["PutPool", "RemovePool"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
-    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream"]),
+    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "Turn"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", Node, &["Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),

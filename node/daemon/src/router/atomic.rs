@@ -101,6 +101,7 @@ impl Router {
                 if let Some((place, report)) = place.zip(report) {
                     place.leave(Report {
                         has_failed,
+                        follows,
                         ..report
                     });
                 }

@@ -25,8 +25,8 @@ pub(super) const PATIENCE: Duration = Duration::from_millis(150);
 const LINGER: Duration = Duration::from_millis(100);
 /// After this time, the other nodes get their turn before the next round.
 const TURN_TIME: Duration = Duration::from_millis(10);
-/// After this time, a call leaves the line. Then the limits of its pool apply to it.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+/// After this time, a call without a deadline leaves the line. It is long, because such a call then disturbs the others.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A call that waits.
 #[derive(Debug)]
@@ -62,8 +62,9 @@ pub(super) struct Waiting(oneshot::Receiver<Place>);
 impl Waiting {
     /// `None` if the call has left the line, or the line has ended.
     pub(super) async fn place(self, call: &ToolCall) -> Option<Place> {
-        let latest = Instant::now() + WAIT_MAX;
-        let deadline = call.deadline.map_or(latest, |at| latest.min(at.into()));
+        let deadline = call
+            .deadline
+            .map_or_else(|| Instant::now() + WAIT_MAX, Into::into);
         timeout_at(deadline, self.0).await.ok()?.ok()
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 /// Maximum number of calls in a chain.
 const LINKS_MAX: usize = 32;
 const LINKS_FIRST: usize = 8;
+/// Writers outside of the line do not make chains shorter than this.
+const LINKS_DISTURBED: usize = 4;
 /// After the shortest chain has failed, so many calls run one by one.
 const SINGLE_CALLS: u32 = 8;
 /// A line ends when it has no credit. Each call that would have had no conflict outside of it costs one.
@@ -18,6 +20,8 @@ const CREDIT_FOR_CONFLICT: u32 = 3;
 pub(super) struct Report {
     /// Whether it has to run again.
     pub(super) has_failed: bool,
+    /// Whether it was a link after the first one.
+    pub(super) follows: bool,
     /// The variables on which its commit depends.
     pub(super) read: Vec<String>,
     pub(super) has_read_all: bool,
@@ -62,7 +66,13 @@ impl Pace {
         let has_failed = |report: &&Report| report.has_failed;
         let failed = reports.iter().filter(has_failed).count();
         let passed = reports.len() - failed;
-        if failed > 0 {
+        if reports
+            .iter()
+            .any(|report| report.has_failed && !report.follows)
+        {
+            // Chaining was not the cause. But a shorter chain wastes less if it happens again.
+            self.links = (self.links / 2).max(LINKS_DISTURBED.min(self.links));
+        } else if failed > 0 {
             self.links = passed.max(self.links / 2).max(1);
             self.single_calls = if self.links == 1 { SINGLE_CALLS } else { 0 };
         } else if self.single_calls > 0 {
@@ -100,6 +110,7 @@ mod tests {
     fn round(pace: &mut Pace, passing: usize) -> usize {
         let report = |number| Report {
             has_failed: number >= passing,
+            follows: number > 0,
             ..update("x")
         };
         pace.learn((0..pace.links()).map(report).collect(), true);
@@ -112,6 +123,13 @@ mod tests {
         let lengths = [99, 99, 99, 20, 0].map(|passing| round(&mut pace, passing));
         assert_eq!(lengths, [16, 32, 32, 20, 10]);
         assert!(pace.is_useful());
+    }
+
+    #[test]
+    fn other_writers_do_not_end_the_chaining() {
+        let mut pace = Pace::default();
+        let lengths = [0, 0, 0, 99].map(|passing| round(&mut pace, passing));
+        assert_eq!(lengths, [4, 4, 4, 8]);
     }
 
     #[test]

@@ -132,7 +132,6 @@ impl Router {
             session_id: session_id.to_owned(),
             node_id: self.replica.id(),
             is_last,
-            ..TurnRequest::default()
         };
         let leader = self.replica.group.status().leader?;
         let turn = async {

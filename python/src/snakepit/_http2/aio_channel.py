@@ -139,7 +139,9 @@ class _Driver:
             self._flush()
         else:
             self._flush_soon()
-        self._check_at(min(call.deadline, self.connection.keepalive_at()))
+        keepalive_at = self.connection.keepalive_at()
+        if call.deadline < self._timer_at or keepalive_at < self._timer_at:
+            self._check_at(min(call.deadline, keepalive_at))
 
     def cancel(self, call: Call) -> None:
         """End a call whose task was cancelled."""

@@ -159,7 +159,13 @@ class Connection:
         call.window = self._stream_window
         block = call.block + headers.encode_timeout(call.deadline - now)
         parts.append(frames.encode_headers(stream, headers.NO_TABLE + block if stream == 1 else block))
-        if self._send_frame(call, parts) < len(call.body):
+        size = len(call.body)
+        if 0 < size <= PAYLOAD_BYTES_MAX and size <= call.window and size <= self._window:
+            # Nearly all requests fit into one frame.
+            call.sent_bytes = size
+            self._window -= size
+            parts.append(frames.encode(frames.DATA, frames.END_STREAM, stream, call.body))
+        elif self._send_frame(call, parts) < size:
             self._sending.append(call)
         if stream == NUMBER_MAX:
             self._refuse_above(stream)
@@ -223,7 +229,8 @@ class Connection:
         if payload:
             call.parts.append(payload)
             call.received_bytes += len(payload)
-        if failure := call.check_size(self._message_bytes_max):
+        bytes_max = self._message_bytes_max
+        if call.received_bytes > bytes_max and (failure := call.check_size(bytes_max)):
             self.cancel(call, failure)
         elif flags & frames.END_STREAM:
             self._end(call)

@@ -74,13 +74,18 @@ class Dialer:
         self._tls = tls
         self.message_bytes_max = message_bytes_max
         self._authority = authority_of(target) if tls is None else tls.server_name or target
+        # The first headers of requests, by the paths of the package's methods.
+        self._routes: dict[str, bytes] = {}
         self._last_address: Any = None
         self._problem = ""
         self._retry_at = -math.inf
 
     def block(self, path: str, metadata: Headers) -> bytes:
         """The encoded headers of a request to this node."""
-        route = headers.encode_route(self._authority, path, is_encrypted=self._tls is not None)
+        route = self._routes.get(path)
+        if route is None:
+            route = headers.encode_route(self._authority, path, is_encrypted=self._tls is not None)
+            self._routes[path] = route
         return route + headers.encode(metadata)
 
     def start(self) -> Dial:

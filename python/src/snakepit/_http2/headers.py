@@ -26,7 +26,6 @@ _TIMEOUT_MAX: Final = 99_999_999
 _CACHED_BYTES_MAX: Final = 1024
 
 
-@functools.lru_cache(maxsize=1024)
 def encode_route(authority: str, path: str, *, is_encrypted: bool) -> bytes:
     """The headers that all requests of a method to one node begin with."""
     return encode(
@@ -47,18 +46,20 @@ def encode(headers: Headers) -> bytes:
     block = b""
     for name, value in headers:
         text = value.encode() if isinstance(value, str) else base64.b64encode(value).rstrip(b"=")
-        block += _name(name) + _length(len(text)) + text
+        block += _start(name, len(text)) + text
     return block
 
 
 def encode_timeout(timeout_s: float) -> bytes:
     """The header with the time limit. It is rounded up, so that the node does not give up first."""
     if timeout_s * 1000 < _TIMEOUT_MAX:
-        text = b"%dm" % max(1, math.ceil(timeout_s * 1000))
-    elif timeout_s < _TIMEOUT_MAX:
-        text = b"%dS" % math.ceil(timeout_s)
-    else:
-        return b""
+        return _timeout(math.ceil(timeout_s * 1000), b"m")
+    return _timeout(math.ceil(timeout_s), b"S") if timeout_s < _TIMEOUT_MAX else b""
+
+
+@functools.lru_cache(maxsize=256)
+def _timeout(number: int, unit: bytes) -> bytes:
+    text = b"%d%b" % (max(1, number), unit)
     return b"\x10\x0cgrpc-timeout%c%b" % (len(text), text)
 
 
@@ -131,10 +132,11 @@ def _decode(block: bytes) -> Metadata:
 _decode_cached: Final = functools.lru_cache(maxsize=256)(_decode)
 
 
-@functools.lru_cache(maxsize=256)
-def _name(name: str) -> bytes:
+@functools.lru_cache(maxsize=1024)
+def _start(name: str, value_bytes: int) -> bytes:
+    """All of a header except its value."""
     text = name.encode()
-    return _LITERAL + _length(len(text)) + text
+    return _LITERAL + _length(len(text)) + text + _length(value_bytes)
 
 
 def _length(number: int) -> bytes:

@@ -16,7 +16,7 @@ mod writer;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use rocksdb::DB;
@@ -44,6 +44,16 @@ impl Shared {
             db,
             work_available: Condvar::new(),
         })
+    }
+
+    /// Tell the writer about queued work. A busy writer finds it by itself, which saves a system call.
+    fn wake_writer(&self, mut state: MutexGuard<'_, LogState>) {
+        let is_idle = std::mem::take(&mut state.is_writer_idle);
+        // Otherwise the writer would wake up only to wait for this lock.
+        drop(state);
+        if is_idle {
+            self.work_available.notify_one();
+        }
     }
 }
 
@@ -117,7 +127,7 @@ impl LogStorage for LogStore {
         check_follows(state.last, &entries)?;
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             state.push(None, callback)?;
-            self.shared.work_available.notify_one();
+            self.shared.wake_writer(state);
             return Ok(());
         };
         let (first, last) = (first.id.index, last.id);
@@ -129,7 +139,7 @@ impl LogStorage for LogStore {
         for entry in entries {
             state.tail.push(write, entry);
         }
-        self.shared.work_available.notify_one();
+        self.shared.wake_writer(state);
         Ok(())
     }
 
@@ -154,7 +164,7 @@ impl LogStorage for LogStore {
                 .truncate_after(new_last.map(|new_last| new_last.index));
             state.last = new_last;
         }
-        self.shared.work_available.notify_one();
+        self.shared.wake_writer(state);
         Ok(())
     }
 
@@ -181,7 +191,7 @@ impl LogStorage for LogStore {
                 state.last = Some(last);
             }
         }
-        self.shared.work_available.notify_one();
+        self.shared.wake_writer(state);
         Ok(())
     }
 
@@ -189,7 +199,7 @@ impl LogStorage for LogStore {
         let mut state = lock(&self.shared.state);
         state.push(Some(Change::Vote(vote)), callback)?;
         state.vote = Some(vote);
-        self.shared.work_available.notify_one();
+        self.shared.wake_writer(state);
         Ok(())
     }
 

@@ -59,6 +59,8 @@ pub(super) struct LogState {
     /// Number of truncations. A read compares it to detect that the log was truncated meanwhile.
     pub truncations: u64,
     pub closing: bool,
+    /// Whether the writer thread waits for work, and nobody has woken it.
+    pub is_writer_idle: bool,
     queue: VecDeque<Write>,
     queue_bytes: usize,
     /// Number of the last write that was queued.

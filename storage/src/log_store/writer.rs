@@ -37,6 +37,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
                     drop(state);
                     return cleaner.stop(&shared.db);
                 }
+                state.is_writer_idle = true;
                 state = match shared.work_available.wait(state) {
                     Ok(state) => state,
                     Err(_) => std::process::abort(),

@@ -44,7 +44,7 @@ pub(super) fn open(path: &Path) -> io::Result<DB> {
     let known: Vec<_> = names().collect();
     let unknown = rocksdb_options::unknown_columns(path, &known);
     let all = known.into_iter().chain(unknown.iter().map(String::as_str));
-    DB::open_cf_descriptors(&instance(), path, columns(all)).map_err(rocksdb_error(&format!(
+    DB::open_cf_descriptors(&instance(), path, columns(all)?).map_err(rocksdb_error(&format!(
         "open the state in {}",
         path.display()
     )))
@@ -53,7 +53,7 @@ pub(super) fn open(path: &Path) -> io::Result<DB> {
 pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     // The state of another release may lack columns. It is opened without them, so that its format version can be
     // reported.
-    let mut columns = columns(names());
+    let mut columns = columns(names())?;
     if let Ok(existing) = DB::list_cf(&Options::default(), path) {
         columns.retain(|column| existing.iter().any(|name| name == column.name()));
     }
@@ -62,10 +62,10 @@ pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     ))
 }
 
-fn columns<'a>(names: impl Iterator<Item = &'a str>) -> Vec<ColumnFamilyDescriptor> {
+fn columns<'a>(names: impl Iterator<Item = &'a str>) -> io::Result<Vec<ColumnFamilyDescriptor>> {
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     names
-        .map(|name| ColumnFamilyDescriptor::new(name, column(name, &cache)))
+        .map(|name| Ok(ColumnFamilyDescriptor::new(name, column(name, &cache)?)))
         .collect()
 }
 
@@ -82,7 +82,7 @@ fn instance() -> Options {
     options
 }
 
-fn column(name: &str, cache: &Cache) -> Options {
+fn column(name: &str, cache: &Cache) -> io::Result<Options> {
     let mut table = rocksdb_options::table();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
@@ -95,6 +95,12 @@ fn column(name: &str, cache: &Cache) -> Options {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
     let mut options = Options::default();
+    if is(RowColumn::Head) || is(RowColumn::Sessions) || is(RowColumn::Variables) {
+        // The same keys are written again and again. RocksDB remembers their places in memory instead of searching them.
+        options = options
+            .get_options_from_string("memtable_insert_with_hint_prefix_extractor=rocksdb.Noop")
+            .map_err(rocksdb_error("set the options of the state"))?;
+    }
     if is(RowColumn::Requests) {
         // Nearly every request id is searched once and does not exist. The filter detects this without a search in
         // memory.
@@ -107,7 +113,7 @@ fn column(name: &str, cache: &Cache) -> Options {
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
     }
     options.set_block_based_table_factory(&table);
-    options
+    Ok(options)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import http.client
 import os
 from typing import Any
 
@@ -9,6 +11,8 @@ import grpc
 import pytest
 
 import snakepit_bridge_pb2_grpc as service
+from snakepit import LocalCluster
+from tests.waiting import WAIT_S
 
 needs_nodes = pytest.mark.skipif(
     not os.environ.get("SNAKEPIT_BIN"), reason="SNAKEPIT_BIN does not name the snakepit program"
@@ -19,6 +23,22 @@ PATIENT = {
     "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MIN_MS": "1000",
     "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MAX_MS": "2000",
 }
+
+
+def metric(cluster: LocalCluster, name: str, label: str = "") -> float:
+    """The sum of a metric on all nodes, over the series that have this text in their labels."""
+    total = 0.0
+    for endpoint in cluster.endpoints:
+        host, port = endpoint.split(":")
+        with contextlib.closing(http.client.HTTPConnection(host, int(port) + 200, timeout=WAIT_S)) as web:
+            web.request("GET", "/metrics")
+            response = web.getresponse()
+            assert response.status == 200
+            for line in response.read().decode().splitlines():
+                series, _, value = line.rpartition(" ")
+                if series.partition("{")[0] == name and label in series:
+                    total += float(value)
+    return total
 
 
 def bridge_stub(endpoint: str) -> Any:

@@ -13,7 +13,6 @@ from snakepit._draft import Draft
 from snakepit._ops.variables import NO_DEFAULT
 from snakepit._scope import Scope, Steps
 from snakepit._sender import AsyncSender, Sender
-from snakepit._sent import Sent
 from snakepit._traces import short_traces
 
 R = TypeVar("R")
@@ -88,10 +87,14 @@ class Transaction(_Base, MutableMapping[str, Any]):
         self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
-    def begin(cls, sender: Sender, scope: Scope, sent: Sent | None = None) -> Self:
+    def begin(cls, sender: Sender, scope: Scope) -> Self:
         """Begin one attempt. Sends no request."""
+        return cls._of(sender, Draft(scope))
+
+    @classmethod
+    def _of(cls, sender: Sender, draft: Draft) -> Self:
         self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = Draft(scope, None, sent), sender, threading.Lock()
+        self._draft, self._sender, self._lock = draft, sender, threading.Lock()
         return self
 
     def _read(self, steps: Steps[R]) -> R:
@@ -191,10 +194,14 @@ class AsyncTransaction(_Base):
         self._lock: contextlib.AbstractAsyncContextManager[Any] = contextlib.nullcontext()
 
     @classmethod
-    def begin(cls, sender: AsyncSender, scope: Scope, sent: Sent | None = None) -> Self:
+    def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
         """Begin one attempt. Sends no request."""
+        return cls._of(sender, Draft(scope))
+
+    @classmethod
+    def _of(cls, sender: AsyncSender, draft: Draft) -> Self:
         self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = Draft(scope, None, sent), sender, asyncio.Lock()
+        self._draft, self._sender, self._lock = draft, sender, asyncio.Lock()
         return self
 
     async def _read(self, steps: Steps[R]) -> R:

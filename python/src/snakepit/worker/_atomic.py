@@ -21,10 +21,10 @@ def begin(job: Job) -> Transaction | AsyncTransaction:
     transaction: Transaction | AsyncTransaction
     if job.entry.session_type is AsyncTransaction:
         async_session = job.callbacks.async_session(job)
-        transaction = AsyncTransaction.begin(async_session._sender, async_session._scope, job.sent)
+        transaction = AsyncTransaction._of(async_session._sender, Draft(async_session._scope, None, job.sent))
     else:
         session = job.callbacks.session(job)
-        transaction = Transaction.begin(session._sender, session._scope, job.sent)
+        transaction = Transaction._of(session._sender, Draft(session._scope, None, job.sent))
     job.draft = transaction.draft
     return transaction
 

@@ -58,6 +58,13 @@ def test_newly_named_nodes_are_tried_without_a_pause() -> None:
     assert steps == [(False, "b"), (False, "c"), (True, "a")]
 
 
+def test_newly_named_nodes_are_next_wherever_the_round_began() -> None:
+    targets = ["a", "b"]
+    attempts = Attempts(targets, 1, 30, deduplicated=True, add_targets=lambda: targets.append("c"))
+    steps = [(attempts.delay_after(Status(CODE.UNAVAILABLE)), attempts.target) for _ in range(2)]
+    assert steps == [(0, "a"), (0, "c")]
+
+
 def test_retry_is_marked_if_the_first_attempt_may_have_run() -> None:
     attempts = new_attempts([0.0])
     headers = (("x-snakepit-request-id", "1"),)

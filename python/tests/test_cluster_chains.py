@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 import time
@@ -316,3 +317,25 @@ def test_a_slow_link_holds_up_no_others(
         slow.result()
     check_counts(session, results)
     assert session["count"] == len(results)
+
+
+def test_links_never_see_a_value_that_constraints_refuse(
+    nodes: Nodes, session: Session, tmp_path: Path
+) -> None:
+    session.register("rate", 0.5, "float", constraints={"max": 1})
+    file = tmp_path / "runs"
+
+    def call(number: int) -> None:
+        steps = [["set", "rate", 4444.0]] if number % 8 == 3 else [["get", "rate"]]
+        with contextlib.suppress(errors.ToolError):
+            nodes.call(number, session, "report", {"file": str(file), "steps": steps})
+
+    nodes.busy(call)
+    assert "4444.0" not in file.read_text()
+
+
+def test_links_are_replayed_with_what_they_have_read(nodes: Nodes, session: Session) -> None:
+    results = nodes.busy(lambda number: nodes.call(number, session, "step", {}, pool="full"))
+    calls = [result.call_id for result in results[-6:]]
+    replay = ("call", "replay", *calls, "--pool", "full", "--endpoints", nodes.cluster.endpoints[0])
+    assert [each["equal"] for each in json.loads(mcp_node.snakepit("-o", "json", *replay))] == [True] * 6

@@ -42,6 +42,7 @@ class Target(NamedTuple):
     method: str
     request: bytes
     is_success: Callable[[bytes], bool]
+    still_leads: Callable[[], bool]
 
 
 def measure(systems: Sequence[Cluster | Etcd], rig: Rig) -> None:
@@ -88,6 +89,8 @@ def _outage_s(target: Target) -> float:
         end = time.perf_counter() + random.uniform(*WARMUP_S)  # noqa: S311
         while time.perf_counter() < end:
             start().result()
+        if not target.still_leads():
+            raise SystemExit("error: the leader has changed before its end\nhint: measure on a quiet machine")
         killed = time.perf_counter()
         os.kill(target.leader_pid, signal.SIGKILL)
         return first_success_s(start, target.is_success) - killed
@@ -99,7 +102,8 @@ def _snakepit(cluster: Cluster) -> Target:
         client.create_session("outage").register("v", VALUE)
     value, _ = _values.encode(VALUE, "string")
     request = bridge.SetVariableRequest(session_id="outage", variable_identifier="v", value=value)
-    leader, survivors = cluster.nodes.leader() - 1, cluster.nodes.endpoints
+    nodes = cluster.nodes
+    leader, survivors = nodes.leader() - 1, nodes.endpoints
     del survivors[leader]
     return Target(
         cluster.pids()[leader],
@@ -107,6 +111,7 @@ def _snakepit(cluster: Cluster) -> Target:
         "/snakepit.bridge.BridgeService/SetVariable",
         request.SerializeToString(),
         lambda response: bridge.SetVariableResponse.FromString(response).success,
+        lambda: nodes.leader() - 1 == leader,
     )
 
 
@@ -115,4 +120,11 @@ def _etcd(cluster: Etcd) -> Target:
     del survivors[leader]
     # A PutRequest of etcd has its key and its value in the same fields, with the same encoding.
     request = bridge.SetVariableRequest(session_id="v", variable_identifier=VALUE).SerializeToString()
-    return Target(cluster.pids()[leader], survivors, "/etcdserverpb.KV/Put", request, lambda _: True)
+    return Target(
+        cluster.pids()[leader],
+        survivors,
+        "/etcdserverpb.KV/Put",
+        request,
+        lambda _: True,
+        lambda: cluster.leader() - 1 == leader,
+    )

@@ -18,6 +18,8 @@ pub struct Journal {
     pub start_position: u64,
     /// Position of the event with the end; 0 if there is none.
     pub end_position: u64,
+    /// The request that has written the end together with the changes of an atomic tool; empty if there is none.
+    pub commit_id: String,
     /// The node that has received the call.
     pub origin: u64,
     /// The encoded request and response; empty unless the call is journaled in full.
@@ -78,6 +80,9 @@ impl Journal {
                 call.result_digest = end.result_digest;
                 (self.result, self.chunks) = (end.result, end.chunks);
                 self.end_position = event.position;
+                if event.cause.call_id == call_id {
+                    self.commit_id = event.cause.request_id;
+                }
             }
             Payload::CallsRecorded(records) => {
                 if let Some(record) = records

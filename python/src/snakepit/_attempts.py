@@ -216,7 +216,7 @@ class Attempts:
             self._add_targets()
             if len(self._targets) > known:
                 # The round goes on with the new nodes.
-                delay_s = 0.0
+                delay_s, self.index = 0.0, known - 1
         self.index = self._next(_status.read_trailers(error).get(_status.LEADER, ""))
         return delay_s
 

@@ -43,7 +43,7 @@ class _Base:
     def __setitem__(self, name: str, value: Any) -> None:
         self._draft.set(name, value)
 
-    def add(self, name: str, amount: float) -> None:
+    def add(self, name: str, amount: float = 1) -> None:
         """Add a number without reading the variable, so that this never conflicts. 0 if it is missing."""
         self._draft.add(name, amount)
 

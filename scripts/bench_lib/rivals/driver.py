@@ -63,7 +63,8 @@ class Window:
     def done(self, started: float) -> None:
         """Record a finished call. A call that ends after the measurement affects only the latencies."""
         now = time.perf_counter()
-        if started >= self.begin:
+        # A call that has waited since the warm-up counts too.
+        if now >= self.begin:
             self.latencies_s.append(now - started)
         if now >= self.end:
             self.last_cpu_s = self.last_cpu_s or time.process_time()

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use prost::Message as _;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, Client, Moment, bytes_to_json};
+use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
@@ -18,6 +19,7 @@ use crate::arguments::duration;
 use crate::difference::{self, is_short};
 use crate::error::FAILED;
 use crate::log::blame::journal;
+use crate::log::source::{self, online};
 use crate::output::{Cell, cut};
 use crate::{CliError, Context, Result, failed, note};
 
@@ -186,7 +188,7 @@ async fn replay(context: &Context, reader: &Client, id: &str, args: &Args) -> Re
         client = client.with_timeout(deadline);
     }
     if !request.session_id.is_empty() {
-        let before = recorded.journal.start_position - 1;
+        let before = first_unseen_position(reader, &recorded.journal).await? - 1;
         request.session_id = fork(&client, &request.session_id, before).await?;
     }
     let session = request.session_id.clone();
@@ -280,6 +282,28 @@ async fn fork(client: &Client, session: &str, position: u64) -> Result<String> {
     export.config.get_or_insert_default().ttl_seconds = i64::try_from(ttl_s).unwrap_or(i64::MAX);
     let id = format!("{FORK_PREFIX}{}", uuid::Uuid::now_v7());
     Ok(client.import_session(&id, export).await?.value.session_id)
+}
+
+/// The position of the first event that the fork must not have. An atomic tool has seen the session as it was just before
+/// its commit, however long it has waited and however often it has run.
+async fn first_unseen_position(client: &Client, journal: &Journal) -> Result<u64> {
+    if journal.commit_id.is_empty() {
+        return Ok(journal.start_position);
+    }
+    let mut caused = online(client.read_events(EventQuery {
+        from: journal.start_position + 1,
+        to: journal.end_position,
+        filter: EventFilter {
+            call_id: journal.call.call_id.clone(),
+            ..EventFilter::default()
+        },
+        ..EventQuery::default()
+    }));
+    let first = caused.next().await.transpose()?;
+    let first = first.as_ref().map(source::decode).transpose()?;
+    // If the call has written beside its transaction, the replay makes this change again.
+    let commit = first.filter(|event| event.cause.request_id == journal.commit_id);
+    Ok(commit.map_or(journal.start_position, |event| event.position))
 }
 
 /// What a tool returned or raised.

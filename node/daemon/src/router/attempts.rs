@@ -37,6 +37,8 @@ enum Retry {
     AfterBounce,
     /// The call did not start. It may run elsewhere at once.
     Elsewhere,
+    /// The pool does not have the tool.
+    InAnotherPool,
     /// The call may have run. It may run again after a pause, if it is idempotent.
     IfIdempotent,
 }
@@ -107,6 +109,12 @@ impl Router {
                     }
                 }
                 Retry::Elsewhere if moves < MOVES_MAX && self.is_offered_elsewhere(call, node) => {
+                    moves += 1;
+                }
+                // The selected pool was removed a moment ago. The caller has not named it.
+                Retry::InAnotherPool
+                    if moves < MOVES_MAX && call.pool.is_empty() && !target.pool.is_empty() =>
+                {
                     moves += 1;
                 }
                 Retry::IfIdempotent
@@ -342,6 +350,7 @@ fn retry(failure: &Failure) -> Retry {
     match failure {
         Failure::Call(CallError::Lost { maybe: true, .. }) => Retry::IfIdempotent,
         Failure::Call(CallError::NoneFree { .. }) => Retry::AfterBounce,
+        Failure::Call(CallError::NoSuchPool { .. }) => Retry::InAnotherPool,
         Failure::Call(error) if error.kind() == CallErrorKind::Unavailable => Retry::Elsewhere,
         Failure::Call(
             CallError::CircuitOpen { .. }
@@ -351,6 +360,7 @@ fn retry(failure: &Failure) -> Retry {
         Failure::Remote(status) => match (error_kind(status), maybe_done(status)) {
             (Some(ErrorKind::Unknown), _) => Retry::IfIdempotent,
             (Some(ErrorKind::Busy), _) => Retry::AfterBounce,
+            (Some(ErrorKind::NotFound), Some(false)) => Retry::InAnotherPool,
             (
                 Some(
                     ErrorKind::Unavailable
@@ -390,6 +400,7 @@ mod tests {
         assert_eq!(remote(ErrorKind::Unavailable, true), Retry::No);
         assert_eq!(remote(ErrorKind::Unknown, true), Retry::IfIdempotent);
         assert_eq!(remote(ErrorKind::Busy, false), Retry::AfterBounce);
+        assert_eq!(remote(ErrorKind::NotFound, false), Retry::InAnotherPool);
         assert_eq!(remote(ErrorKind::Tool, true), Retry::No);
         assert_eq!(retry(&Failure::Invalid(String::new())), Retry::No);
     }

@@ -85,8 +85,11 @@ impl SentValues {
             Some(items) => convert::variable(readable, row, &readable.list(items.clone())?)?,
             None => convert::variable(readable, row, &row.value)?,
         };
+        // With these, the worker cannot know whether a change will be refused, or who may see it.
         Ok(Variable {
             access_control_json: row.access_json.clone(),
+            constraints_json: row.constraints_json.clone(),
+            optimization_status: shown.optimization_status.clone(),
             ..convert::bare(shown)
         })
     }

@@ -276,6 +276,7 @@ impl State {
             return CancelResult::Unsent;
         }
         let tool = running.ticket.call.tool().to_owned();
+        let is_failure = is_failure && !running.ticket.follows_links();
         // A generator is expected to end, and may need long for it. The other slots must not wait for that.
         running.blocks_worker = !self.settings.waits_for_yield(running.ticket.is_stream());
         let reply = std::mem::replace(&mut running.ticket.reply, ResultSender::Discard);

@@ -83,7 +83,10 @@ impl State {
         };
         self.effects.finished.push((duration, label));
         let answer = if result.deadline_passed {
-            self.record_failure(tool, now);
+            match ticket.follows_links() && result.not_begun {
+                true => self.release_trial(tool),
+                false => self.record_failure(tool, now),
+            }
             let maybe = !result.not_begun;
             Err(CallError::DeadlineExceeded { maybe })
         } else {

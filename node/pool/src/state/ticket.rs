@@ -97,6 +97,11 @@ impl Ticket {
         self.bytes <= RESENDABLE_BYTES_MAX
     }
 
+    /// Whether the call waits for earlier links at its worker. If they fail there, this says nothing about its tool.
+    pub(super) fn follows_links(&self) -> bool {
+        self.call.link.is_some_and(|link| link.number > 1)
+    }
+
     pub(super) fn is_stream(&self) -> bool {
         matches!(self.reply, ResultSender::Stream(_))
     }

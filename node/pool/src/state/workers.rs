@@ -196,7 +196,8 @@ impl State {
         if running.cancelled {
             return;
         }
-        let is_failure = error.maybe_done();
+        // A link has written nothing. If it has ended its worker, it does so again at the head of the line.
+        let is_failure = error.maybe_done() && !ticket.follows_links();
         let error = if is_failure {
             error
         } else if self.draining {

@@ -110,6 +110,8 @@ def _predict(sent: Sent, name: str, written: Written) -> Uncommitted | None:
         before, reader = change
     else:
         before = sent.variables.get(name)
+        if before is not None and _may_refuse(before):
+            return None
         reader = sent.reader if before is not None and before.access_control_json else None
     if written.deleted:
         if not written.creates and written.keep is None:
@@ -124,6 +126,11 @@ def _predict(sent: Sent, name: str, written: Written) -> Uncommitted | None:
     if old != new and (not is_free or (old, new) in _MAY_BE_CONVERTED):
         return None
     return Uncommitted(pb.Variable(value=value, version=before.version + 1, free_type=is_free), reader)
+
+
+def _may_refuse(variable: pb.Variable) -> bool:
+    """Whether a value of the right type can be refused. Tools rely on never seeing such a value."""
+    return variable.constraints_json not in ("", "{}") or variable.optimization_status.optimizing
 
 
 def _new_value(before: pb.Variable | None, written: Written) -> AnyMessage | None:

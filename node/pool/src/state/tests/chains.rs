@@ -49,6 +49,19 @@ fn a_returned_link_goes_back_to_the_router() {
     assert_eq!(bench.next_calls(1), None);
 }
 
+#[test]
+fn a_lost_chain_is_one_failure() {
+    let mut bench = Bench::new(2, 1, 8);
+    let answers = [1, 2, 3, 4].map(|number| link(&mut bench, 7, number).1);
+    bench.next_calls(1);
+    bench.remove_worker(1, false);
+    let errors = answers.map(|mut answer| answer.try_recv().unwrap().unwrap_err());
+    assert!(errors[0].maybe_done());
+    let is_returned = |error: &CallError| matches!(error, CallError::NoneFree { .. });
+    assert!(errors[1..].iter().all(is_returned), "{errors:?}");
+    assert_eq!(bench.state.open_circuits(bench.now).count(), 0);
+}
+
 /// One variable of 1,000 bytes.
 #[derive(Debug)]
 struct OneValue;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -216,6 +216,11 @@ impl Pools {
         let call_id = call.call_id.clone();
         let admitted = pool.admit(call, ResultSender::Stream(reply))?;
         Ok(CallStream::new(pool, admitted, call_id, chunks))
+    }
+
+    /// How long a new call of a quick tool would wait in a pool. None if the tool is not quick, or the wait is unknown.
+    pub fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
+        self.find(pool)?.state().quick_wait(tool)
     }
 
     /// Take back the links of a chain that wait at a worker. They fail with [`CallError::NoneFree`].

@@ -301,6 +301,14 @@ impl WorkerDirectory for Router {
             None => self.peers.node_with_pool(pool),
         }
     }
+
+    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
+        self.pools.quick_wait(pool, tool)
+    }
+
+    fn open_calls(&self) -> usize {
+        self.open_calls.len()
+    }
 }
 
 fn with_target(call: &ToolCall, target: &Target) -> ToolCall {

@@ -82,6 +82,8 @@ pub struct Router {
     /// The other nodes.
     pub peers: Peers,
     calls: CallLog,
+    /// Has a token for each call with one response that is running.
+    open_calls: TaskTracker,
     habits: Habits,
     lines: Lines,
     turns: Turns,
@@ -103,6 +105,7 @@ impl Router {
             pools,
             peers,
             calls: CallLog::default(),
+            open_calls: TaskTracker::new(),
             habits: Habits::default(),
             lines: Lines::default(),
             turns: Turns::default(),

@@ -5,11 +5,14 @@
 //! 2. With session affinity, the calls of a session go to one worker. All nodes compute the same worker.
 //! 3. Otherwise the call stays here while this node has a free slot. Else it goes to the less loaded of two random
 //!    nodes, if that node is less loaded than this one.
+//! 4. A quick call stays here anyway if it would wait less than the way to another node costs. It leaves for its preferred
+//!    worker only while this node has fewer calls than the pool has slots: with more, most workers are busy at times.
 //!
 //! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
 //! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 use snakepit_pool::{Affinity, Load, ToolCall};
@@ -18,6 +21,9 @@ use crate::peers::Busy;
 
 /// How often a call may return from busy nodes. Then it waits where it is.
 pub(super) const BOUNCES_MAX: usize = 2;
+
+/// About the time that the way to another node and back takes under load.
+const HOP: Duration = Duration::from_millis(2);
 
 /// The earlier attempts of a call.
 #[derive(Clone, Debug, Default)]
@@ -77,6 +83,10 @@ pub(super) trait WorkerDirectory {
     fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)>;
     /// Another node that runs this pool, if this node does not.
     fn other_node_with(&self, pool: &str) -> Option<u64>;
+    /// How long a call would wait in a pool on this node, if its tool is quick.
+    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration>;
+    /// The number of calls with one response that this node has accepted and not answered.
+    fn open_calls(&self) -> usize;
 }
 
 /// Selects where a call runs.
@@ -109,7 +119,35 @@ pub(super) fn place(
         .or_else(|| node_of_unusable_pool(own, &loads))
         .or_else(|| node_of_unknown_pool(directory, &call.pool))
         .unwrap_or_default();
+    let target = match history.failed_nodes.contains(&own) {
+        true => target,
+        false => keep_if_quick(directory, call, target, &loads),
+    };
     Placement::Run(allow_return(target, &loads, history))
+}
+
+/// Replaces a target on another node with the same pool on this one, if that is quicker.
+fn keep_if_quick(
+    directory: &impl WorkerDirectory,
+    call: &ToolCall,
+    target: Target,
+    loads: &[Load],
+) -> Target {
+    if target.node.is_none() || call.request.stream {
+        return target;
+    }
+    let of_pool = || loads.iter().filter(|load| load.pool == target.pool);
+    let slots: usize = of_pool().map(|load| load.slots as usize).sum();
+    let is_preferred = !target.worker.is_empty() && directory.open_calls() <= slots;
+    let runs_here = of_pool().any(|load| load.node == directory.node_id() && !load.circuit_open);
+    let wait = || directory.quick_wait(&target.pool, call.tool());
+    if is_preferred || !runs_here || wait().is_none_or(|wait| wait > HOP) {
+        return target;
+    }
+    Target {
+        pool: target.pool,
+        ..Target::default()
+    }
 }
 
 /// The pools that may run the call, sorted by name. Those that lack workers are last.
@@ -263,6 +301,8 @@ mod tests {
         affinity: Affinity,
         workers: Vec<(u64, String, Busy)>,
         starting_elsewhere: Option<u64>,
+        quick_wait: Option<Duration>,
+        open_calls: usize,
     }
 
     impl WorkerDirectory for KnownWorkers {
@@ -280,6 +320,12 @@ mod tests {
         }
         fn other_node_with(&self, _: &str) -> Option<u64> {
             self.starting_elsewhere
+        }
+        fn quick_wait(&self, _: &str, _: &str) -> Option<Duration> {
+            self.quick_wait
+        }
+        fn open_calls(&self) -> usize {
+            self.open_calls
         }
     }
 
@@ -331,6 +377,25 @@ mod tests {
         };
         assert_eq!(node(vec![broken, load(2, 0, 5)]), Some(2));
         assert_eq!(node(Vec::new()), None);
+    }
+
+    #[test]
+    fn quick_calls_stay_here_unless_their_preferred_worker_is_worth_the_way() {
+        let node = |session_id, quick_wait, open_calls| {
+            let known = KnownWorkers {
+                loads: vec![load(1, 0, 0), load(2, 1, 0)],
+                workers: vec![(2, "w".into(), Busy::No)],
+                quick_wait,
+                open_calls,
+                ..KnownWorkers::default()
+            };
+            target(&known, &call(session_id, ""), &History::default()).node
+        };
+        assert_eq!(node("", Some(HOP), 1), None);
+        assert_eq!(node("", Some(2 * HOP), 1), Some(2));
+        assert_eq!(node("", None, 1), Some(2));
+        assert_eq!(node("s", Some(HOP), 4), Some(2));
+        assert_eq!(node("s", Some(HOP), 5), None);
     }
 
     #[test]

@@ -99,6 +99,23 @@ impl State {
             && tool.is_some_and(|tool| tool.average_us < QUICK_US_MAX)
     }
 
+    /// How long a new call of a quick tool would wait at the best worker. None if it could not go to a worker now.
+    pub(crate) fn quick_wait(&self, tool: &str) -> Option<Duration> {
+        let average_us = self.tools.get(tool)?.average_us;
+        if average_us >= QUICK_US_MAX || self.has_waiting("") {
+            return None;
+        }
+        let accepts = |worker: &&Worker| worker.accepts_waiting_calls() && worker.offers(tool);
+        let calls_before = |worker: &Worker| worker.running() / worker.slots;
+        let fewest = self
+            .workers
+            .iter()
+            .filter(accepts)
+            .map(calls_before)
+            .min()?;
+        Some(Duration::from_micros((fewest as f32 * average_us) as u64))
+    }
+
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
     /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
     /// those that accept the size of the call count, and only those with its tool, if there are any.

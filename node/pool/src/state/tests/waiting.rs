@@ -146,3 +146,18 @@ fn the_oldest_waiting_calls_are_given_back_first() {
     assert!(second.try_recv().is_err(), "the limit is 0");
     assert_eq!(bench.state.queued(), 2);
 }
+
+#[test]
+fn the_wait_of_a_quick_tool_grows_with_the_calls_at_its_worker() {
+    let mut bench = Bench::new(1, 1, 3);
+    assert_eq!(bench.state.quick_wait("echo"), None, "it may be slow");
+    bench.make_quick(1);
+    let mut answers = Vec::new();
+    let waits = [(); 4].map(|()| {
+        let wait = bench.state.quick_wait("echo");
+        answers.push(bench.call());
+        wait
+    });
+    assert!(waits[0] == Some(Duration::ZERO) && waits[0] < waits[1] && waits[1] < waits[2]);
+    assert_eq!(waits[3], None, "the worker has no credit left");
+}

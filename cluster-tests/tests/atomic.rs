@@ -9,7 +9,7 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use rustix::process::Signal;
 use serde_json::json;
-use snakepit_client::{CallRequest, Client, ClientOptions, Registration, Worker};
+use snakepit_client::{CallRequest, Client, ClientOptions, Registration};
 use snakepit_cluster_tests::tools::{call, in_session, not_done, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, processes, seed, within};
 use snakepit_machine::{Event, Payload, Value, stored};
@@ -164,7 +164,7 @@ impl Callers {
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// One busy worker of each node is killed.
+    /// One worker of each node is killed, and at least one of them is busy.
     Workers,
     /// A node that accepts a third of the calls is killed.
     Follower,
@@ -172,13 +172,21 @@ enum Fault {
 }
 
 async fn kill_workers(cluster: &Cluster) {
-    let busy = |workers: &[Worker]| workers.iter().position(|worker| worker.running > 0);
-    for id in cluster.ids() {
-        let is_one_busy = |workers: &[Worker]| busy(workers).is_some();
-        let workers = cluster.workers_when(id, "default", "a worker is busy", is_one_busy);
-        let workers = workers.await;
-        let worker = busy(&workers).expect("one is busy");
-        processes::signal(workers[worker].pid, Signal::KILL);
+    // The calls of a busy session run on the nodes that have accepted them, so a restarted node may have none.
+    let victims = within(PATIENCE, "a worker is busy", || async {
+        let mut victims = Vec::new();
+        for id in cluster.ids() {
+            let mut workers = cluster.workers_of(id, "default").await?;
+            workers.retain(|worker| ["ready", "busy"].contains(&worker.state.as_str()));
+            victims.extend(workers.into_iter().max_by_key(|worker| worker.running));
+        }
+        match victims.iter().any(|worker| worker.running > 0) {
+            true => Ok(victims),
+            false => Err(format!("{victims:?}")),
+        }
+    });
+    for worker in victims.await {
+        processes::signal(worker.pid, Signal::KILL);
     }
 }
 

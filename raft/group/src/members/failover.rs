@@ -22,7 +22,7 @@ use openraft::raft::TransferLeaderRequest;
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::peer::{self, CheckLeaderRequest, CheckLeaderResponse, LeaseUse};
 use snakepit_proto::transport::is_untrusted;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -181,12 +181,15 @@ impl Failover {
 
     /// This node's answer about the leader of `term`, and the voters. `None` if Raft has stopped.
     async fn standing(&self, term: u64) -> Option<(CheckLeaderResponse, Vec<BTreeSet<u64>>)> {
-        let state = self.raft.with_raft_state(|state| {
+        // `with_raft_state` would log an error whenever a new stream of the leader ends this wait.
+        let (reply, state) = oneshot::channel();
+        let request = self.raft.external_request(|state| {
             let members = state.membership_state.effective().membership();
             let last = state.log_ids.last().map(wire::id);
             let voters = members.get_joint_config().clone();
-            (wire::vote(state.vote_ref()), last, voters)
+            let _ = reply.send((wire::vote(state.vote_ref()), last, voters));
         });
+        request.await.ok()?;
         let (vote, last, voters) = state.await.ok()?;
         let contact = *self.contacts.0.borrow();
         let answer = CheckLeaderResponse {

@@ -23,7 +23,8 @@ use tonic::Streaming;
 use crate::recorded_calls::{formatted, reads};
 
 /// Methods, and what a tool has read with each of them. Variable `x` has version 2 at first. `Commit` creates `list`.
-const METHODS: [(&str, &[&str]); 12] = [
+const METHODS: [(&str, &[&str]); 13] = [
+    ("Connect", &[]),
     ("GetVariable", &["s/x@2"]),
     ("GetVariables", &["s/x@2"]),
     ("ListVariables", &["s/x@2"]),
@@ -49,10 +50,12 @@ impl Process {
         let (outgoing, messages) = mpsc::channel(1);
         let tool = ToolSpec {
             name: "read".into(),
+            atomic: true,
             ..ToolSpec::default()
         };
         let hello = Hello {
             protocol: 1,
+            revision: 2,
             worker_id: "reader-1".into(),
             pid: std::process::id(),
             tools: vec![tool],
@@ -112,6 +115,8 @@ async fn read(cluster: &Cluster, method: &str, token: &str) {
     }
     let (session_id, variable_identifier) = ("s".to_owned(), "x".to_owned());
     match method {
+        // Only the node's own workers get variables with a call.
+        "Connect" => {}
         "GetVariable" => {
             ask!(bridge.get_variable(GetVariableRequest {
                 session_id,
@@ -251,6 +256,7 @@ async fn the_log_says_what_a_tool_has_read_with_each_method() {
         let request = in_pool(in_session(call("read", json!({})), "s"), "reader");
         let answer = tokio::spawn(async move { run_tool(&caller, request).await });
         let running = process.next_call().await;
+        assert_eq!(running.values, None);
         read(&cluster, method, &running.call_token).await;
         process.finish(running.sequence).await;
         answers.push((method, expected, answer.await.unwrap()));

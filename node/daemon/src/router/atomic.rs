@@ -69,7 +69,6 @@ impl Router {
         call: &ToolCall,
         end: &mut CallEnd,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let _open = self.open_calls.token();
         let mut runs = Runs {
             router: self,
             call,

@@ -305,10 +305,6 @@ impl WorkerDirectory for Router {
     fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
         self.pools.quick_wait(pool, tool)
     }
-
-    fn open_calls(&self) -> usize {
-        self.open_calls.len()
-    }
 }
 
 fn with_target(call: &ToolCall, target: &Target) -> ToolCall {

@@ -82,8 +82,6 @@ pub struct Router {
     /// The other nodes.
     pub peers: Peers,
     calls: CallLog,
-    /// Has a token for each call with one response that is running.
-    open_calls: TaskTracker,
     habits: Habits,
     lines: Lines,
     turns: Turns,
@@ -105,7 +103,6 @@ impl Router {
             pools,
             peers,
             calls: CallLog::default(),
-            open_calls: TaskTracker::new(),
             habits: Habits::default(),
             lines: Lines::default(),
             turns: Turns::default(),

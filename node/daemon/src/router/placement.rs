@@ -5,8 +5,7 @@
 //! 2. With session affinity, the calls of a session go to one worker. All nodes compute the same worker.
 //! 3. Otherwise the call stays here while this node has a free slot. Else it goes to the less loaded of two random
 //!    nodes, if that node is less loaded than this one.
-//! 4. A quick call stays here anyway if it would wait less than the way to another node costs. It leaves for its preferred
-//!    worker only while this node has fewer calls than the pool has slots: with more, most workers are busy at times.
+//! 4. A quick call stays here anyway if it would wait less than the way to another node costs, unless rule 2 applies.
 //!
 //! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
 //! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times.
@@ -85,8 +84,6 @@ pub(super) trait WorkerDirectory {
     fn other_node_with(&self, pool: &str) -> Option<u64>;
     /// How long a call would wait in a pool on this node, if its tool is quick.
     fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration>;
-    /// The number of calls with one response that this node has accepted and not answered.
-    fn open_calls(&self) -> usize;
 }
 
 /// Selects where a call runs.
@@ -126,22 +123,21 @@ pub(super) fn place(
     Placement::Run(allow_return(target, &loads, history))
 }
 
-/// Replaces a target on another node with the same pool on this one, if that is quicker.
+/// Replaces a target on another node with the same pool on this one, if that is quicker. A preferred worker stays.
 fn keep_if_quick(
     directory: &impl WorkerDirectory,
     call: &ToolCall,
     target: Target,
     loads: &[Load],
 ) -> Target {
-    if target.node.is_none() || call.request.stream {
+    if target.node.is_none() || !target.worker.is_empty() || call.request.stream {
         return target;
     }
-    let of_pool = || loads.iter().filter(|load| load.pool == target.pool);
-    let slots: usize = of_pool().map(|load| load.slots as usize).sum();
-    let is_preferred = !target.worker.is_empty() && directory.open_calls() <= slots;
-    let runs_here = of_pool().any(|load| load.node == directory.node_id() && !load.circuit_open);
+    let runs_here = |load: &Load| {
+        load.pool == target.pool && load.node == directory.node_id() && !load.circuit_open
+    };
     let wait = || directory.quick_wait(&target.pool, call.tool());
-    if is_preferred || !runs_here || wait().is_none_or(|wait| wait > HOP) {
+    if !loads.iter().any(runs_here) || wait().is_none_or(|wait| wait > HOP) {
         return target;
     }
     Target {
@@ -302,7 +298,6 @@ mod tests {
         workers: Vec<(u64, String, Busy)>,
         starting_elsewhere: Option<u64>,
         quick_wait: Option<Duration>,
-        open_calls: usize,
     }
 
     impl WorkerDirectory for KnownWorkers {
@@ -323,9 +318,6 @@ mod tests {
         }
         fn quick_wait(&self, _: &str, _: &str) -> Option<Duration> {
             self.quick_wait
-        }
-        fn open_calls(&self) -> usize {
-            self.open_calls
         }
     }
 
@@ -380,22 +372,21 @@ mod tests {
     }
 
     #[test]
-    fn quick_calls_stay_here_unless_their_preferred_worker_is_worth_the_way() {
-        let node = |session_id, quick_wait, open_calls| {
+    fn quick_calls_stay_here_unless_their_preferred_worker_is_free() {
+        let node = |session_id, quick_wait, busy| {
             let known = KnownWorkers {
                 loads: vec![load(1, 0, 0), load(2, 1, 0)],
-                workers: vec![(2, "w".into(), Busy::No)],
+                workers: vec![(2, "w".into(), busy)],
                 quick_wait,
-                open_calls,
                 ..KnownWorkers::default()
             };
             target(&known, &call(session_id, ""), &History::default()).node
         };
-        assert_eq!(node("", Some(HOP), 1), None);
-        assert_eq!(node("", Some(2 * HOP), 1), Some(2));
-        assert_eq!(node("", None, 1), Some(2));
-        assert_eq!(node("s", Some(HOP), 4), Some(2));
-        assert_eq!(node("s", Some(HOP), 5), None);
+        assert_eq!(node("", Some(HOP), Busy::No), None);
+        assert_eq!(node("", Some(2 * HOP), Busy::No), Some(2));
+        assert_eq!(node("", None, Busy::No), Some(2));
+        assert_eq!(node("s", Some(HOP), Busy::No), Some(2));
+        assert_eq!(node("s", Some(HOP), Busy::Yes), None);
     }
 
     #[test]

@@ -172,12 +172,17 @@ pub(crate) fn session_state(
 ) -> Result<bridge::SessionState, Failure> {
     let row = rows.session(session_id)?;
     let row = row.ok_or_else(|| Rejection::no_session(session_id))?;
-    let state = SessionState::from(&*row);
-    Ok(bridge::SessionState {
+    Ok(state_of(&row))
+}
+
+/// The same, from the row of the session.
+pub(crate) fn state_of(row: &SessionRow) -> bridge::SessionState {
+    let state = SessionState::from(row);
+    bridge::SessionState {
         created_ms: state.created_ms,
         variables: state.variables,
         updates: state.updates,
-    })
+    }
 }
 
 /// The configuration of a session.

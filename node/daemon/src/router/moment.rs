@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::replica::Replica;
 
 /// Maximum size of the values that are sent with one call, in bytes.
-pub(super) const BYTES_MAX: u64 = 64 << 10;
+const BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of variables of a session that is sent as a whole.
 const SMALL_SESSION_MAX: u64 = 32;
 /// Maximum number of items of a list that is sent. Each item is a row, and the tool may need only the last ones.
@@ -48,13 +48,9 @@ impl Moment {
         Box::pin(replica.read_blocking(read)).await.ok()?.ok()?
     }
 
-    /// Whether the session has no other variables.
-    pub(super) fn is_complete(&self) -> bool {
-        self.variables.len() as u64 == self.session.variables
-    }
-
+    /// Whether the session has other variables, and is small enough to send them too.
     fn could_be_complete(&self) -> bool {
-        !self.is_complete() && self.session.variables <= SMALL_SESSION_MAX
+        (self.variables.len() as u64 + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
     }
 
     /// The same variables as they are now, without waiting for the disk. `None` if that is not possible.

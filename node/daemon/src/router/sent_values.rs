@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use snakepit_pool::{ToolCall, ValueSource};
-use snakepit_proto::bridge::{self, Variable};
+use snakepit_proto::bridge::Variable;
 use snakepit_proto::values::Arrays;
 use snakepit_proto::worker::SessionValues;
 
@@ -64,11 +64,7 @@ impl ValueSource for SentValues {
         let missing = moment.missing.iter().filter(|name| fits(name.len()));
         let session = &moment.session;
         Some(SessionValues {
-            state: Some(bridge::SessionState {
-                created_ms: session.created_ms,
-                variables: session.variables,
-                updates: session.updates,
-            }),
+            state: Some(convert::state_of(session)),
             complete: variables.len() as u64 == session.variables,
             missing: missing.cloned().collect(),
             variables,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import json
 import os
 import time
@@ -103,6 +104,18 @@ def plain(session: Session) -> Any:
 def step_and(session: Transaction, steps: list[list[Any]]) -> list[Any]:
     """All calls of this tool have conflicts, whatever else they do."""
     return [step(session), *do(session, steps)]
+
+
+@tool
+def write_unseen(session: Transaction, endpoint: str) -> int:
+    """Write before the first read, in a way that the worker cannot connect with this call."""
+
+    def write(session_id: str) -> None:
+        with connect(endpoint) as client:
+            client.session(session_id).add("count")
+
+    contextvars.Context().run(write, session.id)
+    return step(session)
 
 
 @tool

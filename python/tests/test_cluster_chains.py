@@ -339,3 +339,25 @@ def test_links_are_replayed_with_what_they_have_read(nodes: Nodes, session: Sess
     calls = [result.call_id for result in results[-6:]]
     replay = ("call", "replay", *calls, "--pool", "full", "--endpoints", nodes.cluster.endpoints[0])
     assert [each["equal"] for each in json.loads(mcp_node.snakepit("-o", "json", *replay))] == [True] * 6
+
+
+def test_a_tool_that_conflicts_with_itself_stops_getting_values(nodes: Nodes, session: Session) -> None:
+    session["count"] = 0
+    result = nodes.call(0, session, "write_unseen", {"endpoint": nodes.cluster.endpoints[0]})
+    assert 1 < result.attempts <= 9
+    assert result.value == session["count"] == result.attempts + 1
+
+
+def test_calls_outlive_a_pool_that_they_have_not_named(
+    nodes: Nodes, client: Client, session: Session
+) -> None:
+    # Calls with a session prefer the first pool by name.
+    client.put_pool("a", {"adapter": ADAPTER, "python": sys.executable, "size": 1})
+
+    def pools() -> set[str]:
+        return set(nodes.at_once(lambda number: nodes.call(number, session, "plain", {}, pool="").pool))
+
+    wait_until(lambda: [w.state for each in nodes.clients for w in each.workers()] == ["ready"] * 12)
+    wait_until(lambda: "a" in pools())
+    client.remove_pool("a")
+    wait_until(lambda: "a" not in pools())

@@ -120,3 +120,9 @@ def test_other_values_are_neither_lists_nor_numbers(value):
         change(session, "stored", 1)
         with pytest.raises(errors.Invalid, match="is not a"):
             session["stored"]
+
+
+def test_a_transaction_adds_one_by_default() -> None:
+    transaction = Transaction({"visits": 4})
+    transaction.add("visits")
+    assert transaction["visits"] == 5

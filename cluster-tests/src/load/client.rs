@@ -8,9 +8,9 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, Optimization, Registration, SetMany, Variable};
+use snakepit_client::{Client, ClientError, Optimization, Registration, SetMany};
 
-use super::{REGISTERS, Record, SESSIONS, SLOTS, transaction};
+use super::{REGISTERS, Record, SESSIONS, SLOTS, transaction, version_and_value};
 use crate::history::{Action, Operation, Outcome, Refusal};
 
 /// Longest pause between two operations of a client.
@@ -204,11 +204,6 @@ async fn send(client: &Client, session: &str, action: &mut Action) -> Result<Out
         }
     };
     Ok(outcome)
-}
-
-pub(super) fn version_and_value(variable: Variable) -> (String, (u64, i64)) {
-    let value = variable.value.as_i64().expect("an integer");
-    (variable.name, (variable.version, value))
 }
 
 fn outcome_of_error(error: ClientError) -> Outcome {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use snakepit_client::{Client, ClientOptions, Registration};
+use snakepit_client::{Client, ClientOptions, Registration, Variable};
 use tokio::task::JoinSet;
 
 use self::client::Worker;
@@ -200,4 +200,9 @@ fn summary(history: &[Operation]) -> String {
         count(|outcome| matches!(outcome, Outcome::NotDone(_))),
         count(|outcome| matches!(outcome, Outcome::Unknown(_))),
     )
+}
+
+fn version_and_value(variable: Variable) -> (String, (u64, i64)) {
+    let value = variable.value.as_i64().expect("an integer");
+    (variable.name, (variable.version, value))
 }

@@ -8,8 +8,7 @@ use rand::seq::IndexedRandom as _;
 use serde_json::json;
 use snakepit_client::{Client, ClientError, Commit};
 
-use super::client::version_and_value;
-use super::{REGISTERS, SLOTS};
+use super::{REGISTERS, SLOTS, version_and_value};
 use crate::history::{Action, Outcome};
 
 /// A random transaction. `seen` has the names to read, and [`run`] adds what it reads. `value` is the first of two

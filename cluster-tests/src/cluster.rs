@@ -1,5 +1,6 @@
 //! A cluster of processes.
 
+use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -66,6 +67,27 @@ impl Cluster {
             initialized: false,
             _dir: dir,
         }
+    }
+
+    /// Like [`Self::prepare`], but the settings of each node list all members.
+    pub fn prepare_listed(spec: Spec) -> Self {
+        let mut cluster = Self::prepare(spec);
+        let mut members = String::new();
+        for id in cluster.ids() {
+            let addresses = &cluster.node_ref(id).addresses;
+            let [client, peer, http] = [&addresses.client, &addresses.peer, &addresses.http]
+                .map(|address| quoted(address));
+            let _ = write!(
+                members,
+                "[[member]]\nid = {id}\nclient = {client}\npeer = {peer}\nhttp = {http}\n"
+            );
+        }
+        for id in cluster.ids() {
+            let settings = std::fs::read_to_string(cluster.node(id).settings());
+            let settings = settings.expect("the node has settings");
+            cluster.node(id).write_settings(&(settings + &members));
+        }
+        cluster
     }
 
     /// Start all nodes, and wait until they are ready.

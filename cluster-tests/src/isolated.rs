@@ -3,6 +3,8 @@
 use std::ffi::OsStr;
 use std::process::Command;
 
+use crate::programs;
+
 /// A program with its own loopback interface, so that it can use any port. All processes that it starts end with it.
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("unshare");
@@ -15,10 +17,6 @@ pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     command
         .args(["bash", "-c", script, "isolated"])
         .arg(program);
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"SNAKEPIT_") {
-            command.env_remove(name);
-        }
-    }
+    programs::remove_settings(&mut command);
     command
 }

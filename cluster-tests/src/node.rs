@@ -129,11 +129,7 @@ impl Node {
             .stdin(Stdio::null())
             .current_dir(&self.dir)
             .env(MARK, &self.mark);
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"SNAKEPIT_") {
-                command.env_remove(name);
-            }
-        }
+        programs::remove_settings(&mut command);
         if let Some(faults) = &self.faults {
             faults.load_into(&mut command);
         }

@@ -1,6 +1,7 @@
-//! Paths of the programs that the tests run.
+//! The programs that the tests run.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The folder of this crate.
 pub fn crate_dir() -> PathBuf {
@@ -65,6 +66,15 @@ pub fn python() -> PathBuf {
 /// The folder with the adapters of these tests, for `PYTHONPATH`.
 pub fn adapters() -> PathBuf {
     crate_dir().join("adapters")
+}
+
+/// Keep the `SNAKEPIT_*` variables of this process from a program, which would take them for settings.
+pub(crate) fn remove_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"SNAKEPIT_") {
+            command.env_remove(name);
+        }
+    }
 }
 
 fn workspace() -> PathBuf {

@@ -37,6 +37,15 @@ impl Cluster {
         self.http_with(id, path, "").await
     }
 
+    /// The value of a metric on a node. `metric` includes the labels.
+    pub async fn metric(&self, id: u64, metric: &str) -> Result<f64, String> {
+        let (_, page) = self.http(id, "/metrics").await;
+        let mut lines = page.lines().filter_map(|line| line.rsplit_once(' '));
+        let value = lines.find(|(name, _)| *name == metric);
+        let value = value.and_then(|(_, value)| value.parse().ok());
+        value.ok_or_else(|| format!("node {id} has no {metric}"))
+    }
+
     /// Like [`Self::http`], with more headers. Each ends with a line break.
     pub async fn http_with(&self, id: u64, path: &str, headers: &str) -> (String, String) {
         let address = &self.node_ref(id).addresses.http;

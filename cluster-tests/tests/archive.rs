@@ -1,32 +1,24 @@
 //! Archiving: old events move from the stores of all nodes to files, and all commands can still read them.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value as Json, json};
 use snakepit_client::{EventQuery, Moment, Registration};
-use snakepit_cluster_tests::{Cluster, Spec, audit, eventually, programs};
+use snakepit_cluster_tests::command::{fail, output_of, succeed};
+use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_storage::StateStore;
 
 const CONCURRENT_WRITES: usize = 20;
 
-fn snakepit(cluster: &Cluster, arguments: &[&str]) -> Output {
-    Command::new(programs::snakepit())
-        .args(arguments)
-        .args(["-o", "json"])
-        .env(
-            "SNAKEPIT_ENDPOINTS",
-            cluster.endpoint(cluster.up()[0]).authority(),
-        )
-        .output()
-        .unwrap()
+/// A command that knows only one node.
+fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
+    cluster.command_on(&cluster.up()[..1], arguments)
 }
 
 fn json_output(cluster: &Cluster, arguments: &[&str]) -> Json {
-    let output = snakepit(cluster, arguments);
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).unwrap()
+    succeed(command(cluster, arguments)).0
 }
 
 async fn write_values(cluster: &Cluster, session: &str, count: i64) {
@@ -101,9 +93,8 @@ async fn archived_events_stay_readable() {
         json_output(&cluster, &["log", "archive", "--through", "150"]),
         json!([])
     );
-    let refused = snakepit(&cluster, &["log", "archive", "--through", "100000"]);
-    let error = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(1), "{error}");
+    let archive = command(&cluster, &["log", "archive", "--through", "100000"]);
+    let error = fail(archive, 1);
     assert!(error.contains("cannot be archived, the log has"), "{error}");
 
     let after = audit::events(&client, EventQuery::default()).await;
@@ -160,9 +151,8 @@ async fn archived_events_stay_readable() {
     cluster.node(id).stop();
     let folder = data.to_str().unwrap().to_owned();
     json_output(&cluster, &["log", "verify", "--dir", &folder]);
-    let replayed = snakepit(&cluster, &["log", "replay", "--dir", &folder, "--to", "10"]);
-    assert!(replayed.status.success(), "{replayed:?}");
-    let text = String::from_utf8(replayed.stdout).unwrap();
+    let replay = command(&cluster, &["log", "replay", "--dir", &folder, "--to", "10"]);
+    let (text, _) = output_of(replay);
     assert_eq!(text.lines().count(), 10, "{text}");
     let state = StateStore::open_read_only(&data).unwrap();
     assert_eq!(state.head().archived, 300);

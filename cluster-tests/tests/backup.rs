@@ -2,14 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use rand::RngExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{NewSession, Registration};
+use snakepit_cluster_tests::command::{fail, run, succeed};
 use snakepit_cluster_tests::faults::Faults;
-use snakepit_cluster_tests::{Cluster, Load, Spec, audit, programs, seed};
+use snakepit_cluster_tests::{Cluster, Load, Spec, audit, seed};
 use tempfile::TempDir;
 
 /// Number of runs that are killed.
@@ -38,12 +39,7 @@ impl Place {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(programs::snakepit());
-        command.args(arguments).args(["-o", "json"]).env(
-            "SNAKEPIT_ENDPOINTS",
-            self.cluster.endpoint(self.cluster.up()[0]).authority(),
-        );
-        command
+        self.cluster.command_on(&self.cluster.up()[..1], arguments)
     }
 
     fn backup(&self) -> Command {
@@ -62,7 +58,8 @@ impl Place {
     /// Verify the backup. Returns its entry in the result.
     fn verify(&self) -> Json {
         let folder = self.folder();
-        let verified = succeed(self.command(&["log", "verify", "--dir", folder.to_str().unwrap()]));
+        let verified =
+            succeed(self.command(&["log", "verify", "--dir", folder.to_str().unwrap()])).0;
         verified[0].clone()
     }
 
@@ -96,25 +93,6 @@ impl Place {
     }
 }
 
-fn run(mut command: Command) -> (Output, String) {
-    let output = command.output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output, error)
-}
-
-fn succeed(command: Command) -> Json {
-    let (output, error) = run(command);
-    assert!(output.status.success(), "{error}");
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
-/// Run a command that must fail with this exit code. Returns its error.
-fn fail(command: Command, code: i32) -> String {
-    let (output, error) = run(command);
-    assert_eq!(output.status.code(), Some(code), "{error}");
-    error
-}
-
 /// The names of the files in a folder that have a suffix.
 fn files(folder: &Path, suffix: &str) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
@@ -131,7 +109,7 @@ async fn each_run_under_load_adds_the_new_events() {
     let mut last = 0;
     for _ in 0..4 {
         load.progress(100).await;
-        let made = succeed(place.backup());
+        let made = succeed(place.backup()).0;
         assert_eq!(made["first"], json!(last + 1));
         last = made["last"].as_u64().unwrap();
         assert_eq!(made["logged"], json!(true));
@@ -147,7 +125,7 @@ async fn each_run_under_load_adds_the_new_events() {
     assert_eq!(verified["events"], json!(last));
     assert_eq!(verified["rows_digest"], json!(digest.as_str()));
 
-    let status = succeed(place.command(&["cluster", "status"]));
+    let status = succeed(place.command(&["cluster", "status"])).0;
     assert_eq!(status[0]["backup_position"], json!(last));
     assert!(status[0]["backup_ms"].as_u64().unwrap() > 0);
 }
@@ -167,7 +145,7 @@ async fn after_a_killed_run_the_next_one_is_complete() {
         tokio::time::sleep(duration.mul_f64(random.random_range(0.0..1.0))).await;
         killed.kill().unwrap();
         killed.wait().unwrap();
-        let last = succeed(place.backup())["last"].as_u64().unwrap();
+        let last = succeed(place.backup()).0["last"].as_u64().unwrap();
         let verified = place.verify();
         assert_eq!(
             (&verified["events"], &verified["ok"]),
@@ -216,12 +194,12 @@ async fn damaged_and_missing_files_are_named_and_repaired() {
     assert_eq!(output.status.code(), Some(1));
     let verified = String::from_utf8(output.stdout).unwrap();
     assert!(verified.contains(name), "{verified}");
-    assert_eq!(succeed(place.backup())["repaired"], json!(1));
+    assert_eq!(succeed(place.backup()).0["repaired"], json!(1));
     succeed(verify());
     // Any one file may be lost.
     for name in files(&folder, "") {
         fs::remove_file(folder.join(name)).unwrap();
-        let last = succeed(place.backup())["last"].clone();
+        let last = succeed(place.backup()).0["last"].clone();
         assert_eq!(place.verify()["events"], last);
     }
 
@@ -262,7 +240,7 @@ async fn keys_are_copied_on_request_and_destroyed_after_an_erasure() {
     );
     assert!(!place.keys().exists());
 
-    assert_eq!(succeed(place.backup_with_keys())["keys"], json!(2));
+    assert_eq!(succeed(place.backup_with_keys()).0["keys"], json!(2));
     let own = place.cluster.node_ref(1).data().join("keys");
     let copies = files(&place.keys(), ".key");
     assert_eq!(copies, files(&own, ".key"));
@@ -273,7 +251,7 @@ async fn keys_are_copied_on_request_and_destroyed_after_an_erasure() {
 
     // Only the key of the erased subject is destroyed, also in the copy.
     place.cluster.client().erase_subject("ada").await.unwrap();
-    assert_eq!(succeed(place.backup_with_keys())["keys"], json!(1));
+    assert_eq!(succeed(place.backup_with_keys()).0["keys"], json!(1));
     let left = files(&place.keys(), ".key");
     assert_eq!((left.len(), &left), (1, &files(&own, ".key")));
 

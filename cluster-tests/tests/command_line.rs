@@ -3,100 +3,14 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use snakepit_cluster_tests::cluster::CLEANUP_TIMEOUT;
-use snakepit_cluster_tests::processes::{self, MARK};
-use snakepit_cluster_tests::{ports, programs, skip};
-
-/// A folder, a range of ports, and a mark for one test. Dropping it kills all processes that the test has started.
-pub(crate) struct Sandbox {
-    pub dir: tempfile::TempDir,
-    pub base_port: u16,
-    /// Number of nodes that commands connect to.
-    pub nodes: u16,
-    mark: String,
-}
-
-impl Sandbox {
-    pub fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("spt-").tempdir().unwrap();
-        Self {
-            dir,
-            base_port: ports::own_range(),
-            nodes: 3,
-            mark: format!("cli-{}", uuid::Uuid::new_v4().simple()),
-        }
-    }
-
-    pub fn run(&self, line: &[&str]) -> Output {
-        self.command(line).args(["-o", "json"]).output().unwrap()
-    }
-
-    pub fn command(&self, line: &[&str]) -> Command {
-        let mut command = Command::new(programs::snakepit());
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"SNAKEPIT_") {
-                command.env_remove(name);
-            }
-        }
-        let ports = (0..self.nodes).map(|node| (self.base_port + node).to_string());
-        let endpoints = format!("127.0.0.1:{}", ports.collect::<Vec<_>>().join(","));
-        command
-            .args(line)
-            .env(MARK, &self.mark)
-            // Tests write their adapters to this folder.
-            .env("PYTHONPATH", self.dir.path())
-            .env("PYTHONDONTWRITEBYTECODE", "1")
-            .env("SNAKEPIT_CLUSTER_DIR", self.dir.path())
-            .env("SNAKEPIT_ENDPOINTS", endpoints)
-            .env("SNAKEPIT_PRINCIPAL", "somebody")
-            .stdin(Stdio::null());
-        command
-    }
-
-    /// Run a command that must succeed, and return its output.
-    pub fn succeed(&self, line: &[&str]) -> Json {
-        let output = self.run(line);
-        let (out, err) = (
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr),
-        );
-        assert!(
-            output.status.success(),
-            "{line:?}: {}\n{out}\n{err}",
-            output.status
-        );
-        serde_json::from_str(&out).unwrap_or(Json::Null)
-    }
-
-    /// Run a command that must fail, and return its exit code and its standard error.
-    pub fn fail(&self, line: &[&str]) -> (Option<i32>, String) {
-        let output = self.run(line);
-        assert!(!output.status.success(), "{line:?}");
-        (
-            output.status.code(),
-            String::from_utf8_lossy(&output.stderr).into_owned(),
-        )
-    }
-}
-
-impl Drop for Sandbox {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            for id in 1..=3 {
-                let log = std::fs::read_to_string(self.dir.path().join(format!("node-{id}/log")));
-                println!("--- node {id}\n{}", log.unwrap_or_default());
-            }
-        }
-        for process in processes::with_mark(&self.mark, &[]) {
-            processes::signal(process.pid, Signal::KILL);
-        }
-    }
-}
+use snakepit_cluster_tests::command::printed;
+use snakepit_cluster_tests::processes::{self};
+use snakepit_cluster_tests::{Sandbox, programs, skip};
 
 fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
@@ -104,7 +18,7 @@ fn text(path: &Path) -> String {
 
 #[test]
 fn a_cluster_is_started_used_and_stopped() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let (port, python) = (sandbox.base_port.to_string(), text(&programs::python()));
     let up = [
         "cluster",
@@ -222,7 +136,7 @@ fn a_cluster_is_started_used_and_stopped() {
 
 #[test]
 fn a_broken_pool_is_reported_and_the_cluster_runs() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let (port, python) = (sandbox.base_port.to_string(), text(&programs::python()));
     let endpoint = format!("127.0.0.1:{port}");
     let write =
@@ -322,7 +236,7 @@ fn a_broken_pool_is_reported_and_the_cluster_runs() {
 
 #[test]
 fn a_lost_node_is_replaced() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let port = sandbox.base_port.to_string();
     let up = ["cluster", "up", "--detach", "--nodes", "3", "--base-port"];
     sandbox.succeed(&[&up[..], &[&port, "--workers", "0"]].concat());
@@ -378,11 +292,7 @@ fn as_nobody(command: &mut Command) -> (bool, String) {
         .current_dir("/")
         .output()
         .unwrap();
-    let output_bytes = [output.stdout, output.stderr].concat();
-    (
-        output.status.success(),
-        String::from_utf8_lossy(&output_bytes).into_owned(),
-    )
+    (output.status.success(), printed(&output))
 }
 
 #[test]
@@ -390,7 +300,7 @@ fn other_users_of_the_machine_are_refused() {
     if !rustix::process::geteuid().is_root() {
         return skip("only root can run programs as another user");
     }
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let port = sandbox.base_port.to_string();
     let up = ["cluster", "up", "--detach", "--nodes", "3", "--base-port"];
     sandbox.succeed(&[&up[..], &[&port, "--workers", "0"]].concat());

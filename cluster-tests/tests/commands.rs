@@ -8,17 +8,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientOptions};
-use snakepit_cluster_tests::{Cluster, Spec, interface, programs};
-
-use crate::command_line::Sandbox;
+use snakepit_cluster_tests::command::{printed, run, snakepit, succeed};
+use snakepit_cluster_tests::{Cluster, Sandbox, Spec, interface, programs};
 
 /// Time limit for a command that ends by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster of one node.
 fn cluster(options: &[&str]) -> Sandbox {
-    let mut sandbox = Sandbox::new();
-    sandbox.nodes = 1;
+    let sandbox = Sandbox::for_nodes(1);
     let port = sandbox.base_port.to_string();
     let up = ["cluster", "up", "--detach", "--nodes", "1", "--base-port"];
     sandbox.succeed(&[&up[..], &[&port], options].concat());
@@ -383,15 +381,9 @@ async fn nodes_with_unknown_addresses_are_managed_through_the_given_ones() {
         spec.set_on(id, "advertise.client", advertised(id))
     });
     let cluster = Cluster::start(spec).await;
-    let endpoints = [1, 2, 3].map(|id| cluster.endpoint(id).to_string());
-    let run = |line: &[&str]| {
-        let mut command = std::process::Command::new(programs::snakepit());
-        let command = command.args(line).args(["-o", "json", "--endpoints"]);
-        let output = command.arg(endpoints.join(",")).output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{line:?}: {error}");
-        serde_json::from_slice::<Json>(&output.stdout).unwrap()
-    };
+    let endpoints = cluster.endpoints(&[1, 2, 3]);
+    let run =
+        |line: &[&str]| succeed(snakepit(line).args(["-o", "json", "--endpoints", &endpoints])).0;
     let status = run(&["cluster", "status"]);
     let nodes = status.as_array().unwrap();
     assert_eq!(nodes.len(), 3, "{status:#}");
@@ -427,11 +419,8 @@ async fn a_lost_majority_is_reported_and_the_rest_can_be_saved() {
     cluster.kill(&others);
     let endpoint = cluster.endpoint(leader).to_string();
     let run = |line: &[&str]| {
-        let mut command = std::process::Command::new(programs::snakepit());
-        let output = command.args(line).args(["--endpoints", &endpoint]).output();
-        let output = output.unwrap();
-        let text = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(text).unwrap())
+        let (output, _) = run(snakepit(line).args(["--endpoints", &endpoint]));
+        (output.status.code(), printed(&output))
     };
     let (code, text) = run(&["cluster", "status"]);
     assert_eq!(code, Some(3), "{text}");

@@ -15,8 +15,6 @@ use snakepit_client::{
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed, within};
 
-use crate::joins::succeed;
-
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
 const MIB: u64 = 1 << 20;
@@ -109,7 +107,7 @@ async fn with_little_free_space_only_deletions_are_accepted() {
     assert!(refused.contains("nearly full"), "{refused}");
     client.get_session("old").await.unwrap();
     client.delete_session("old").await.unwrap();
-    let (nodes, warnings) = succeed(&cluster, &["cluster", "status"]);
+    let (nodes, warnings) = cluster.succeed(&["cluster", "status"]);
     assert!(warnings.contains("refuses writes"), "{warnings}");
     let mut rows = nodes.as_array().unwrap().iter();
     assert!(rows.any(|row| row["refuses_writes"] == true), "{nodes}");

@@ -22,8 +22,6 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::self_forming;
-
 /// Number of silent connections. `SNAKEPIT_CONNECTIONS` overrides it.
 const CONNECTIONS: usize = 500;
 /// A value that a reader of the network would recognize.
@@ -144,7 +142,7 @@ async fn only_callers_with_the_key_are_served() {
     NodeKeys::create(&key).unwrap();
     let spec = Spec::nodes(3).set("node.key", path_value(&key));
     // The nodes also need the key to create their cluster.
-    let mut cluster = self_forming::prepare(spec);
+    let mut cluster = Cluster::prepare_listed(spec);
     for id in cluster.ids() {
         cluster.node(id).start();
     }

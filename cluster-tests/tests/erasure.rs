@@ -2,17 +2,17 @@
 //! erased.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use snakepit_client::{
     CallRequest, Client, Moment, NewSession, PutProgram, Registration, Rollback, SetMany,
     WatchQuery,
 };
+use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::tools::{call, definition, in_pool, in_session, run_tool};
-use snakepit_cluster_tests::{Cluster, Spec, eventually, programs};
+use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
 const SEALED: &str = "sealed:ada-1";
 /// A text that no file may contain. It is short and has no repetitions, so that compression does not change it.
@@ -20,18 +20,9 @@ const SECRET: &str = "Zq7XvPl2";
 /// A text that files must contain, to verify the search.
 const PLAIN: &str = "Yw3KdRt9";
 
-fn snakepit(cluster: &Cluster, arguments: &[&str]) -> Json {
-    let output = Command::new(programs::snakepit())
-        .args(arguments)
-        .args(["-o", "json"])
-        .env(
-            "SNAKEPIT_ENDPOINTS",
-            cluster.endpoint(cluster.up()[0]).authority(),
-        )
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).unwrap_or(Json::Null)
+/// Run a command that knows only one node, and must succeed.
+fn snakepit(cluster: &Cluster, arguments: &[&str]) {
+    output_of(cluster.command_on(&cluster.up()[..1], arguments));
 }
 
 fn files(dir: &Path, paths: &mut Vec<PathBuf>) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,7 +14,9 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{
     Client, ClientOptions, EventFilter, EventQuery, Moment, Registration, SetMany,
 };
-use snakepit_cluster_tests::{Cluster, Spec, audit, programs, seed};
+use snakepit_cluster_tests::command::{output_of, text};
+use snakepit_cluster_tests::signing::signing_cluster;
+use snakepit_cluster_tests::{Cluster, audit, programs, seed};
 use snakepit_machine::{Payload, Row, RowKey, RowsExt as _, stored};
 use snakepit_proto::values;
 use snakepit_storage::tree::{verify_consistency, verify_inclusion};
@@ -28,58 +30,6 @@ const NAMES: usize = 40;
 
 /// The principal and the value of each version, by name and version.
 type Written = BTreeMap<(String, u64), (String, i64)>;
-
-fn command(cluster: &Cluster, arguments: &[&str]) -> Output {
-    let endpoints: Vec<_> = cluster
-        .up()
-        .into_iter()
-        .map(|id| cluster.endpoint(id).authority().to_owned())
-        .collect();
-    Command::new(programs::snakepit())
-        .args(arguments)
-        .args(["-o", "json"])
-        .env("SNAKEPIT_ENDPOINTS", endpoints.join(","))
-        .output()
-        .unwrap()
-}
-
-/// Run `snakepit`, which must succeed, and return its output.
-fn json_output(cluster: &Cluster, arguments: &[&str]) -> Json {
-    let output = command(cluster, arguments);
-    let (out, err) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
-    assert!(output.status.success(), "{arguments:?}: {out}\n{err}");
-    serde_json::from_str(&out).unwrap_or(Json::Null)
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
-/// A cluster with a signing key. Also returns the folder of the key, and the public key.
-pub(crate) async fn signing_cluster() -> (Cluster, tempfile::TempDir, String) {
-    let dir = tempfile::tempdir().unwrap();
-    let key = dir.path().join("cluster.key");
-    let output = Command::new(programs::snakepit())
-        .args([
-            "log",
-            "keygen",
-            text(&key),
-            "--name",
-            "snakepit/tested",
-            "-o",
-            "json",
-        ])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let output: Json = serde_json::from_slice(&output.stdout).unwrap();
-    let public = output["key"].as_str().unwrap().to_owned();
-    let spec = Spec::nodes(3).set("audit.signing_key", json!(text(&key)));
-    (Cluster::start(spec).await, dir, public)
-}
 
 fn names() -> impl Iterator<Item = String> {
     (0..NAMES).map(|number| format!("v{number:02}"))
@@ -202,15 +152,12 @@ async fn nodes_sign_the_same_tree_and_give_valid_proofs() {
     assert!(error.to_string().contains("hint: "), "{error}");
     let error = client.checkpoint(size + 1).await.unwrap_err();
     assert!(error.to_string().contains("hint: ask for sizes"), "{error}");
-    json_output(&cluster, &["log", "prove", "3"]);
-    json_output(&cluster, &["log", "prove", "--old", "5"]);
+    output_of(cluster.command(&["log", "prove", "3"]));
+    output_of(cluster.command(&["log", "prove", "--old", "5"]));
 
     // Verify the logs against an old checkpoint.
     let note = dir.path().join("note");
-    json_output(
-        &cluster,
-        &["log", "checkpoint", "--size", "40", "--out", text(&note)],
-    );
+    output_of(cluster.command(&["log", "checkpoint", "--size", "40", "--out", text(&note)]));
     let arguments = [
         "log",
         "verify",
@@ -219,14 +166,13 @@ async fn nodes_sign_the_same_tree_and_give_valid_proofs() {
         "--key",
         &public,
     ];
-    let verdicts = json_output(&cluster, &arguments);
+    let verdicts = cluster.succeed(&arguments).0;
     assert_eq!(verdicts.as_array().unwrap().len(), 3, "{verdicts:#}");
     let forged = std::fs::read_to_string(&note)
         .unwrap()
         .replace("\n40\n", "\n41\n");
     std::fs::write(&note, forged).unwrap();
-    let refused = command(&cluster, &arguments);
-    let message = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let (refused, message) = cluster.run(&arguments);
     assert!(
         !refused.status.success() && message.contains("forged"),
         "{message}"
@@ -250,7 +196,7 @@ async fn exports_are_verified_by_independent_code() {
     ] {
         let file = dir.path().join(name);
         let arguments = [&["log", "export", "--out", text(&file)], options].concat();
-        let summary = json_output(&cluster, &arguments);
+        let summary = cluster.succeed(&arguments).0;
         assert_eq!(summary["signed"], true, "{summary:#}");
         let (valid, output) = verifies(&file);
         assert!(valid, "{output}");
@@ -259,7 +205,7 @@ async fn exports_are_verified_by_independent_code() {
         // An interrupted export continues, and has the same content in the end.
         std::fs::write(&file, &content[..content.len() / 2]).unwrap();
         assert!(!verifies(&file).0);
-        json_output(&cluster, &arguments);
+        output_of(cluster.command(&arguments));
         assert_eq!(std::fs::read(&file).unwrap(), content);
         assert!(verifies(&file).0);
 
@@ -268,17 +214,16 @@ async fn exports_are_verified_by_independent_code() {
         std::fs::write(&file, forged).unwrap();
         assert!(!verifies(&file).0);
     }
-    let filtered = command(
-        &cluster,
-        &[
+    let filtered = cluster
+        .run(&[
             "log",
             "export",
             "--out",
             text(&dir.path().join("f")),
             "--session",
             "s",
-        ],
-    );
+        ])
+        .0;
     assert_eq!(filtered.status.code(), Some(2));
 }
 
@@ -312,7 +257,7 @@ async fn past_states_equal_the_replayed_log() {
     let position = cluster.agree().await.position;
     assert!(position >= event_count as u64);
     let file = dir.path().join("events.jsonl");
-    json_output(&cluster, &["log", "export", "--out", text(&file)]);
+    output_of(cluster.command(&["log", "export", "--out", text(&file)]));
 
     // At random positions, the past state of a session equals the result of replaying the exported events up to there.
     let mut random = seed::random(seed::choose(), 0);
@@ -359,7 +304,9 @@ async fn past_states_equal_the_replayed_log() {
     // `blame` shows the principal that wrote each version.
     let mut blamed_versions = Written::new();
     for name in names() {
-        let blamed = json_output(&cluster, &["var", "blame", &name, "--session", "s"]);
+        let blamed = cluster
+            .succeed(&["var", "blame", &name, "--session", "s"])
+            .0;
         for line in blamed.as_array().unwrap() {
             let version = line["version"].as_u64().unwrap();
             let principal = line["principal"]["name"].as_str().unwrap().to_owned();
@@ -376,7 +323,7 @@ async fn past_states_equal_the_replayed_log() {
         difference.map(|key| blamed_versions.get(key)),
         difference.map(|key| written.get(key))
     );
-    let last = json_output(&cluster, &["log", "blame", "s"]);
+    let last = cluster.succeed(&["log", "blame", "s"]).0;
     assert_eq!(last.as_array().unwrap().len(), NAMES);
 
     // Filters return exactly the matching events.
@@ -397,7 +344,9 @@ async fn past_states_equal_the_replayed_log() {
     assert_eq!(events.len(), expected.count());
     assert!(events.iter().all(|event| event.principal.name == "eve"
         && matches!(&event.payload, Payload::VariableSet(stored::VariableSet { name, .. }) if name == "v01")));
-    let unknown = command(&cluster, &["log", "replay", "--event", "VariableWritten"]);
+    let unknown = cluster
+        .run(&["log", "replay", "--event", "VariableWritten"])
+        .0;
     assert_eq!(unknown.status.code(), Some(2));
 
     // A fork of a session that has ended has its past values, and names its origin.
@@ -409,10 +358,7 @@ async fn past_states_equal_the_replayed_log() {
         .unwrap()
         .value;
     client.delete_session("s").await.unwrap();
-    json_output(
-        &cluster,
-        &["session", "fork", "s", "--at", &moment, "--as", "fork"],
-    );
+    output_of(cluster.command(&["session", "fork", "s", "--at", &moment, "--as", "fork"]));
     let fork = client.export_session("fork").await.unwrap().value;
     let values = |export: snakepit_client::SessionExport| {
         let values = export
@@ -425,21 +371,22 @@ async fn past_states_equal_the_replayed_log() {
     let (replay, _) = audit::replay(&client, cluster.agree().await.position).await;
     let row = replay.rows().session("fork").unwrap().unwrap();
     assert!(row.imported_from.starts_with("s@"), "{}", row.imported_from);
-    let differences = json_output(
-        &cluster,
-        &[
+    let differences = cluster
+        .succeed(&[
             "log",
             "diff",
             &moment,
             &(position).to_string(),
             "--session",
             "s",
-        ],
-    );
+        ])
+        .0;
     assert!(!differences.as_array().unwrap().is_empty());
     // Without `--session`, the differences include the ended session and its fork.
     let end = cluster.agree().await.position.to_string();
-    let differences = json_output(&cluster, &["log", "diff", &position.to_string(), &end]);
+    let differences = cluster
+        .succeed(&["log", "diff", &position.to_string(), &end])
+        .0;
     let changes: Vec<_> = differences
         .as_array()
         .unwrap()
@@ -450,6 +397,6 @@ async fn past_states_equal_the_replayed_log() {
     let expected_changes = [(Some("fork"), Some("added")), (Some("s"), Some("removed"))];
     assert_eq!(changes, expected_changes);
     assert_eq!(differences.as_array().unwrap().len(), 2 + 2 * NAMES);
-    let state = json_output(&cluster, &["log", "state", "--at", &moment]);
+    let state = cluster.succeed(&["log", "state", "--at", &moment]).0;
     assert_eq!(state.as_array().unwrap().len(), NAMES);
 }

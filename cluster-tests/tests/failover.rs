@@ -6,8 +6,6 @@ use serde_json::json;
 use snakepit_client::Registration;
 use snakepit_cluster_tests::{Cluster, Spec};
 
-use crate::monitoring::value_of;
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_without_a_timeout() {
     let spec = Spec::nodes(3)
@@ -35,7 +33,7 @@ async fn a_killed_leader_is_replaced_without_a_timeout() {
         let read = cluster.client_of(id).get_variable("s", "x").await;
         assert_eq!(read.unwrap().value.value, json!(2));
         let metric = "snakepit_raft_quick_elections_total";
-        elections += value_of(&cluster, id, metric).await.unwrap();
+        elections += cluster.metric(id, metric).await.unwrap();
     }
     assert_eq!(elections, 1.0);
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use serde_json::{Value as Json, json};
 use snakepit_client::Client;
+use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::tools::{call, definition, in_pool, in_session, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, programs};
 
@@ -24,10 +24,7 @@ fn write_adapters(folder: &Path) {
     let (_, rest) = page.split_once("```python\n# my_tools.py\n").unwrap();
     let (tool, _) = rest.split_once("```").unwrap();
     std::fs::write(folder.join("my_tools.py"), tool).unwrap();
-    let mut generate = Command::new(programs::snakepit());
-    generate.args(["gen", "adapter", "generated", "--dir"]);
-    let output = generate.arg(folder).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    output_of(snakepit(&["gen", "adapter", "generated", "--dir"]).arg(folder));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

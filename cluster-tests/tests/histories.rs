@@ -7,16 +7,15 @@ use std::path::PathBuf;
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{PutUserRequest, WatchQuery};
+use snakepit_cluster_tests::command::text;
+use snakepit_cluster_tests::signing::signing_cluster;
 use snakepit_cluster_tests::{Cluster, Spec, skip};
-
-use crate::evidence::signing_cluster;
-use crate::joins::{run, succeed, text};
 
 /// A cluster with `x` in the session `s`.
 async fn with_variable(nodes: u64) -> Cluster {
     let cluster = Cluster::start(Spec::nodes(nodes)).await;
-    succeed(&cluster, &["session", "create", "s"]);
-    succeed(&cluster, &["var", "set", "x", "1", "-s", "s"]);
+    cluster.succeed(&["session", "create", "s"]);
+    cluster.succeed(&["var", "set", "x", "1", "-s", "s"]);
     cluster
 }
 
@@ -33,10 +32,7 @@ async fn restore(cluster: &mut Cluster, words: &[&str]) {
     cluster.node(1).kill();
     let _ = fs::remove_dir_all(cluster.node_ref(1).data());
     let settings = cluster.node_ref(1).settings();
-    succeed(
-        cluster,
-        &[&["restore", "--config", text(&settings)], words].concat(),
-    );
+    cluster.succeed(&[&["restore", "--config", text(&settings)], words].concat());
     cluster.node(1).start();
     cluster.status(1).await;
 }
@@ -49,7 +45,7 @@ async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
     cluster.node(2).start();
     cluster.node(3).start();
     cluster.client_of(2).get_session("s").await.unwrap();
-    let (output, error) = run(&cluster, &["cluster", "status"]);
+    let (output, error) = cluster.run(&["cluster", "status"]);
     assert!(
         !output.status.success() && error.contains("two clusters have the id"),
         "{error}"
@@ -60,17 +56,14 @@ async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
     let folder = cluster.node_ref(1).dir.join("backup");
     let second = cluster.endpoint(2).to_string();
     // Without a majority, a backup saves what it can, and does not call this a success.
-    let (output, error) = run(
-        &cluster,
-        &[
-            "backup",
-            text(&folder),
-            "--endpoints",
-            &second,
-            "--timeout",
-            "3s",
-        ],
-    );
+    let (output, error) = cluster.run(&[
+        "backup",
+        text(&folder),
+        "--endpoints",
+        &second,
+        "--timeout",
+        "3s",
+    ]);
     assert_eq!(output.status.code(), Some(3), "{error}");
     assert!(error.contains("later writes may be missing"), "{error}");
     restore(&mut cluster, &[text(&folder)]).await;
@@ -84,10 +77,7 @@ async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
     }
 
     for id in [2, 3] {
-        succeed(
-            &cluster,
-            &["cluster", "reinstate", text(&cluster.node_ref(id).data())],
-        );
+        cluster.succeed(&["cluster", "reinstate", text(&cluster.node_ref(id).data())]);
         cluster.node(id).start();
     }
     cluster.client_of(2).get_session("s").await.unwrap();
@@ -100,7 +90,7 @@ async fn a_watch_notices_a_second_restore_of_the_same_events() {
     let mut cluster = with_variable(1).await;
     let old = lose(&mut cluster);
     restore(&mut cluster, &[text(&old)]).await;
-    succeed(&cluster, &["var", "set", "x", "2", "-s", "s"]);
+    cluster.succeed(&["var", "set", "x", "2", "-s", "s"]);
     let mut watch = cluster.client().watch_variables(WatchQuery {
         session: "s".into(),
         initial: true,
@@ -112,7 +102,7 @@ async fn a_watch_notices_a_second_restore_of_the_same_events() {
     );
     restore(&mut cluster, &[text(&old)]).await;
     for value in ["3", "4", "5"] {
-        succeed(&cluster, &["var", "set", "x", value, "-s", "s"]);
+        cluster.succeed(&["var", "set", "x", value, "-s", "s"]);
     }
     let error = watch.next().await.unwrap().unwrap_err();
     assert!(error.to_string().contains("restored"), "{error}");
@@ -123,15 +113,15 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
     let cluster = with_variable(1).await;
     let dir = &cluster.node_ref(1).dir;
     let (folder, unmounted) = (dir.join("backup"), dir.join("share/backup"));
-    assert_eq!(succeed(&cluster, &["backup", text(&folder)]).1, "");
-    let (_, warnings) = succeed(&cluster, &["backup", text(&unmounted)]);
+    assert_eq!(cluster.succeed(&["backup", text(&folder)]).1, "");
+    let (_, warnings) = cluster.succeed(&["backup", text(&unmounted)]);
     assert!(
         warnings.contains("does not exist, and is created"),
         "{warnings}"
     );
     assert!(warnings.contains("was backed up before"), "{warnings}");
-    succeed(&cluster, &["backup", text(&folder)]);
-    let (listed, _) = succeed(&cluster, &["backup", text(&folder), "--list"]);
+    cluster.succeed(&["backup", text(&folder)]);
+    let (listed, _) = cluster.succeed(&["backup", text(&folder), "--list"]);
     let states: Vec<_> = listed
         .as_array()
         .unwrap()
@@ -139,22 +129,19 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
         .map(|row| &row["state"])
         .collect();
     assert_eq!(states, ["earlier", "latest"]);
-    let (rehearsed, _) = succeed(&cluster, &["backup", text(&folder), "--rehearse"]);
+    let (rehearsed, _) = cluster.succeed(&["backup", text(&folder), "--rehearse"]);
     assert_eq!(rehearsed["events"], listed[1]["last"]);
 
     let other = Cluster::prepare(Spec::nodes(1));
     let (settings, late) = (other.node_ref(1).settings(), "2100-01-01T00:00:00Z");
-    let (_, warnings) = succeed(
-        &cluster,
-        &[
-            "restore",
-            text(&folder),
-            "--at",
-            late,
-            "--config",
-            text(&settings),
-        ],
-    );
+    let (_, warnings) = cluster.succeed(&[
+        "restore",
+        text(&folder),
+        "--at",
+        late,
+        "--config",
+        text(&settings),
+    ]);
     assert!(warnings.contains("before the time of --at"), "{warnings}");
     assert!(
         warnings.contains("so the restored one does not replace it"),
@@ -166,8 +153,8 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
 async fn damage_without_a_trace_fails_the_rehearsal_until_all_files_are_reread() {
     let cluster = with_variable(1).await;
     let folder = cluster.node_ref(1).dir.join("backup");
-    let back_up = |flags: &[&str]| run(&cluster, &[&["backup", text(&folder)], flags].concat());
-    let (made, _) = succeed(&cluster, &["backup", text(&folder)]);
+    let back_up = |flags: &[&str]| cluster.run(&[&["backup", text(&folder)], flags].concat());
+    let (made, _) = cluster.succeed(&["backup", text(&folder)]);
     let manifest = fs::read(made["manifest"].as_str().unwrap()).unwrap();
     let manifest: Json = serde_json::from_slice(&manifest).unwrap();
     let path = folder.join(manifest["file"].as_str().unwrap());
@@ -180,21 +167,21 @@ async fn damage_without_a_trace_fails_the_rehearsal_until_all_files_are_reread()
     file.set_modified(modified).unwrap();
 
     assert!(!back_up(&["--rehearse"]).0.status.success());
-    let (made, _) = succeed(&cluster, &["backup", text(&folder), "--reread-all"]);
+    let (made, _) = cluster.succeed(&["backup", text(&folder), "--reread-all"]);
     assert_eq!(made["repaired"], 1, "{made}");
-    succeed(&cluster, &["backup", text(&folder), "--rehearse"]);
+    cluster.succeed(&["backup", text(&folder), "--rehearse"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_in_the_backup_get_a_warning_and_a_rehearsal_needs_the_signing_key() {
     let (cluster, _folder_of_key, _) = signing_cluster().await;
-    succeed(&cluster, &["session", "create", "s"]);
+    cluster.succeed(&["session", "create", "s"]);
     let node = cluster.node_ref(1);
     let (folder, settings) = (node.dir.join("backup"), node.settings());
     let keys = folder.join("keys");
     let with_keys = |flags: &[&str]| {
         let words = ["backup", text(&folder), "--keys", text(&keys)];
-        run(&cluster, &[&words, flags].concat())
+        cluster.run(&[&words, flags].concat())
     };
     let (output, warnings) = with_keys(&["--config", text(&settings)]);
     assert!(output.status.success(), "{warnings}");
@@ -218,10 +205,7 @@ async fn root_restores_for_the_user_of_the_service() {
     let old = lose(&mut cluster);
     let node = cluster.node_ref(1);
     std::os::unix::fs::chown(&node.dir, Some(NOBODY), Some(NOBODY)).unwrap();
-    succeed(
-        &cluster,
-        &["restore", text(&old), "--config", text(&node.settings())],
-    );
+    cluster.succeed(&["restore", text(&old), "--config", text(&node.settings())]);
     for name in ["", "lock", "identity.json", "raft/CURRENT", "keys"] {
         assert_eq!(
             node.data().join(name).metadata().unwrap().uid(),
@@ -234,30 +218,24 @@ async fn root_restores_for_the_user_of_the_service() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_for_tests_writes_to_no_folder_of_its_source() {
     let cluster = with_variable(1).await;
-    succeed(
-        &cluster,
-        &["session", "create", "sealed:a", "--subject", "ada"],
-    );
+    cluster.succeed(&["session", "create", "sealed:a", "--subject", "ada"]);
     let dir = &cluster.node_ref(1).dir;
     let (folder, keys, other) = (dir.join("backup"), dir.join("keys"), dir.join("other"));
     let back_up = |cluster: &Cluster, folder| {
         let settings = cluster.node_ref(1).settings();
-        run(
-            cluster,
-            &[
-                "backup",
-                text(folder),
-                "--keys",
-                text(&keys),
-                "--config",
-                text(&settings),
-            ],
-        )
+        cluster.run(&[
+            "backup",
+            text(folder),
+            "--keys",
+            text(&keys),
+            "--config",
+            text(&settings),
+        ])
     };
     assert!(back_up(&cluster, &folder).0.status.success());
     let mut copy = Cluster::prepare(Spec::nodes(1));
     restore(&mut copy, &[text(&folder), "--keys", text(&keys), "--copy"]).await;
-    succeed(&copy, &["subject", "erase", "ada"]);
+    copy.succeed(&["subject", "erase", "ada"]);
     for folder in [&folder, &other] {
         let (output, error) = back_up(&copy, folder);
         assert!(
@@ -265,10 +243,7 @@ async fn a_copy_for_tests_writes_to_no_folder_of_its_source() {
             "{error}"
         );
     }
-    succeed(
-        &cluster,
-        &["backup", text(&folder), "--rehearse", "--keys", text(&keys)],
-    );
+    cluster.succeed(&["backup", text(&folder), "--rehearse", "--keys", text(&keys)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,7 +251,7 @@ async fn a_damaged_later_history_brings_back_no_removed_user() {
     let mut cluster = Cluster::start(Spec::nodes(1)).await;
     let folder = cluster.node_ref(1).dir.join("backup");
     let back_up = |cluster: &Cluster| {
-        let (made, _) = succeed(cluster, &["backup", text(&folder)]);
+        let (made, _) = cluster.succeed(&["backup", text(&folder)]);
         made["manifest"].as_str().unwrap().to_owned()
     };
     let gone = PutUserRequest {
@@ -287,7 +262,7 @@ async fn a_damaged_later_history_brings_back_no_removed_user() {
     };
     cluster.client().put_user(gone.clone()).await.unwrap();
     let with_user = back_up(&cluster);
-    succeed(&cluster, &["user", "rm", "gone"]);
+    cluster.succeed(&["user", "rm", "gone"]);
     let without_user = back_up(&cluster);
     restore(&mut cluster, &[&with_user]).await;
     assert_eq!(cluster.client().list_users().await.unwrap().users, []);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::interface::check;
 use snakepit_cluster_tests::programs;
 
@@ -20,16 +20,10 @@ fn settings_of_the_interface_stay() {
                 member = [{id = 1, client = \"h:1\", peer = \"h:2\", http = \"h:3\"}]\n\
                 pool = [{adapter = \"a\"}]\n";
     fs::write(&file, text).unwrap();
-    let mut program = Command::new(programs::snakepit());
-    let output = program
-        .args(["node", "--print-config", "--config"])
-        .arg(&file)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
+    let (printed, _) = output_of(snakepit(&["node", "--print-config", "--config"]).arg(&file));
 
     let (mut section, mut settings) = (String::new(), BTreeSet::new());
-    for line in String::from_utf8(output.stdout).unwrap().lines() {
+    for line in printed.lines() {
         if line.starts_with('[') {
             section = line.trim_matches(['[', ']']).to_owned();
             if let Some((list, key)) = section.split_once('.') {

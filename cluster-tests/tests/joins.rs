@@ -1,43 +1,12 @@
 //! New nodes get their ids from the cluster, and count only when they have all its data.
 
 use std::fs;
-use std::path::Path;
-use std::process::{Command, Output};
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use snakepit_client::{Member, NewSession};
 use snakepit_cluster_tests::ports::{own_address, own_range};
 use snakepit_cluster_tests::settings::quoted;
-use snakepit_cluster_tests::{Cluster, Spec, eventually, programs};
-
-use crate::command_line::Sandbox;
-
-/// Run a command with the addresses of all running nodes.
-pub(crate) fn run(cluster: &Cluster, words: &[&str]) -> (Output, String) {
-    let endpoints = cluster
-        .up()
-        .into_iter()
-        .map(|id| cluster.endpoint(id).to_string());
-    let mut command = Command::new(programs::snakepit());
-    command.env(
-        "SNAKEPIT_ENDPOINTS",
-        endpoints.collect::<Vec<_>>().join(","),
-    );
-    let output = command.args(words).args(["-o", "json"]).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output, error)
-}
-
-/// Run a command that must succeed. Returns its result and its warnings.
-pub(crate) fn succeed(cluster: &Cluster, words: &[&str]) -> (Json, String) {
-    let (output, error) = run(cluster, words);
-    assert!(output.status.success(), "{words:?}: {error}");
-    (serde_json::from_slice(&output.stdout).unwrap(), error)
-}
-
-pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
+use snakepit_cluster_tests::{Cluster, Sandbox, Spec, eventually};
 
 async fn wait_for_voters(cluster: &Cluster, expected: &[u64]) {
     eventually("the voters are complete", || async {
@@ -66,11 +35,11 @@ async fn nodes_without_ids_form_a_cluster_and_return_after_the_loss_of_a_disk() 
         node.start();
     }
     assert_eq!(
-        succeed(&cluster, &["cluster", "init"]).0["nodes"],
+        cluster.succeed(&["cluster", "init"]).0["nodes"],
         json!([1, 2, 3])
     );
     wait_for_voters(&cluster, &[1, 2, 3]).await;
-    succeed(&cluster, &["session", "create", "s"]);
+    cluster.succeed(&["session", "create", "s"]);
 
     cluster.kill(&[2]);
     cluster.node(2).lose_disk();
@@ -84,14 +53,13 @@ async fn nodes_without_ids_form_a_cluster_and_return_after_the_loss_of_a_disk() 
 
 #[test]
 fn machines_join_at_once_and_a_failed_join_can_be_repeated() {
-    let mut sandbox = Sandbox::new();
-    sandbox.nodes = 1;
+    let sandbox = Sandbox::for_nodes(1);
     let port = sandbox.base_port.to_string();
     let up = "cluster up --detach --workers 0 --nodes 1 --address 127.0.0.1 --base-port";
     sandbox.succeed(&[&up.split(' ').collect::<Vec<_>>()[..], &[&port]].concat());
     let invitation = sandbox.succeed(&["cluster", "invite"]);
     let invitation = invitation["connection_string"].as_str().unwrap();
-    let machines: Vec<_> = (0..4).map(|_| Sandbox::new()).collect();
+    let machines: Vec<_> = (0..4).map(|_| Sandbox::for_nodes(3)).collect();
     let join = |machine: &Sandbox, address: &str, wait: &str| {
         let mut command = machine.command(&["cluster", "join", invitation, "--detach"]);
         command.args(["--workers", "0", "--address", address, "--wait", wait]);
@@ -131,10 +99,7 @@ async fn a_node_that_the_leader_cannot_reach_is_not_ready_and_replaces_nobody() 
     let new = cluster.add();
     hide(&mut cluster, new);
     let with = cluster.endpoint(new).to_string();
-    let (_, error) = run(
-        &cluster,
-        &["cluster", "replace", "1", "--with", &with, "--wait", "5s"],
-    );
+    let (_, error) = cluster.run(&["cluster", "replace", "1", "--with", &with, "--wait", "5s"]);
     assert!(error.contains("nothing was changed"), "{error}");
     cluster.kill(&[new]);
     wait_for_voters(&cluster, &[1, 2, 3]).await;
@@ -143,7 +108,7 @@ async fn a_node_that_the_leader_cannot_reach_is_not_ready_and_replaces_nobody() 
     cluster.kill(&[follower]);
     hide(&mut cluster, follower);
     cluster.status(follower).await;
-    let (output, error) = run(&cluster, &["cluster", "status", "--wait", "3s"]);
+    let (output, error) = cluster.run(&["cluster", "status", "--wait", "3s"]);
     assert_eq!(output.status.code(), Some(3), "{error}");
     let (code, _) = cluster.http(follower, "/readyz").await;
     assert_eq!(code, "503");
@@ -184,17 +149,14 @@ async fn keys_that_no_member_has_are_shown_and_block_nothing() {
     cluster.restart(&[1]).await;
     let second = cluster.add();
     cluster.node(second).start();
-    let (_, warnings) = succeed(
-        &cluster,
-        &["cluster", "add", cluster.endpoint(second).authority()],
-    );
+    let (_, warnings) = cluster.succeed(&["cluster", "add", cluster.endpoint(second).authority()]);
     let lost = "lacks 1 key, which no responding member has";
     assert!(warnings.contains(lost), "{warnings}");
-    let (status, warnings) = succeed(&cluster, &["cluster", "status", "--wait", "1m"]);
+    let (status, warnings) = cluster.succeed(&["cluster", "status", "--wait", "1m"]);
     assert_eq!(status[1]["missing"]["lost_keys"], json!(1), "{warnings}");
     let (code, page) = cluster.http(second, "/readyz?verbose").await;
     assert!(code == "200" && page.contains(lost), "{page}");
-    let (doctor, _) = run(&cluster, &["doctor"]);
+    let (doctor, _) = cluster.run(&["doctor"]);
     assert!(
         String::from_utf8_lossy(&doctor.stdout).contains(lost),
         "{doctor:?}"
@@ -214,12 +176,9 @@ async fn keys_that_no_member_has_are_shown_and_block_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_keys_and_segments_are_replaced_before_the_other_copy_leaves() {
     let mut cluster = Cluster::start(Spec::nodes(2)).await;
-    succeed(
-        &cluster,
-        &["session", "create", "sealed:a", "--subject", "ada"],
-    );
-    succeed(&cluster, &["var", "set", "x", "1", "-s", "sealed:a"]);
-    succeed(&cluster, &["log", "archive", "--through", "3"]);
+    cluster.succeed(&["session", "create", "sealed:a", "--subject", "ada"]);
+    cluster.succeed(&["var", "set", "x", "1", "-s", "sealed:a"]);
+    cluster.succeed(&["log", "archive", "--through", "3"]);
     let segment = eventually("the events are only in the file", || async {
         let (_, segments) = cluster.client_of(2).segments().await.unwrap();
         let moved = segments
@@ -233,21 +192,21 @@ async fn damaged_keys_and_segments_are_replaced_before_the_other_copy_leaves() {
     fs::write(&segment, bytes).unwrap();
     fs::remove_dir_all(cluster.node_ref(2).data().join("keys")).unwrap();
     assert_eq!(
-        succeed(&cluster, &["cluster", "remove", "1"]).0["lacks_data"],
+        cluster.succeed(&["cluster", "remove", "1"]).0["lacks_data"],
         json!(false)
     );
     cluster.node(1).join();
     cluster.kill(&[2]);
     cluster.restart(&[2]).await;
-    succeed(&cluster, &["log", "verify"]);
-    succeed(&cluster, &["var", "get", "x", "-s", "sealed:a"]);
+    cluster.succeed(&["log", "verify"]);
+    cluster.succeed(&["var", "get", "x", "-s", "sealed:a"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_in_its_absence_stops_when_it_returns() {
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
     cluster.kill(&[3]);
-    succeed(&cluster, &["cluster", "remove", "3"]);
+    cluster.succeed(&["cluster", "remove", "3"]);
     cluster.node(3).start();
     assert!(cluster.node(3).join().success());
     let (_, error) = cluster.node_ref(3).run_until_exit();
@@ -267,7 +226,7 @@ async fn no_removal_takes_the_vote_of_a_node_that_shall_replace_another_one() {
         .change_nodes(replacement, vec![3])
         .await
         .unwrap();
-    let (output, error) = run(&cluster, &["cluster", "remove", "2"]);
+    let (output, error) = cluster.run(&["cluster", "remove", "2"]);
     assert!(
         !output.status.success() && error.contains("node 4 shall replace node 3"),
         "{error}"

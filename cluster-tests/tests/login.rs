@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::command_line::Sandbox;
+use snakepit_cluster_tests::Sandbox;
+use snakepit_cluster_tests::command::printed;
 
 const KEY: &str = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo";
 
@@ -18,15 +19,14 @@ fn run(sandbox: &Sandbox, words: &[&str], input: &str) -> (bool, String) {
         .env_remove("SNAKEPIT_ENDPOINTS")
         .stdin(File::open(&input_file).unwrap());
     let output = command.output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8(text).unwrap();
+    let text = printed(&output);
     assert!(!text.contains("secret"), "{words:?}: {text}");
     (output.status.success(), text)
 }
 
 #[test]
 fn a_login_is_kept_until_the_logout() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let address = format!("127.0.0.1:{}", sandbox.base_port);
     let string = format!("snakepit://sp_ann_secret@{address}/?key={KEY}\n");
     let (is_done, text) = run(&sandbox, &["login"], &string);
@@ -52,7 +52,7 @@ fn a_login_is_kept_until_the_logout() {
 
 #[test]
 fn no_output_contains_a_token() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     for bad in [
         "snakepit://sp_secret@a",
         "sp_secret",

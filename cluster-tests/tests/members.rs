@@ -6,11 +6,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 use snakepit_client::Member;
 use snakepit_cluster_tests::ports::own_address;
-use snakepit_cluster_tests::programs;
 use snakepit_cluster_tests::settings::Addresses;
-use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed};
-
-use crate::command_line::Sandbox;
+use snakepit_cluster_tests::{Cluster, Load, Sandbox, Spec, command, eventually, programs, seed};
 
 /// Number of writes between two changes.
 const WRITES: u64 = 50;
@@ -22,10 +19,7 @@ fn succeed(sandbox: &Sandbox, line: &[&str]) -> Json {
         .args(["-o", "json"])
         .env("HOME", sandbox.dir.path())
         .env_remove("SNAKEPIT_ENDPOINTS");
-    let output = command.output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{line:?}: {error}");
-    serde_json::from_slice(&output.stdout).unwrap()
+    command::succeed(command).0
 }
 
 /// The numbers of the nodes, which must all be up, and the address of the last one.
@@ -41,7 +35,7 @@ fn nodes(sandbox: &Sandbox) -> (Vec<u64>, String) {
 
 #[test]
 fn a_cluster_grows_and_shrinks() {
-    let mut sandbox = Sandbox::new();
+    let mut sandbox = Sandbox::for_nodes(3);
     // The variable SNAKEPIT_ENDPOINTS names only the first node.
     sandbox.nodes = 1;
     let port = sandbox.base_port.to_string();
@@ -73,8 +67,7 @@ fn a_cluster_grows_and_shrinks() {
 
 #[test]
 fn a_node_without_a_vote_runs_workers() {
-    let mut sandbox = Sandbox::new();
-    sandbox.nodes = 1;
+    let sandbox = Sandbox::for_nodes(1);
     let port = sandbox.base_port.to_string();
     let python = programs::python().display().to_string();
     let up = ["cluster", "up", "--detach", "--nodes", "1", "--base-port"];
@@ -104,7 +97,7 @@ fn a_node_without_a_vote_runs_workers() {
 
 #[test]
 fn another_machine_joins_and_leaves() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let ports = [0, 1].map(|node| (sandbox.base_port + node).to_string());
     let detached = ["--detach", "--workers", "0", "--base-port"];
     let up = ["cluster", "up", "--address", "127.0.0.1"];

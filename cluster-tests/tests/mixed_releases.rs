@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
+use snakepit_cluster_tests::callers::Callers;
+use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::history::Outcome;
 use snakepit_cluster_tests::tools::{Lines, call, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
-
-use crate::rolling::Callers;
 
 /// Number of writes that must be acknowledged in each step.
 const WRITES: u64 = 80;
@@ -247,10 +247,6 @@ async fn wait_for_highest_version(cluster: &Cluster) {
 
 /// Run `snakepit log verify` for all nodes.
 fn verify_log(cluster: &Cluster) {
-    let ids = cluster.ids().into_iter();
-    let endpoints: Vec<_> = ids.map(|id| cluster.endpoint(id).to_string()).collect();
-    let mut verify = Command::new(programs::snakepit());
-    verify.args(["log", "verify", "--endpoints"]);
-    let status = verify.arg(endpoints.join(",")).status().unwrap();
-    assert!(status.success(), "log verify: {status}");
+    let endpoints = cluster.endpoints(&cluster.ids());
+    output_of(snakepit(&["log", "verify", "--endpoints", &endpoints]));
 }

@@ -13,18 +13,9 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
     words.filter(|word| word.starts_with("snakepit_")).collect()
 }
 
-/// The value of a metric on a node. `metric` includes the labels.
-pub(crate) async fn value_of(cluster: &Cluster, id: u64, metric: &str) -> Result<f64, String> {
-    let (_, page) = cluster.http(id, "/metrics").await;
-    let mut lines = page.lines().filter_map(|line| line.rsplit_once(' '));
-    let value = lines.find(|(name, _)| *name == metric);
-    let value = value.and_then(|(_, value)| value.parse().ok());
-    value.ok_or_else(|| format!("node {id} has no {metric}"))
-}
-
 async fn wait_for(cluster: &Cluster, id: u64, metric: &str, expected: f64) {
     eventually(metric, || async {
-        match value_of(cluster, id, metric).await? {
+        match cluster.metric(id, metric).await? {
             value if value == expected => Ok(()),
             value => Err(format!("{value} instead of {expected}")),
         }
@@ -78,7 +69,7 @@ async fn the_leader_reports_lost_nodes() {
     created.unwrap();
     let behind = format!("snakepit_member_behind{{node=\"{}\"}}", others[0]);
     eventually("the lost node is behind", || async {
-        let entries = value_of(&cluster, leader, &behind).await?;
+        let entries = cluster.metric(leader, &behind).await?;
         (entries > 0.0)
             .then_some(())
             .ok_or_else(|| format!("{entries} entries"))

@@ -2,14 +2,13 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
+use snakepit_cluster_tests::command::printed;
 use snakepit_cluster_tests::isolated::isolated;
-use snakepit_cluster_tests::programs;
-
-use crate::command_line::Sandbox;
+use snakepit_cluster_tests::{Sandbox, programs};
 
 const TOOLS: &str = "\
 import os
@@ -34,15 +33,9 @@ def variable(name: str) -> str | None:
     return os.environ.get(name)
 ";
 
-/// Standard output and standard error.
-fn text(output: &Output) -> String {
-    let text = [&output.stdout[..], &output.stderr].concat();
-    String::from_utf8(text).unwrap()
-}
-
 /// Run a command for people, and return its whole output.
 fn say(sandbox: &Sandbox, line: &[&str]) -> String {
-    text(&sandbox.command(line).output().unwrap())
+    printed(&sandbox.command(line).output().unwrap())
 }
 
 fn write(sandbox: &Sandbox, name: &str, source: &str) {
@@ -58,13 +51,12 @@ fn in_terminal(sandbox: &Sandbox, line: &str) -> (Option<i32>, String) {
         value.map(|value| script.env(name, value));
     }
     let output = script.stdin(Stdio::null()).output().unwrap();
-    (output.status.code(), text(&output))
+    (output.status.code(), printed(&output))
 }
 
 #[test]
 fn a_script_waits_for_its_cluster() {
-    let mut sandbox = Sandbox::new();
-    sandbox.nodes = 1;
+    let sandbox = Sandbox::for_nodes(1);
     let mut command = sandbox.command(&["session", "create", "late"]);
     let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -82,12 +74,12 @@ fn a_script_waits_for_its_cluster() {
         "0",
     ];
     sandbox.succeed(&[&up[..], &["--base-port", &port]].concat());
-    assert_eq!(text(&child.wait_with_output().unwrap()), "late\n");
+    assert_eq!(printed(&child.wait_with_output().unwrap()), "late\n");
 }
 
 #[test]
 fn a_missing_cluster_is_reported_at_once() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     for line in ["session ls", "call show text=a", "tool ls"] {
         let began = Instant::now();
         let (code, error) = in_terminal(&sandbox, line);
@@ -108,8 +100,7 @@ fn a_missing_cluster_is_reported_at_once() {
 
 #[test]
 fn the_first_tools_of_a_newcomer_work() {
-    let mut sandbox = Sandbox::new();
-    sandbox.nodes = 1;
+    let sandbox = Sandbox::for_nodes(1);
     write(&sandbox, "mine.py", TOOLS);
     let (port, python) = (sandbox.base_port.to_string(), programs::python());
     let mut up = sandbox.command(&[
@@ -128,7 +119,7 @@ fn the_first_tools_of_a_newcomer_work() {
         python.to_str().unwrap(),
     ]);
     let up = up.env("OMP_NUM_THREADS", "4").output().unwrap();
-    assert!(up.status.success(), "{}", text(&up));
+    assert!(up.status.success(), "{}", printed(&up));
 
     // Arguments have the types of the tool's parameters.
     let call = |line: &[&str]| sandbox.succeed(&[&["call"], line].concat());
@@ -164,7 +155,7 @@ fn the_first_tools_of_a_newcomer_work() {
         .env("PATH", path)
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+    assert!(output.status.success(), "{}", printed(&output));
 
     let peers = format!("127.0.0.1:{}", sandbox.base_port + 100);
     let wrong_port = say(&sandbox, &["session", "ls", "--endpoints", &peers]);
@@ -312,7 +303,7 @@ fn generated_adapters_keep_their_promises() {
             .env("SNAKEPIT_PYTHON", &python)
             .output()
             .unwrap();
-        let text = text(&output);
+        let text = printed(&output);
         assert!(output.status.success(), "{kind}: {text}");
         for expected in ["hello ada", "2.5\n", "3"] {
             assert!(text.contains(expected), "{kind}: no {expected:?}: {text}");

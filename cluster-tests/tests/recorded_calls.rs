@@ -1,11 +1,10 @@
 //! Recorded calls: which variables they have read, and how they are replayed.
 
-use std::process::Command;
-
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, CallRequest, Registration, SessionQuery};
+use snakepit_cluster_tests::command::run;
 use snakepit_cluster_tests::tools::{call, definition, in_pool, in_session, run_tool};
-use snakepit_cluster_tests::{Cluster, Spec, audit, eventually, programs};
+use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_machine::{CallReads, Event, Payload};
 
 /// Three nodes, of which only the second runs workers, and a session with `weight` 2 and `bias` 1. Pools are given as
@@ -64,16 +63,9 @@ fn score(pool: &str) -> CallRequest {
 
 /// Run a command. Returns its output, or its error as a string, and its exit code.
 fn snakepit(cluster: &Cluster, arguments: &[&str]) -> (Json, Option<i32>) {
-    let output = Command::new(programs::snakepit())
-        .args(arguments)
-        .args(["-o", "json", "--principal", "kim"])
-        .env("SNAKEPIT_ENDPOINTS", cluster.endpoint(1).authority())
-        .env_remove("SNAKEPIT_SESSION")
-        .output()
-        .unwrap();
-    let out = String::from_utf8_lossy(&output.stdout);
-    let err = String::from_utf8_lossy(&output.stderr);
-    let json = serde_json::from_str(&out).unwrap_or_else(|_| json!(err));
+    let mut command = cluster.command_on(&[1], arguments);
+    let (output, error) = run(command.args(["--principal", "kim"]));
+    let json = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| json!(error));
     (json, output.status.code())
 }
 

@@ -2,29 +2,21 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, NewSession, Registration, WatchQuery};
-use snakepit_cluster_tests::{Cluster, Spec, programs};
+use snakepit_cluster_tests::command::{snakepit, succeed, text};
+use snakepit_cluster_tests::{Cluster, Spec};
 
 /// Time to live of a session that expires while the cluster is down.
 const SHORT: Duration = Duration::from_secs(10);
 
-/// Run a command that must succeed. Returns its result and its warnings.
-fn succeed(command: &mut Command) -> (Json, String) {
-    let output = command.args(["-o", "json"]).output().unwrap();
-    let warnings = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.success(), "{warnings}");
-    (serde_json::from_slice(&output.stdout).unwrap(), warnings)
-}
-
 /// Restore a source into the data directory of the only node of a cluster.
 fn restore(source: &Path, to: &Cluster, options: &[&str]) -> (Json, String) {
-    let mut command = Command::new(programs::snakepit());
-    command.arg("restore").arg(source).args(options);
+    let mut command = snakepit(&["restore", text(source), "-o", "json"]);
+    command.args(options);
     succeed(command.arg("--config").arg(to.node_ref(1).settings()))
 }
 
@@ -68,9 +60,7 @@ async fn erased_subjects_stay_erased_and_expired_sessions_live_again() {
 
     let dir = tempfile::tempdir().unwrap();
     let (backup, keys) = (dir.path().join("backup"), dir.path().join("keys"));
-    let mut command = Command::new(programs::snakepit());
-    command.env("SNAKEPIT_ENDPOINTS", old.endpoint(1).authority());
-    command.arg("backup").arg(&backup).arg("--keys").arg(&keys);
+    let mut command = old.command_on(&[1], &["backup", text(&backup), "--keys", text(&keys)]);
     succeed(command.arg("--config").arg(old.node_ref(1).settings()));
     old.kill(&[1]);
     tokio::time::sleep(SHORT).await;

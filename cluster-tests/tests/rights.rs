@@ -11,6 +11,7 @@ use prost::Message as _;
 use prost::encoding::{message, string, uint32};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FileDescriptorSet};
+use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::raw::integer;
 use snakepit_cluster_tests::users::with_token;
 use snakepit_cluster_tests::{Cluster, Spec, programs};
@@ -189,7 +190,7 @@ async fn each_role_allows_what_the_file_says() {
         created.unwrap();
     }
     let removed = cluster.token("add removed --role admin");
-    cluster.run(&["user", "rm", "removed"]);
+    output_of(cluster.command(&["user", "rm", "removed"]));
     let refused = [
         None,
         Some("sp_ann_wrong".to_owned()),

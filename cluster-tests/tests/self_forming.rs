@@ -1,34 +1,12 @@
 //! Nodes whose settings list all members create their cluster without a command.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
-use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
-
-/// Nodes that list all members, without a cluster.
-pub(crate) fn prepare(spec: Spec) -> Cluster {
-    let mut cluster = Cluster::prepare(spec);
-    let mut members = String::new();
-    for id in cluster.ids() {
-        let addresses = &cluster.node_ref(id).addresses;
-        let [client, peer, http] =
-            [&addresses.client, &addresses.peer, &addresses.http].map(|address| quoted(address));
-        let _ = write!(
-            members,
-            "[[member]]\nid = {id}\nclient = {client}\npeer = {peer}\nhttp = {http}\n"
-        );
-    }
-    for id in cluster.ids() {
-        let settings = std::fs::read_to_string(cluster.node(id).settings()).unwrap();
-        cluster.node(id).write_settings(&(settings + &members));
-    }
-    cluster
-}
 
 #[tokio::test]
 async fn listed_nodes_create_a_cluster_only_if_all_are_empty() {
-    let mut cluster = prepare(Spec::nodes(3));
+    let mut cluster = Cluster::prepare_listed(Spec::nodes(3));
     for id in [1, 3] {
         cluster.node(id).start();
     }

@@ -4,7 +4,8 @@ use std::process::Command;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{ClientError, Commit};
-use snakepit_cluster_tests::{Cluster, Spec, programs};
+use snakepit_cluster_tests::command::{output_of, run, snakepit};
+use snakepit_cluster_tests::{Cluster, Spec};
 
 /// Runs commands on a node.
 struct Shell {
@@ -18,21 +19,15 @@ impl Shell {
         }
     }
 
-    /// The exit code of a command, its standard output, and its standard error.
-    fn run(&self, line: &[&str]) -> (Option<i32>, String, String) {
-        let mut command = Command::new(programs::snakepit());
-        let common = ["--endpoints", &self.endpoint, "--principal", "ann"];
-        let output = command.args(line).args(common).output().unwrap();
-        let [out, err] =
-            [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-        (output.status.code(), out, err)
+    fn command(&self, line: &[&str]) -> Command {
+        let mut command = snakepit(line);
+        command.args(["--endpoints", &self.endpoint, "--principal", "ann"]);
+        command
     }
 
     /// The standard output of a command that must succeed.
     fn say(&self, line: &[&str]) -> String {
-        let (code, out, err) = self.run(line);
-        assert_eq!(code, Some(0), "{line:?}: {err}");
-        out
+        output_of(self.command(line)).0
     }
 
     fn json(&self, line: &[&str]) -> Json {
@@ -41,7 +36,8 @@ impl Shell {
 
     /// The exit code and the standard error of a command that must fail.
     fn fail(&self, line: &[&str]) -> (Option<i32>, String) {
-        let (code, _, err) = self.run(line);
+        let (output, err) = run(self.command(line));
+        let code = output.status.code();
         assert_ne!(code, Some(0), "{line:?}");
         (code, err)
     }

@@ -5,14 +5,11 @@ use std::path::PathBuf;
 use futures_util::TryStreamExt as _;
 use serde_json::json;
 use snakepit_client::{Chunk, Client, ClientOptions};
+use snakepit_cluster_tests::callers::Callers;
 use snakepit_cluster_tests::history::Outcome;
 use snakepit_cluster_tests::tools::{Lines, call};
-use snakepit_cluster_tests::{Cluster, Load, Spec, eventually};
+use snakepit_cluster_tests::{Cluster, Load, Sandbox, Spec, eventually};
 use tokio_util::sync::CancellationToken;
-
-use crate::command_line::Sandbox;
-use crate::monitoring::value_of;
-use crate::rolling::Callers;
 
 /// Number of writes that must be acknowledged between two restarts.
 const WRITES: u64 = 80;
@@ -91,7 +88,7 @@ async fn no_request_fails_if_a_node_dies_during_an_upgrade() {
 
 #[test]
 fn a_command_waits_until_all_nodes_are_back() {
-    let sandbox = Sandbox::new();
+    let sandbox = Sandbox::for_nodes(3);
     let port = sandbox.base_port.to_string();
     let up = ["cluster", "up", "--detach", "--workers", "0", "--base-port"];
     sandbox.succeed(&[&up[..], &[&port]].concat());
@@ -110,7 +107,7 @@ fn a_command_waits_until_all_nodes_are_back() {
 async fn a_client_of_one_node_survives_its_death() {
     const ANSWERS: &str = "snakepit_requests_total{call=\"Status\",code=\"ok\"}";
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let before = value_of(&cluster, 1, ANSWERS).await.unwrap();
+    let before = cluster.metric(1, ANSWERS).await.unwrap();
     let options = ClientOptions {
         finds_nodes: true,
         ..ClientOptions::default()
@@ -119,7 +116,7 @@ async fn a_client_of_one_node_survives_its_death() {
     let created = client.create_session("s", None, Default::default()).await;
     created.unwrap();
     eventually("the client asks for the other nodes", || async {
-        let answers = value_of(&cluster, 1, ANSWERS).await?;
+        let answers = cluster.metric(1, ANSWERS).await?;
         (answers > before)
             .then_some(())
             .ok_or("it has not asked".to_owned())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::Worker;
+use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::raw::any;
 use snakepit_cluster_tests::users::with_token;
 use snakepit_cluster_tests::{Cluster, Spec, eventually, within};
@@ -68,7 +69,7 @@ async fn a_removed_user_loses_all_requests_and_streams() {
         ping(&cluster, id, token).await.unwrap();
     }
     assert!(!call.is_finished());
-    cluster.run(&["user", "rm", "ann"]);
+    output_of(cluster.command(&["user", "rm", "ann"]));
     let all_end = async {
         for watch in &mut watches {
             let status = watch.message().await.unwrap_err();
@@ -148,9 +149,9 @@ async fn no_output_of_a_node_contains_a_token() {
     let request = with_token(PutPoolRequest::default(), &token);
     let denied = operator.put_pool(request).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "{denied:?}");
-    let users = cluster.run(&["user", "ls"]);
+    let (users, _) = cluster.succeed(&["user", "ls"]);
     assert_eq!(users[0]["name"], json!("ann"));
-    cluster.run(&["user", "rm", "ann"]);
+    output_of(cluster.command(&["user", "rm", "ann"]));
     let ended = eventually("the token has ended", || async {
         match ping(&cluster, 1, &token).await {
             Ok(()) => Err("it still works"),
@@ -159,7 +160,7 @@ async fn no_output_of_a_node_contains_a_token() {
     });
     let ended = ended.await;
     let export = cluster.node_ref(1).dir.join("events");
-    cluster.run(&["log", "export", "--out", export.to_str().unwrap()]);
+    output_of(cluster.command(&["log", "export", "--out", export.to_str().unwrap()]));
     let outputs = [
         ("errors", format!("{denied:?} {ended:?}")),
         ("users", users.to_string()),
@@ -214,7 +215,7 @@ async fn a_removed_worker_no_longer_offers_tools() {
     let mut node = WorkerServiceClient::new(cluster.channel(1).await);
     let offer = node.connect(with_token(messages, &token)).await.unwrap();
     eventually("the tool is offered", || is_offered(true)).await;
-    cluster.run(&["user", "rm", "outside"]);
+    output_of(cluster.command(&["user", "rm", "outside"]));
     within(REMOVED_WITHIN, "the offer ends", || is_offered(false)).await;
     drop(offer);
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, StatusResponse};
-use snakepit_cluster_tests::{Cluster, Spec, programs, within};
+use snakepit_cluster_tests::command::{run, snakepit};
+use snakepit_cluster_tests::{Cluster, Spec, within};
 
 use super::PATIENCE;
 
@@ -123,11 +123,11 @@ impl Machines {
 
     /// Run the command for the nodes on these machines. Without a connection string, it uses the node key.
     pub fn run_as(&self, machines: &[Machine], words: &[&str], string: Option<&str>) -> Outcome {
-        let mut command = Command::new(programs::snakepit());
+        let mut command = snakepit(words);
         // It must not find a login or a local cluster of the person who runs the test.
         let home = &self.cluster.node_ref(1).dir;
         command.env_clear().env("HOME", home);
-        command.args(words).args(["-o", "json"]);
+        command.args(["-o", "json"]);
         if !words.contains(&"--timeout") {
             command.args(["--timeout", &patience()]);
         }
@@ -144,12 +144,12 @@ impl Machines {
         }
         let line = words.join(" ");
         println!("    snakepit {line}");
-        let output = command.output().unwrap();
+        let (output, notes) = run(command);
         let outcome = Outcome {
             line,
             code: output.status.code().expect("the command ends by itself"),
             json: serde_json::from_slice(&output.stdout).unwrap_or_default(),
-            notes: String::from_utf8_lossy(&output.stderr).into_owned(),
+            notes,
         };
         if outcome.code != 0 {
             println!("    exit code {}: {}", outcome.code, outcome.notes.trim());

@@ -5,9 +5,9 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
-use crate::command::{output_of, run, snakepit};
-use crate::ports;
+use crate::command::{output_of, printed, run, snakepit};
 use crate::processes::{self, MARK};
+use crate::{ports, programs};
 
 /// A folder, a range of ports, and a mark for one test. Dropping it kills all processes that the test has started.
 #[derive(Debug)]
@@ -33,6 +33,15 @@ impl Sandbox {
             nodes,
             mark: format!("cli-{}", uuid::Uuid::new_v4().simple()),
         }
+    }
+
+    /// A sandbox with a running cluster of one node. `options` are those of `cluster up`.
+    pub fn with_node(options: &[&str]) -> Self {
+        let sandbox = Self::for_nodes(1);
+        let port = sandbox.base_port.to_string();
+        let up = ["cluster", "up", "--detach", "--nodes", "1", "--base-port"];
+        sandbox.succeed(&[&up[..], &[&port], options].concat());
+        sandbox
     }
 
     /// Run a command that prints JSON.
@@ -71,6 +80,18 @@ impl Sandbox {
             output.status.code(),
             String::from_utf8_lossy(&output.stderr).into_owned(),
         )
+    }
+
+    /// Run a command in a terminal, in which nobody types. Returns its exit code and its output.
+    pub fn in_terminal(&self, line: &str) -> (Option<i32>, String) {
+        let mut script = Command::new("script");
+        let line = format!("{} {line}", programs::snakepit().display());
+        script.args(["-qec", &line, "/dev/null"]);
+        for (name, value) in self.command(&[]).get_envs() {
+            value.map(|value| script.env(name, value));
+        }
+        let (output, _) = run(script.stdin(Stdio::null()));
+        (output.status.code(), printed(&output))
     }
 }
 

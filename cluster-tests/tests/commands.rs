@@ -1,27 +1,16 @@
-//! Commands in scripts: files, pipes, long lists, moved directories, and the recorded interface.
+//! Commands in scripts: files, pipes, long lists, and moved directories.
 
-use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use snakepit_client::{Client, ClientOptions};
-use snakepit_cluster_tests::command::{printed, run, snakepit, succeed};
-use snakepit_cluster_tests::{Cluster, Sandbox, Spec, interface, programs};
+use snakepit_cluster_tests::{Sandbox, programs};
 
 /// Time limit for a command that ends by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A cluster of one node.
-fn cluster(options: &[&str]) -> Sandbox {
-    let sandbox = Sandbox::for_nodes(1);
-    let port = sandbox.base_port.to_string();
-    let up = ["cluster", "up", "--detach", "--nodes", "1", "--base-port"];
-    sandbox.succeed(&[&up[..], &[&port], options].concat());
-    sandbox
-}
 
 /// Run a command with this standard input, and return its standard output.
 fn with_input(sandbox: &Sandbox, line: &[&str], input: &[u8]) -> String {
@@ -65,7 +54,7 @@ fn ends(mut child: Child) -> bool {
 
 #[test]
 fn scripts_get_whole_lists_values_from_files_and_an_end() {
-    let sandbox = cluster(&["--workers", "0"]);
+    let sandbox = Sandbox::with_node(&["--workers", "0"]);
     let s = ["-s", "s"];
     let succeed = |line: &[&str]| sandbox.succeed(line);
     succeed(&["session", "create", "s"]);
@@ -181,7 +170,7 @@ fn scripts_get_whole_lists_values_from_files_and_an_end() {
 
 #[test]
 fn a_cluster_can_be_moved_and_copied() {
-    let sandbox = cluster(&["--workers", "0"]);
+    let sandbox = Sandbox::with_node(&["--workers", "0"]);
     let dir = sandbox.dir.path();
     let [first, moved, copied] = ["first", "moved", "copied"].map(|name| dir.join(name));
     let path = |dir: &std::path::Path| dir.to_str().unwrap().to_owned();
@@ -218,223 +207,4 @@ fn a_cluster_can_be_moved_and_copied() {
     up(&first);
     assert_eq!(get(), json!(1));
     down(&first);
-}
-
-/// Fields whose keys are chosen by users, or depend on the value, the event or the tool.
-const FREE: [&str; 16] = [
-    "arguments",
-    "metadata",
-    "definition",
-    "change",
-    "value",
-    "constraints",
-    "access",
-    "config",
-    "recorded",
-    "replayed",
-    "from",
-    "to",
-    "default",
-    "labels",
-    "result",
-    "error",
-];
-
-/// Add the paths of all fields, such as `nodes[].role`.
-fn add_fields(command: &str, path: &str, json: &Json, lines: &mut BTreeSet<String>) {
-    match json {
-        Json::Object(fields) => {
-            for (name, value) in fields {
-                let path = match path {
-                    "" => name.clone(),
-                    path => format!("{path}.{name}"),
-                };
-                lines.insert(format!("{command} prints {path}"));
-                if !FREE.contains(&name.as_str()) {
-                    add_fields(command, &path, value, lines);
-                }
-            }
-        }
-        Json::Array(items) => {
-            let path = format!("{path}[]");
-            let items = items.iter();
-            items.for_each(|item| add_fields(command, &path, item, lines));
-        }
-        _ => {}
-    }
-}
-
-#[test]
-fn no_part_of_the_interface_disappears() {
-    let python = programs::python();
-    let python = python.to_str().unwrap();
-    let sandbox = cluster(&["--workers", "1", "--python", python]);
-    let commands = sandbox.command(&["gen", "commands"]).output().unwrap();
-    let commands = String::from_utf8(commands.stdout).unwrap();
-    let mut lines: BTreeSet<String> = commands.lines().map(str::to_owned).collect();
-    let file = |name: &str| sandbox.dir.path().join(name).to_str().unwrap().to_owned();
-    let (session, events, head) = (file("session.json"), file("events.jsonl"), file("head"));
-    let key = file("cluster.pub");
-    let (backup, node) = (file("backup"), file("node-1/node.toml"));
-    let (restored, data) = (file("restored.toml"), file("node-1/data"));
-    let settings = format!(
-        "[node]\nid = 1\ncluster_id = \"copy\"\ndata_dir = {:?}\n",
-        file("restored")
-    );
-    std::fs::write(&restored, settings).unwrap();
-    // The name of a command is its words before the first `|`.
-    let script = format!(
-        "session create|s --ttl 1h --meta a=b
-         session create|sealed:s --subject ada
-         session ls|
-         session show|s
-         var register|x 1 -s s --constraints {{\"min\":0}} --access {{\"watch\":{{\"principals\":[\"a\"]}}}}
-         var set|y 2 -s s --meta unit=m
-         var set|y 3 -s s
-         var rollback|y 1 -s s
-         var depend|x y -s s
-         var lock|x --optimizer o --config a=b --lease 1h -s s
-         var add|n 1 -s s
-         var append|items 1 -s s
-         session rollback|s --at 9 --dry-run
-         var get|x -s s
-         var show|x -s s
-         var show|y -s s
-         var ls|-s s
-         var history|y -s s
-         var blame|y -s s
-         var unlock|x --force -s s
-         var undepend|x y -s s
-         var access|x --clear -s s
-         var rm|x -s s
-         program put|p {{\"a\":1}} -s s
-         program get|p -s s
-         program ls|-s s
-         program rm|p -s s
-         pool add|full --adapter snakepit.demo.showcase --size 1 --set journal=full --python {python} --wait 60s
-         pool set|full queue_max=7
-         pool resize|full 1
-         pool ls|
-         pool show|full
-         pool stats|full
-         worker ls|--wide
-         tool ls|
-         tool show|add
-         call|increment name=y -s s --pool full --idempotency-key k
-         log replay|
-         log state|--at 2 -s s
-         log diff|1 9 -s s
-         log checkpoint|--out {head}
-         log prove|1
-         log prove|--old 1
-         log verify|--checkpoint {head} --key {key}
-         log export|--out {events}
-         log archive|--through 2
-         log segments|
-         log keygen|{session}.key
-         backup|{backup} --keys {backup}.keys --config {node}
-         cluster keygen|{session}.node
-         cluster certificate|--node-key {session}.node
-         log blame|s
-         subject ls|
-         subject erase|ada
-         session export|s --out {session}
-         session import|{session} --as copy
-         session fork|s --at 9 --as fork
-         session rm|copy fork
-         worker restart|--pool full
-         pool rm|full
-         cluster status|
-         cluster transfer|1
-         doctor|
-         cluster kill|1
-         cluster start|1
-         cluster down|
-         restore|{data} --config {restored}
-         cluster up|--detach"
-    );
-    for line in script.lines() {
-        let (command, rest) = line.trim().split_once('|').unwrap();
-        let words: Vec<_> = command.split(' ').chain(rest.split_whitespace()).collect();
-        let output = sandbox.run(&words);
-        // `doctor` fails if something is missing on this machine.
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success() || command == "doctor",
-            "{line}: {error}"
-        );
-        let command = format!("snakepit {command}");
-        let values = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Json>();
-        for value in values {
-            add_fields(&command, "", &value.unwrap(), &mut lines);
-        }
-    }
-    sandbox.succeed(&["cluster", "down"]);
-    interface::check("commands", &lines);
-}
-
-/// Nodes in containers name addresses that only other containers know.
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_with_unknown_addresses_are_managed_through_the_given_ones() {
-    let advertised = |id: u64| format!("\"127.0.0.1:{id}\"");
-    let spec = (1..=3).fold(Spec::nodes(3).workers(1), |spec, id| {
-        spec.set_on(id, "advertise.client", advertised(id))
-    });
-    let cluster = Cluster::start(spec).await;
-    let endpoints = cluster.endpoints(&[1, 2, 3]);
-    let run =
-        |line: &[&str]| succeed(snakepit(line).args(["-o", "json", "--endpoints", &endpoints])).0;
-    let status = run(&["cluster", "status"]);
-    let nodes = status.as_array().unwrap();
-    assert_eq!(nodes.len(), 3, "{status:#}");
-    assert!(nodes.iter().all(|node| node["up"] == true), "{status:#}");
-    assert_eq!(
-        run(&["pool", "ls"])[0]["nodes"].as_array().unwrap().len(),
-        3
-    );
-    assert_eq!(run(&["worker", "ls"]).as_array().unwrap().len(), 3);
-    assert_eq!(
-        run(&["worker", "restart", "--all"])["workers"]
-            .as_array()
-            .unwrap()
-            .len(),
-        3
-    );
-    let follower = cluster.follower().await;
-    let transferred = run(&["cluster", "transfer", &follower.to_string()]);
-    assert_eq!(transferred["leader"], json!(follower));
-}
-
-/// A leader without a majority cannot serve, whatever its role says.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lost_majority_is_reported_and_the_rest_can_be_saved() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let leader = cluster.leader().await;
-    let client = cluster.client();
-    client
-        .create_session("precious", None, Default::default())
-        .await
-        .unwrap();
-    let others = cluster.others(leader);
-    cluster.kill(&others);
-    let endpoint = cluster.endpoint(leader).to_string();
-    let run = |line: &[&str]| {
-        let (output, _) = run(snakepit(line).args(["--endpoints", &endpoint]));
-        (output.status.code(), printed(&output))
-    };
-    let (code, text) = run(&["cluster", "status"]);
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("do not serve reads and writes"), "{text}");
-    assert!(text.contains("--heartbeat-ms"), "{text}");
-    let (code, text) = run(&["session", "export", "precious", "--timeout", "3s"]);
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("use --consistency stale"), "{text}");
-    let (code, text) = run(&["session", "export", "precious", "--consistency", "stale"]);
-    assert_eq!(code, Some(0), "{text}");
-    cluster.kill(&[leader]);
-    let began = std::time::Instant::now();
-    let (code, text) = run(&["cluster", "status"]);
-    assert_eq!(code, Some(3), "{text}");
-    // This is less than the default of --timeout.
-    assert!(began.elapsed() < Duration::from_secs(25), "{text}");
 }

@@ -1,5 +1,5 @@
-//! The first tools of a newcomer give right results to many callers at once: the tool in README.md, and those that
-//! `snakepit gen adapter` writes.
+//! Examples give right results to many callers at once: the tool in README.md, and those that `snakepit gen adapter`
+//! writes.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Valid requests that once stopped or blocked a cluster, because of bugs that are fixed now.
+//! Constraints that are costly to check, or to report. They neither stop nor block a cluster.
 
 use std::collections::HashMap;
 
@@ -40,7 +40,7 @@ async fn cluster(spec: Spec) -> (Cluster, BridgeServiceClient<Channel>) {
     (cluster, bridge)
 }
 
-/// Each refusal quoted the choices of its variable, so a request of 57 kB created an entry that no node could apply.
+/// If each refusal quoted all choices of its variable, a request of 57 kB would create an entry that no node can apply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_refusals_are_small() {
     const VARIABLES: usize = 300;
@@ -109,7 +109,7 @@ async fn hundreds_of_refusals_are_small() {
     cluster.verify().await;
 }
 
-/// Every node matched patterns when it applied the entry, which took minutes.
+/// A pattern can take minutes, so nodes must not match it while they apply an entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_patterns_do_not_block_other_requests() {
     // The patterns take longer. If they blocked other requests, these would reach the limit too.

@@ -1,13 +1,10 @@
-//! What people meet in their first hours: messages that name the remedy, and calls that do what was meant.
+//! Commands for tools and pools: calls do what was meant, tables are readable, and warnings name the remedy.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use serde_json::{Value as Json, json};
 use snakepit_cluster_tests::command::printed;
-use snakepit_cluster_tests::isolated::isolated;
 use snakepit_cluster_tests::{Sandbox, programs};
 
 const TOOLS: &str = "\
@@ -40,62 +37,6 @@ fn say(sandbox: &Sandbox, line: &[&str]) -> String {
 
 fn write(sandbox: &Sandbox, name: &str, source: &str) {
     std::fs::write(sandbox.dir.path().join(name), source).unwrap();
-}
-
-/// Run a command in a terminal, in which nobody types. Returns its exit code and its output.
-fn in_terminal(sandbox: &Sandbox, line: &str) -> (Option<i32>, String) {
-    let mut script = Command::new("script");
-    let line = format!("{} {line}", programs::snakepit().display());
-    script.args(["-qec", &line, "/dev/null"]);
-    for (name, value) in sandbox.command(&[]).get_envs() {
-        value.map(|value| script.env(name, value));
-    }
-    let output = script.stdin(Stdio::null()).output().unwrap();
-    (output.status.code(), printed(&output))
-}
-
-#[test]
-fn a_script_waits_for_its_cluster() {
-    let sandbox = Sandbox::for_nodes(1);
-    let mut command = sandbox.command(&["session", "create", "late"]);
-    let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let (mut messages, mut first) = (BufReader::new(child.stderr.take().unwrap()), String::new());
-    messages.read_line(&mut first).unwrap();
-    assert!(first.contains("this command waits"), "{first}");
-    let port = sandbox.base_port.to_string();
-    let up = [
-        "cluster",
-        "up",
-        "--detach",
-        "--nodes",
-        "1",
-        "--workers",
-        "0",
-    ];
-    sandbox.succeed(&[&up[..], &["--base-port", &port]].concat());
-    assert_eq!(printed(&child.wait_with_output().unwrap()), "late\n");
-}
-
-#[test]
-fn a_missing_cluster_is_reported_at_once() {
-    let sandbox = Sandbox::for_nodes(3);
-    for line in ["session ls", "call show text=a", "tool ls"] {
-        let began = Instant::now();
-        let (code, error) = in_terminal(&sandbox, line);
-        assert_eq!(code, Some(3), "{error}");
-        assert!(error.contains("no cluster runs here"), "{error}");
-        assert!(error.contains("`snakepit cluster up`"), "{error}");
-        // The time limit of commands is 30 s.
-        assert!(began.elapsed() < Duration::from_secs(20), "{line:?}");
-    }
-    let began = Instant::now();
-    let (code, _) = sandbox.fail(&["session", "ls", "--timeout", "3s"]);
-    assert_eq!(code, Some(3));
-    assert!(
-        began.elapsed() > Duration::from_secs(2),
-        "the user asked to wait"
-    );
 }
 
 #[test]
@@ -238,7 +179,7 @@ fn other_pools_with_the_same_tools_are_reported(sandbox: &Sandbox, python: &Path
 fn secrets_get_a_warning(sandbox: &Sandbox) {
     let add = "pool add secret --adapter other --size 0 --env API_KEY=1";
     // A script that runs in a terminal cannot answer a question.
-    let (code, output) = in_terminal(sandbox, add);
+    let (code, output) = sandbox.in_terminal(add);
     assert_eq!(code, Some(0), "{output}");
     assert!(output.contains("warning: the event log keeps"), "{output}");
     sandbox.succeed(&["pool", "rm", "secret"]);
@@ -267,46 +208,4 @@ fn restarts_report_whether_the_new_code_works(sandbox: &Sandbox) {
     write(sandbox, "mine.py", &TOOLS.replace("[text,", "['new',"));
     sandbox.succeed(&[&restart[..], &["--wait", "60s"]].concat());
     assert_eq!(sandbox.succeed(&call), json!(["new", false, null]));
-}
-
-/// The commands and the tests in generated files are run as they are printed, on the default ports.
-#[test]
-fn generated_adapters_keep_their_promises() {
-    let folder = tempfile::tempdir().unwrap();
-    let program = programs::snakepit();
-    let python = programs::python();
-    let path = format!(
-        "{}:{}:{}",
-        program.parent().unwrap().display(),
-        python.parent().unwrap().display(),
-        std::env::var("PATH").unwrap()
-    );
-    for kind in ["tools", "class", "bridge"] {
-        let name = format!("my_{kind}");
-        let script = format!(
-            "set -eu\n\
-             snakepit gen adapter {name} --kind {kind} >&2\n\
-             pytest -q test_{name}.py >&2\n\
-             grep '^    snakepit ' {name}.py | tee commands >&2\n\
-             . ./commands\n\
-             snakepit call greet name=ada --pool {name}\n\
-             snakepit cluster down"
-        );
-        let dir = folder.path().join(kind);
-        std::fs::create_dir(&dir).unwrap();
-        let mut shell = isolated("bash");
-        let output = shell
-            .args(["-c", &script])
-            .current_dir(&dir)
-            .env("PATH", &path)
-            .env("SNAKEPIT_CLUSTER_DIR", dir.join("cluster"))
-            .env("SNAKEPIT_PYTHON", &python)
-            .output()
-            .unwrap();
-        let text = printed(&output);
-        assert!(output.status.success(), "{kind}: {text}");
-        for expected in ["hello ada", "2.5\n", "3"] {
-            assert!(text.contains(expected), "{kind}: no {expected:?}: {text}");
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Upgrades of one node after the other. Nodes only restart here, because `releases.rs` tests different versions.
+//! A node dies while the others are restarted in turn, as in an upgrade. `promises/` tests different versions.
 
 use std::path::PathBuf;
 

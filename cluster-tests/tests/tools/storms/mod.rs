@@ -16,7 +16,7 @@ use snakepit_cluster_tests::tools::call;
 const WORKERS: usize = 4;
 
 /// Settings with which crashed workers are replaced quickly, and crashes do not lead to refused calls.
-pub(crate) fn with_fast_restarts(spec: Spec) -> Spec {
+pub(super) fn with_fast_restarts(spec: Spec) -> Spec {
     spec.workers(WORKERS)
         .adapter("busy")
         .pool("breaker_failures", 0)

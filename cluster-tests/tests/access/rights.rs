@@ -230,7 +230,7 @@ async fn each_role_allows_what_the_file_says() {
 
 /// Compare the answers with the file.
 fn check(text: &str) {
-    let path = programs::crate_dir().join("tests/rights.txt");
+    let path = programs::crate_dir().join("tests/access/rights.txt");
     if std::env::var_os("SNAKEPIT_RECORD").is_some_and(|value| value == "1") {
         fs::write(&path, text).unwrap();
     }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::recorded_calls::{formatted, reads};
+use super::recorded_calls::{formatted, reads};
 
 /// Methods, and what a tool has read with each of them. Variable `x` has version 2 at first. `Commit` creates `list`.
 const METHODS: [(&str, &[&str]); 13] = [

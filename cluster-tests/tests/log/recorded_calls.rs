@@ -70,7 +70,7 @@ fn snakepit(cluster: &Cluster, arguments: &[&str]) -> (Json, Option<i32>) {
 }
 
 /// The variables that a call has read, according to the journal.
-pub(crate) async fn reads(cluster: &Cluster, answer: &CallAnswer) -> CallReads {
+pub(super) async fn reads(cluster: &Cluster, answer: &CallAnswer) -> CallReads {
     let reads_of = |event: Event| match event.payload {
         Payload::CallEnded(call) if call.call_id == answer.call_id => Some(CallReads {
             noted: call.reads,
@@ -94,7 +94,7 @@ pub(crate) async fn reads(cluster: &Cluster, answer: &CallAnswer) -> CallReads {
     .await
 }
 
-pub(crate) fn formatted(reads: &CallReads) -> Vec<String> {
+pub(super) fn formatted(reads: &CallReads) -> Vec<String> {
     let lines = reads.noted.iter();
     lines
         .map(|read| format!("{}/{}@{}", read.session_id, read.name, read.version))

@@ -15,7 +15,7 @@ use snakepit_cluster_tests::{Cluster, Spec, processes, seed, within};
 use snakepit_machine::{Event, Payload, Value, stored};
 use tokio::task::JoinSet;
 
-use crate::storms::with_fast_restarts;
+use super::storms::with_fast_restarts;
 
 const SESSION: &str = "s";
 /// The money in the purse at the beginning. All calls together pay less, also on a fast machine: the sum of payments

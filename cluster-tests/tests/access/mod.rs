@@ -1,0 +1,10 @@
+//! Who may do what, and who can read what.
+
+mod encryption;
+mod erasure;
+mod hidden_values;
+mod local_users;
+mod login;
+mod rights;
+mod users;
+mod variable_rules;

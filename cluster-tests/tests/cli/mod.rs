@@ -1,0 +1,8 @@
+//! The `snakepit` command, as people and scripts use it.
+
+mod generated_adapters;
+mod local_cluster;
+mod scripting;
+mod tool_commands;
+mod unreachable_nodes;
+mod variable_commands;

@@ -1,0 +1,9 @@
+//! Processes, disks, clocks and networks that fail, and clients that overload a node.
+
+mod clocks;
+mod crashes;
+mod disks;
+mod failover;
+mod floods;
+mod partitions;
+mod quorum;

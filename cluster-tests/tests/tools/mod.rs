@@ -1,0 +1,16 @@
+//! Tools, their calls, and the pools of workers that run them.
+
+mod affinity;
+mod atomic;
+mod broken_pools;
+mod examples;
+mod idempotency;
+mod lost_updates;
+mod offers;
+mod own_workers;
+mod pools;
+mod recycling;
+mod registration;
+mod storms;
+mod streams;
+mod workers;

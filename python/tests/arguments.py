@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from snakepit._annotations import parameter_readers
-from snakepit._ops import tools
+from snakepit._client._ops import tools
+from snakepit._tools._annotations import parameter_readers
 from snakepit.worker._interface import Interface
 
 

@@ -18,11 +18,11 @@ from typing import Any, NoReturn
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from snakepit import _tool_errors, _values
-from snakepit._codec import type_name
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import session_v1_pb2 as wire
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values import _encoding, _tool_errors
+from snakepit._values._codec import type_name
 from tests import methods
 
 CODE = grpc.StatusCode
@@ -562,9 +562,9 @@ class FakeBridge:
         if tool is None:
             return pb.ExecuteToolResponse(error_message=f"Tool {request.tool_name} not found")
         payloads = getattr(request, "binary_parameters", {})
-        arguments = {k: _values.decode(v, payloads.get(k)) for k, v in request.parameters.items()}
+        arguments = {k: _encoding.decode(v, payloads.get(k)) for k, v in request.parameters.items()}
         try:
-            value, payload = _values.encode(tool(request.session_id, **arguments))
+            value, payload = _encoding.encode(tool(request.session_id, **arguments))
         except Exception as error:
             message = pb.ToolError(type=type(error).__name__, message=str(error))
             message.traceback = getattr(error, "traceback", "")
@@ -607,7 +607,7 @@ def _find(variables: dict[str, pb.Variable], identifier: str) -> pb.Variable | N
 
 def _refusal(variable: pb.Variable, value: Any, payload: bytes) -> str:
     """Why a variable cannot have this value; empty if it can."""
-    decoded = _values.decode(value, payload or None)
+    decoded = _encoding.decode(value, payload or None)
     types = TYPES[variable.type]
     if not isinstance(decoded, types) or (isinstance(decoded, bool) and bool not in types):
         return f"must be a {'number' if variable.type == 'float' else variable.type}"

@@ -17,9 +17,9 @@ from typing import Any, BinaryIO
 
 import grpc
 
-from snakepit import _values
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit._values import _encoding
 from tests.fake_bridge import FakeBridge
 from tests.waiting import FOREVER_MS, WAIT_S
 
@@ -90,7 +90,7 @@ class Link:
                 **(fields[number] if fields else {}),
             )
             for name, value in arguments.items():
-                encoded, payload = _values.encode(value)
+                encoded, payload = _encoding.encode(value)
                 call.parameters[name].CopyFrom(encoded)
                 if payload is not None:
                     call.binary_parameters[name] = payload
@@ -126,7 +126,7 @@ class Link:
     def value(self, sequence: int) -> Any:
         result = self.result(sequence)
         assert result.success, result.error
-        return _values.decode(result.value, result.binary_value or None)
+        return _encoding.decode(result.value, result.binary_value or None)
 
     def error(self, sequence: int) -> pb.ToolError:
         result = self.result(sequence)

@@ -15,12 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from snakepit import AsyncSession, Session, _methods, _tool_frames, tool
-from snakepit._endpoints import Endpoints
-from snakepit._http2.call import encode_message
+from snakepit import AsyncSession, Session, tool
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._running import current
+from snakepit._transport import _methods, _tool_frames
+from snakepit._transport._endpoints import Endpoints
+from snakepit._transport._http2.call import encode_message
 from snakepit.errors import SnakepitError
 from snakepit.worker._callbacks import Callbacks
 from tests.waiting import FOREVER_S, WAIT_S, Gate, wait_until

@@ -15,13 +15,13 @@ from snakepit import (
     CallOptions,
     Session,
     Transaction,
-    _sent,
     connect,
     connect_async,
     errors,
     tool,
 )
-from snakepit._ops import tools
+from snakepit._client import _sent_values
+from snakepit._client._ops import tools
 from snakepit._running import current
 from snakepit_bridge.base_adapter import BaseAdapter
 from snakepit_bridge.base_adapter import tool as bridge_tool
@@ -30,7 +30,7 @@ from tests.waiting import FOREVER_S
 
 # On a busy machine, any tool can be too slow for the values of its call.
 if "VALUES_EXPIRE" not in os.environ:
-    _sent.FRESH_S = FOREVER_S
+    _sent_values.FRESH_S = FOREVER_S
 
 
 @tool

@@ -8,9 +8,9 @@ from typing import Any
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from snakepit import _methods
 from snakepit._proto import cluster_v1_pb2, session_v1_pb2
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods
 
 ALL = [method for method in vars(_methods).values() if isinstance(method, _methods.Method)]
 _SERVICES = {

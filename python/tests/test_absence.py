@@ -12,8 +12,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from snakepit import LocalCluster, _absence, connect, connect_async, errors
-from snakepit._attempts import Attempts
+from snakepit import LocalCluster, connect, connect_async, errors
+from snakepit._transport import _absence
+from snakepit._transport._attempts import Attempts
 from tests.real_nodes import needs_nodes
 
 TARGETS = ("127.0.0.1:1", "localhost:2")

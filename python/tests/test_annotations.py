@@ -18,9 +18,10 @@ from pydantic import BaseModel, Field
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 import snakepit
-from snakepit import _values, tool
-from snakepit._annotations import parameter_readers
-from snakepit._tool import session_parameter, session_type
+from snakepit import tool
+from snakepit._tools._annotations import parameter_readers
+from snakepit._tools._tool import session_parameter, session_type
+from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker import _interface
 from tests.fake_node import Link
@@ -174,7 +175,7 @@ def read(hint: Any, value: Any) -> Any:
     def greet(user: Any) -> None: ...
 
     greet.__annotations__ = {"user": hint}
-    arrived = _values.decode(*_values.encode(value))
+    arrived = _encoding.decode(*_encoding.encode(value))
     return _interface.convert({"user": arrived}, parameter_readers(greet))["user"]
 
 

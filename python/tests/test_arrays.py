@@ -17,8 +17,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import snakepit
-from snakepit import _arrays, _tool_values, _values
-from snakepit._codec import Codec
+from snakepit._values import _arrays, _encoding, _tool_values
+from snakepit._values._codec import Codec
 from snakepit.errors import Invalid
 from tests.fake_node import FakeNode
 
@@ -87,7 +87,7 @@ def test_other_values_are_not_arrays() -> None:
     assert CODEC.decode(*CODEC.encode({"x": np.arange(2)})) == {"x": [0, 1]}
     assert CODEC.decode(*CODEC.encode(np.arange(2), "list")) == [0, 1]
     # Values that are not recognised become lists.
-    assert _values.decode(*_values.encode(np.arange(2))) == [0, 1]
+    assert _encoding.decode(*_encoding.encode(np.arange(2))) == [0, 1]
 
 
 def test_tensor_from_lists() -> None:
@@ -112,7 +112,7 @@ def test_arrays_as_arguments_and_results(dtype: str, shape: list[int], data: st.
     # Receivers that do not accept raw arrays get what numpy's `tolist` returns.
     as_lists = _tool_values.decode(encoded, payload, as_lists=True)
     assert repr(as_lists) == repr(value.tolist())
-    assert repr(_values.decode(encoded, payload)) == repr(value.tolist())
+    assert repr(_encoding.decode(encoded, payload)) == repr(value.tolist())
 
 
 def test_other_arguments_are_not_arrays() -> None:

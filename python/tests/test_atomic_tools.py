@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import AsyncTransaction, Transaction, _values, errors, tool
+from snakepit import AsyncTransaction, Transaction, errors, tool
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit._values import _encoding
 from snakepit.worker import _host
 from tests import atomic_tools
 from tests.fake_node import FakeNode, Link
@@ -32,7 +33,7 @@ def changes(result: wire.Result) -> list[tuple[str, str | None, Any]]:
     """The names, kinds and values of the changes that a result contains."""
     request = sessions.CommitRequest.FromString(result.commit)
     kinds = [(change, change.WhichOneof("change")) for change in request.changes]
-    return [(change.name, kind, _values.decode(getattr(change, kind or ""))) for change, kind in kinds]
+    return [(change.name, kind, _encoding.decode(getattr(change, kind or ""))) for change, kind in kinds]
 
 
 @pytest.mark.parametrize("name", ["pay", "pay_async"])

@@ -9,10 +9,11 @@ from typing import Any
 import grpc
 import pytest
 
-from snakepit import _attempts, _methods, _status, errors
-from snakepit._attempts import Attempts
-from snakepit._patience import POOL_TIMEOUT_S
+from snakepit import errors
 from snakepit._proto.snakepit_bridge_pb2 import PingRequest
+from snakepit._transport import _attempts, _methods, _status
+from snakepit._transport._attempts import Attempts
+from snakepit._transport._busy_pauses import POOL_TIMEOUT_S
 
 CODE = grpc.StatusCode
 

@@ -14,7 +14,8 @@ import grpc
 import pytest
 
 import snakepit_bridge_pb2 as pb
-from snakepit import LocalCluster, _values
+from snakepit import LocalCluster
+from snakepit._values import _encoding
 from snakepit_bridge import SessionContext, VariableNotFoundError, VariableType
 from tests.real_nodes import bridge_stub, needs_nodes
 from tests.waiting import WAIT_S, eventually
@@ -50,7 +51,7 @@ def request(
 ) -> pb.ExecuteToolRequest:
     tool_request = pb.ExecuteToolRequest(session_id=session, tool_name=tool, metadata=metadata or {})
     for name, value in arguments.items():
-        encoded, payload = _values.encode(value)
+        encoded, payload = _encoding.encode(value)
         tool_request.parameters[name].CopyFrom(encoded)
         if payload is not None:
             tool_request.binary_parameters[name] = payload
@@ -59,7 +60,7 @@ def request(
 
 def value_of(response: Any) -> Any:
     assert response.success, response.error_message
-    return _values.decode(response.result, response.binary_result or None)
+    return _encoding.decode(response.result, response.binary_result or None)
 
 
 def execute(stub: Any, tool: str, session: str = "", /, **arguments: Any) -> Any:

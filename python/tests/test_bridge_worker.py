@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from snakepit import _values
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit._values import _encoding
 from tests.fake_bridge import FakeBridge
 from tests.fake_node import FakeNode, Link
 from tests.waiting import FOREVER_MS
@@ -46,7 +46,7 @@ def send(
         call_token="token",
     )
     for name, value in (arguments or {}).items():
-        call.parameters[name].CopyFrom(_values.encode(value)[0])
+        call.parameters[name].CopyFrom(_encoding.encode(value)[0])
     link.send(wire.ToWorker(calls=wire.Calls(calls=[call])))
     return sequence
 

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from snakepit import CallOptions, errors
-from snakepit._ops import tools
+from snakepit._client._ops import tools
 from tests import surfaces
 from tests.fake_node import FakeNode
 from tests.waiting import FOREVER_S, WAIT_S

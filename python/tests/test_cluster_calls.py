@@ -14,8 +14,9 @@ import numpy as np
 import pytest
 
 import snakepit
-from snakepit import CallOptions, LocalCluster, _arrays, _tool_values, _values, errors
+from snakepit import CallOptions, LocalCluster, errors
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values import _arrays, _encoding, _tool_values
 from tests.real_nodes import PATIENT, bridge_stub, needs_nodes
 from tests.waiting import WAIT_S, Gate, wait_until
 
@@ -217,7 +218,7 @@ def test_callers_without_raw_arrays_get_lists(nodes: LocalCluster, client: snake
         )
         assert json.loads(response.result.value) == [[float(np.float32(0.1)), {"__snakepit_float__": "NaN"}]]
     relayed = pb.ExecuteElixirToolRequest(tool_name="give_back", metadata={"pool": "full"})
-    relayed.parameters["value"].CopyFrom(_values.encode([1, 2])[0])
+    relayed.parameters["value"].CopyFrom(_encoding.encode([1, 2])[0])
     assert json.loads(
         bridge_stub(nodes.endpoints[0]).ExecuteElixirTool(relayed, timeout=WAIT_S).result.value
     ) == [1, 2]

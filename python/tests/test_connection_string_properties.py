@@ -8,10 +8,11 @@ import traceback
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from snakepit import _connection_string, errors
-from snakepit._addresses import authority_of, problem_of
-from snakepit._connection_string import ConnectionString
-from snakepit._targets import find_cluster
+from snakepit import errors
+from snakepit._transport import _connection_string
+from snakepit._transport._addresses import authority_of, problem_of
+from snakepit._transport._connection_string import ConnectionString
+from snakepit._transport._targets import find_cluster
 
 KEY = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"
 PARTS = ("snakepit:", "//", "sp_ann_secret", "@", "a", ":", "1", ",2", "/", "?key=", KEY)

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 import snakepit
-from snakepit import _connection_string, errors
-from snakepit._root_certificate import root_certificate, server_name
-from snakepit._targets import find_cluster
+from snakepit import errors
+from snakepit._transport import _connection_string
+from snakepit._transport._root_certificate import root_certificate, server_name
+from snakepit._transport._targets import find_cluster
 
 # The tests of the Rust client read the same files.
 DATA = Path(__file__).parents[2] / "proto" / "testdata"

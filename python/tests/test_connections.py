@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import _attempts, _channels, errors
+from snakepit import errors
+from snakepit._transport import _attempts, _channels
 from tests import surfaces
 from tests.fake_node import FakeNode
 from tests.http2_server import Http2Server

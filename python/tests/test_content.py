@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit import Content, _values, errors, testing
+from snakepit import Content, errors, testing
+from snakepit._values import _encoding
 from snakepit_bridge import serialization
 
 PNG = b"\x89PNG\r\n\x1a\n"
@@ -25,7 +26,7 @@ def test_form_on_the_wire() -> None:
         {"type": "audio", "data": "UklGRgoAAABXQVZF", "mimeType": "audio/wav"},
         {"type": "resource", "resource": {"uri": "notes://a", "mimeType": "text/plain", "text": "milk"}},
     ]
-    for encoded, _ in (_values.encode(content), serialization.encode_result(content)):
+    for encoded, _ in (_encoding.encode(content), serialization.encode_result(content)):
         assert json.loads(encoded.value) == {"__snakepit_content__": blocks}
     assert repr(content) == "<Content text, image/png, audio/wav, resource>"
 
@@ -33,7 +34,7 @@ def test_form_on_the_wire() -> None:
 @given(st.lists(st.text() | st.binary()))
 def test_values_come_back(values: list[str | bytes]) -> None:
     content = Content(*(Content.resource("test://a", value) for value in values))
-    assert _values.decode(*_values.encode([content]))[0].values == values
+    assert _encoding.decode(*_encoding.encode([content]))[0].values == values
 
 
 def test_callers_get_a_content() -> None:
@@ -49,7 +50,7 @@ def test_callers_get_a_content() -> None:
 
 def test_other_maps_with_the_key_stay_maps() -> None:
     for value in ({"__snakepit_content__": [1]}, {"__snakepit_content__": [], "more": 1}):
-        assert _values.decode(*_values.encode(value)) == value
+        assert _encoding.decode(*_encoding.encode(value)) == value
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import pytest
 
 from snakepit import errors, tool
 from snakepit._offers.source import create_host
-from snakepit._tool import metadata_of
+from snakepit._tools._tool import metadata_of
 from snakepit.worker import _host
 from tests import decorated
 from tests.fake_node import FakeNode

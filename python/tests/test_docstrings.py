@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit._docstrings import parse
+from snakepit._tools._docstrings import parse
 
 Entries = dict[str, list[str]]
 

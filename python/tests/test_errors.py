@@ -8,7 +8,8 @@ import traceback
 import grpc
 import pytest
 
-from snakepit import _status, errors
+from snakepit import errors
+from snakepit._transport import _status
 
 CODE = grpc.StatusCode
 

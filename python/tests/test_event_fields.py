@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from snakepit import _values
-from snakepit._ops.log import LogEvent, decode_event
+from snakepit._client._ops.log import LogEvent, decode_event
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import events_v1_pb2 as events
+from snakepit._values import _encoding
 
 Value = events.Value
 NESTED = {"a": [1, math.inf, b"\xff"]}
@@ -32,7 +32,7 @@ def logged(**payload: Any) -> LogEvent:
         (Value(boolean_value=False), False),
         (Value(null_value=True), None),
         (Value(bytes_value=b"\xff"), b"\xff"),
-        (Value(map_json=_values.encode_json(NESTED).decode()), NESTED),
+        (Value(map_json=_encoding.encode_json(NESTED).decode()), NESTED),
         (Value(list_json="[1,2]"), [1, 2]),
         (
             Value(sealed_value=events.Sealed(key_id="k", data=b"x")),

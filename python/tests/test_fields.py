@@ -8,10 +8,11 @@ import numpy as np
 import pytest
 from pydantic import Field, PositiveInt
 
-from snakepit import _values, tool
-from snakepit._annotations import parameter_readers
-from snakepit._tool import metadata_of
-from snakepit._tool_spec import tool_spec
+from snakepit import tool
+from snakepit._tools._annotations import parameter_readers
+from snakepit._tools._tool import metadata_of
+from snakepit._tools._tool_spec import tool_spec
+from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._interface import convert
 
@@ -66,5 +67,5 @@ def test_description_of_the_tool() -> None:
         ("array", False, ""),
         ("size", False, ""),
     ]
-    assert _values.decode(specs["limit"].default_value) == 10
+    assert _encoding.decode(specs["limit"].default_value) == 10
     assert specs["limit"].type == "integer"

@@ -20,11 +20,11 @@ import numpy as np
 import pytest
 from pydantic import BaseModel, HttpUrl, RootModel
 
-from snakepit import _chunks, _tool_values, _values
-from snakepit._codec import Codec
-from snakepit._ops import tools, variables
-from snakepit._scope import Scope
-from snakepit._values import encode_json
+from snakepit._client._ops import tools, variables
+from snakepit._client._scope import Scope
+from snakepit._values import _chunks, _encoding, _tool_values
+from snakepit._values._codec import Codec
+from snakepit._values._encoding import encode_json
 from snakepit.errors import Invalid
 
 ID = UUID(int=7)
@@ -143,9 +143,9 @@ def _test_id(value: Any) -> str:
 
 @pytest.mark.parametrize(("value", "form"), TABLE, ids=_test_id)
 def test_object_has_the_same_form_everywhere(value: Any, form: Any) -> None:
-    for encode in (_values.encode, _tool_values.encode, Codec().encode):
-        assert _values.decode(*encode(value)) == form
-        assert _values.decode(*encode({"a": [value]})) == {"a": [form]}
+    for encode in (_encoding.encode, _tool_values.encode, Codec().encode):
+        assert _encoding.decode(*encode(value)) == form
+        assert _encoding.decode(*encode({"a": [value]})) == {"a": [form]}
     data, _, metadata = _chunks.encode_chunk(_chunks.StreamChunk([value]))
     assert _chunks.decode_chunk(data, metadata) == [form]
 
@@ -187,7 +187,7 @@ def _generated() -> Iterator[int]:
 )  # fmt: skip
 def test_error_contains_the_path(value: Any, path: str, reason: str) -> None:
     with pytest.raises(Invalid) as caught:
-        _values.encode(value, name="result")
+        _encoding.encode(value, name="result")
     assert str(caught.value).startswith(path)
     assert reason in str(caught.value)
     assert len(str(caught.value)) < 300
@@ -204,7 +204,7 @@ def test_endless_conversion_is_refused() -> None:
 
     for value in (Ping(), [Ping()]):
         with pytest.raises(Invalid, match="nested more than 100 deep"):
-            _values.encode(value)
+            _encoding.encode(value)
 
 
 def test_json_is_portable() -> None:

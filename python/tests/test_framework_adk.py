@@ -20,7 +20,7 @@ from google.genai.types import Content, Part
 from pydantic_core import PydanticSerializationError
 
 from snakepit import LocalCluster, errors
-from snakepit._sender import AsyncSender
+from snakepit._client._sender import AsyncSender
 from snakepit.integrations.google_adk import SnakepitSessionService
 from tests.examples import Block, examples_of
 from tests.frameworks import ODD_IDS, in_loop, new_prefix

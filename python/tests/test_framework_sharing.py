@@ -19,7 +19,7 @@ from langgraph.graph import START, StateGraph
 from pydantic import Field, create_model
 
 from snakepit import Node
-from snakepit._sender import Sender
+from snakepit._client._sender import Sender
 from snakepit.integrations.langgraph import SnakepitSaver
 from tests.frameworks import log_bytes, new_prefix, node_with, text_of
 

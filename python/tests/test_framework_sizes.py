@@ -18,7 +18,7 @@ from google.genai.types import Content, Part
 from langgraph.checkpoint.conformance.test_utils import generate_checkpoint, generate_config
 
 from snakepit import Node, errors
-from snakepit._sender import AsyncSender
+from snakepit._client._sender import AsyncSender
 from snakepit.integrations import _parts, fastmcp
 from snakepit.integrations.google_adk import SnakepitSessionService
 from snakepit.integrations.langgraph import SnakepitSaver, SnakepitStore

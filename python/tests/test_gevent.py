@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from snakepit._http2.channel import CONNECTIONS_MAX
+from snakepit._transport._http2.channel import CONNECTIONS_MAX
 from tests.authority import Authority
 from tests.fake_node import FakeNode
 from tests.relay import Relay

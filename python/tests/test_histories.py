@@ -16,9 +16,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from snakepit import errors
-from snakepit._histories import LINES_MAX, Histories
-from snakepit._http2 import headers
-from snakepit._methods import HISTORY
+from snakepit._transport._histories import LINES_MAX, Histories
+from snakepit._transport._http2 import headers
+from snakepit._transport._methods import HISTORY
 from tests import surfaces
 from tests.fake_node import FakeNode
 from tests.mcp_node import snakepit

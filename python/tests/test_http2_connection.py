@@ -11,13 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit import _status, errors
-from snakepit._http2 import frames, headers
-from snakepit._http2.call import Call, encode_message
-from snakepit._http2.connection import Connection
-from snakepit._http2.failure import Failure
-from snakepit._http2.frames import Frame, ProtocolError, encode
+from snakepit import errors
 from snakepit._proto.snakepit_bridge_pb2 import PingResponse
+from snakepit._transport import _status
+from snakepit._transport._http2 import frames, headers
+from snakepit._transport._http2.call import Call, encode_message
+from snakepit._transport._http2.connection import Connection
+from snakepit._transport._http2.failure import Failure
+from snakepit._transport._http2.frames import Frame, ProtocolError, encode
 
 STREAMS_MAX, WINDOW = 3, 4
 OK = (("grpc-status", "0"),)

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit._http2 import frames, headers
-from snakepit._http2.frames import Frame, Parser, ProtocolError, encode
+from snakepit._transport._http2 import frames, headers
+from snakepit._transport._http2.frames import Frame, Parser, ProtocolError, encode
 
 STREAMS = st.integers(1, frames.NUMBER_MAX)
 PAYLOADS = st.binary(max_size=40) | st.sampled_from([b"x" * frames.PAYLOAD_BYTES_MAX])

@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 import snakepit
-from snakepit import LocalCluster, _absence, _installation, errors
+from snakepit import LocalCluster, _installation, errors
 from snakepit._local._launch import binary
+from snakepit._transport import _absence
 from snakepit.integrations._extras import REQUIREMENTS
 
 ROOT = Path(__file__).parents[2]

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from snakepit import _library_errors
+from snakepit._values import _library_errors
 
 
 def _raised(function: Callable[[], Any]) -> BaseException:

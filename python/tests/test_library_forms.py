@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from snakepit import _tool_values, _unserializable, _values
+from snakepit._values import _encoding, _tool_values, _unserializable
 from snakepit.errors import Invalid
 
 
 def sent(value: Any) -> Any:
     """The value as a caller gets it."""
-    return _values.decode(*_tool_values.encode(value, name="result"))
+    return _encoding.decode(*_tool_values.encode(value, name="result"))
 
 
 class Attrs:

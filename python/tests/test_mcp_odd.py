@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from snakepit import LocalCluster, errors, serve, tool
-from snakepit._annotations import reader_of
+from snakepit._tools._annotations import reader_of
 from tests import mcp_node
 from tests.mcp_node import LEGACY, Mcp
 from tests.waiting import FOREVER_S, wait_until

@@ -7,9 +7,9 @@ import contextlib
 import pytest
 
 import snakepit
-from snakepit._channels import Tls
-from snakepit._nodes import ASK_INTERVAL_S, Nodes, may_follow
 from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._transport._channels import Tls
+from snakepit._transport._nodes import ASK_INTERVAL_S, Nodes, may_follow
 from tests import surfaces
 from tests.real_nodes import needs_nodes
 

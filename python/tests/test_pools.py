@@ -15,11 +15,11 @@ import pytest
 
 import snakepit
 from snakepit import CallOptions, Client, LocalCluster, WorkerInfo, testing
-from snakepit._methods import LIST_POOLS
-from snakepit._ops import pools
+from snakepit._client._ops import pools
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit._proto.cluster_v1_pb2 import ListPoolsRequest, ListPoolsResponse, ListWorkersResponse
 from snakepit._proto.worker_v1_pb2_grpc import WorkerServiceStub
+from snakepit._transport._methods import LIST_POOLS
 from tests import pool_tools
 from tests.fake_node import FakeNode
 from tests.mcp_node import snakepit as command

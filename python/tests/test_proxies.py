@@ -18,7 +18,8 @@ import pytest
 from cryptography import x509
 
 import snakepit
-from snakepit import LocalCluster, _channels, errors, tool
+from snakepit import LocalCluster, errors, tool
+from snakepit._transport import _channels
 from tests import debian, mcp_node, surfaces
 from tests.authority import LOCALHOST, Authority
 from tests.examples import Block, examples_of, read

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from snakepit._redaction import redact
+from snakepit._values._redaction import redact
 
 HIDDEN = [
     ("api_token=a1b2c3", "api_token=***"),

@@ -13,7 +13,7 @@ import pytest
 from pydantic import BaseModel, Field, HttpUrl, PastDate, SecretStr, field_serializer
 
 from snakepit import testing, tool
-from snakepit._returns import misfit_of
+from snakepit._tools._returns import misfit_of
 from tests.fake_node import Link
 
 

@@ -28,8 +28,8 @@ from jsonschema import Draft202012Validator
 from pydantic import Field
 
 from snakepit import Adapter, AsyncSession, Session, ToolInfo, Transaction, testing, tool
-from snakepit._annotations import parameter_readers
 from snakepit._offers.source import create_host
+from snakepit._tools._annotations import parameter_readers
 from snakepit_bridge import base_adapter
 
 INTEGER, NUMBER, TEXT, NULL = ({"type": name} for name in ("integer", "number", "string", "null"))

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import snakepit.testing
-from snakepit import AsyncSession, LocalCluster, Transaction, _lost_changes, errors
+from snakepit import AsyncSession, LocalCluster, Transaction, errors
+from snakepit._client import _lost_changes
 
 
 @pytest.fixture(params=["nodes", "memory"])

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from snakepit._ops import catalog
+from snakepit._client._ops import catalog
 from snakepit._proto import cluster_v1_pb2 as cluster
 
 

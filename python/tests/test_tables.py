@@ -8,7 +8,8 @@ from typing import Any
 import pandas as pd
 import pytest
 
-from snakepit import Content, _tool_values, _values
+from snakepit import Content
+from snakepit._values import _encoding, _tool_values
 from snakepit.errors import Invalid
 from tests.arguments import received
 from tests.examples import Block, examples_of
@@ -90,16 +91,16 @@ def test_other_tools_get_maps() -> None:
 def test_documented_forms(examples: list[Block]) -> None:
     table, content = (json.loads(block.text.replace("iVBORw0…", "iVBORw0KGgo=")) for block in examples)
     frame = pd.concat([pd.DataFrame({"amount": [amount]}) for amount in (10, 20)])
-    assert _values.decode(*_tool_values.encode_result(frame)) == table
-    encoded, _ = _values.encode(Content("A plot", Content.image(b"\x89PNG\r\n\x1a\n")))
+    assert _encoding.decode(*_tool_values.encode_result(frame)) == table
+    encoded, _ = _encoding.encode(Content("A plot", Content.image(b"\x89PNG\r\n\x1a\n")))
     assert json.loads(encoded.value) == content
 
 
 def test_caller_can_create_the_table_again() -> None:
     for frame in (pd.concat([PLAIN, PLAIN]), FRAMES["two levels"]):
-        result = _values.decode(*_tool_values.encode_result(frame))
+        result = _encoding.decode(*_tool_values.encode_result(frame))
         again = pd.DataFrame.from_dict(json.loads(json.dumps(result)), orient="tight")
         assert again.values.tolist() == frame.values.tolist()
         assert again.index.tolist() == frame.index.tolist()
         assert again.columns.tolist() == frame.columns.tolist()
-    assert _values.decode(*_tool_values.encode_result([pd.NA, pd.Period("2026-01")])) == [None, "2026-01"]
+    assert _encoding.decode(*_tool_values.encode_result([pd.NA, pd.Period("2026-01")])) == [None, "2026-01"]

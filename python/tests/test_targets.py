@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import snakepit
-from snakepit._targets import find_cluster
+from snakepit._transport._targets import find_cluster
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 
 from snakepit import Adapter, CallOptions, LocalCluster, Session, Transaction, errors, testing, tool
-from snakepit._ops import commits
+from snakepit._client._ops import commits
 from tests import surfaces, user_tools
 
 

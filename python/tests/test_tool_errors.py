@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import _tool_errors
 from snakepit._proto.snakepit_bridge_pb2 import ToolError as Message
+from snakepit._values import _tool_errors
 from tests.fake_node import FakeNode, Link
 
 OUT_OF_MEMORY = "use a smaller batch or a smaller dtype, or work in pieces"

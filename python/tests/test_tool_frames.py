@@ -15,12 +15,13 @@ from typing import Any
 
 import pytest
 
-from snakepit import LocalCluster, Session, _methods, errors
-from snakepit._endpoints import Endpoints
-from snakepit._http2.call import encode_message
-from snakepit._http2.channel import CONNECTIONS_MAX
+from snakepit import LocalCluster, Session, errors
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._tool_frames import BODY_BYTES_MAX, HEAD_BYTES_MAX, FrameChannel
+from snakepit._transport import _methods
+from snakepit._transport._endpoints import Endpoints
+from snakepit._transport._http2.call import encode_message
+from snakepit._transport._http2.channel import CONNECTIONS_MAX
+from snakepit._transport._tool_frames import BODY_BYTES_MAX, HEAD_BYTES_MAX, FrameChannel
 from tests.fake_node import FakeNode
 from tests.real_nodes import needs_nodes
 from tests.waiting import WAIT_S

@@ -6,9 +6,9 @@ import grpc
 import pytest
 
 from snakepit import errors
-from snakepit._ops import tools
-from snakepit._ops.tools import ToolChunk
-from snakepit._tool_stream_state import RESUME_TIMEOUT_S, ToolStreamState
+from snakepit._client._ops import tools
+from snakepit._client._ops.tools import ToolChunk
+from snakepit._client._tool_stream_state import RESUME_TIMEOUT_S, ToolStreamState
 from tests.test_attempts import BUSY, Status, repeat
 
 CODE = grpc.StatusCode
@@ -19,7 +19,7 @@ def new_state(now: list[float]) -> ToolStreamState:
 
 
 def failure(error: Status) -> errors.SnakepitError:
-    from snakepit import _status
+    from snakepit._transport import _status
 
     exception = _status.from_rpc_error(error)
     exception.__cause__ = error

@@ -12,7 +12,7 @@ import pytest
 
 import snakepit
 from snakepit import errors
-from snakepit._traces import shorten
+from snakepit._client._traces import shorten
 from tests.fake_node import FakeNode, Link
 from tests.waiting import WAIT_S
 
@@ -82,7 +82,7 @@ def test_errors_of_the_async_client(node: FakeNode) -> None:
                 traceback_text = printed(caught.value)
                 assert functions(caught.value)[0] == "run", traceback_text
                 assert not any(
-                    "snakepit/_ops" in line or "grpc/" in line for line in traceback_text.splitlines()
+                    "snakepit/_client/_ops" in line or "grpc/" in line for line in traceback_text.splitlines()
                 )
                 assert traceback_text.count("Traceback") == 1
 

@@ -20,10 +20,11 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import LocalCluster, _channels, _methods, errors
-from snakepit._endpoints import Endpoints
-from snakepit._http2.channel import CONNECTIONS_MAX
+from snakepit import LocalCluster, errors
 from snakepit._proto.snakepit_bridge_pb2 import PingRequest
+from snakepit._transport import _channels, _methods
+from snakepit._transport._endpoints import Endpoints
+from snakepit._transport._http2.channel import CONNECTIONS_MAX
 from tests import surfaces
 from tests.debian import nginx
 from tests.fake_node import FakeNode

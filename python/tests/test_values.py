@@ -15,7 +15,7 @@ from google.protobuf.any_pb2 import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from snakepit import _values
+from snakepit._values import _encoding
 from snakepit.errors import Invalid
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"])) | st.sampled_from(
@@ -52,9 +52,9 @@ def packed(url: str, value: bytes) -> Any:
 
 @given(VALUES)
 def test_values_round_trip(value: Value) -> None:
-    encoded, payload = _values.encode(value)
+    encoded, payload = _encoding.encode(value)
     decoded_message = Any.FromString(encoded.SerializeToString())
-    assert same(_values.decode(decoded_message, payload), value)
+    assert same(_encoding.decode(decoded_message, payload), value)
     if payload is None:
         # Readers in other languages need plain JSON, without NaN.
         json.loads(encoded.value, parse_constant=pytest.fail)
@@ -62,20 +62,20 @@ def test_values_round_trip(value: Value) -> None:
 
 @given(VALUES)
 def test_chunks_round_trip(value: Value) -> None:
-    assert same(_values.decode_json(_values.encode_json(value)), value)
+    assert same(_encoding.decode_json(_encoding.encode_json(value)), value)
 
 
 @given(st.binary(), st.sampled_from(["string", "float", "list", "tensor.binary", "bytes"]), st.binary())
 def test_random_bytes_do_not_crash(data: bytes, kind: str, payload: bytes) -> None:
     with contextlib.suppress(Invalid):
-        _values.decode(packed(f"snakepit.{kind}", data), payload)
+        _encoding.decode(packed(f"snakepit.{kind}", data), payload)
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))
 def test_both_string_formats_of_snakepit(text: str) -> None:
     wrapper = wrappers_pb2.StringValue(value=text).SerializeToString()
-    assert _values.decode(packed("google.protobuf.StringValue", wrapper)) == text
-    assert _values.decode(packed("google.protobuf.StringValue", json.dumps(text).encode())) == text
+    assert _encoding.decode(packed("google.protobuf.StringValue", wrapper)) == text
+    assert _encoding.decode(packed("google.protobuf.StringValue", json.dumps(text).encode())) == text
 
 
 @pytest.mark.parametrize(
@@ -110,15 +110,15 @@ def test_both_string_formats_of_snakepit(text: str) -> None:
     ],
 )
 def test_encoded_form(value: Value, type_name: str, text: str) -> None:
-    encoded, payload = _values.encode(value)
+    encoded, payload = _encoding.encode(value)
     assert (encoded.type_url, encoded.value.decode()) == (f"type.googleapis.com/snakepit.{type_name}", text)
     assert payload is None
 
 
 def test_bytes_are_a_payload() -> None:
-    encoded, payload = _values.encode(bytearray(b"\0\1"))
+    encoded, payload = _encoding.encode(bytearray(b"\0\1"))
     assert (encoded.type_url, encoded.value, payload) == ("type.googleapis.com/snakepit.bytes", b"", b"\0\1")
-    assert _values.decode(encoded, b"") == b""
+    assert _encoding.decode(encoded, b"") == b""
 
 
 def _cycle() -> list[Value]:
@@ -144,7 +144,7 @@ def _cycle() -> list[Value]:
 )
 def test_unsupported_values_are_refused(value: Value) -> None:
     with pytest.raises(Invalid):
-        _values.encode(value)
+        _encoding.encode(value)
 
 
 @pytest.mark.parametrize(
@@ -205,7 +205,7 @@ def test_unsupported_values_are_refused(value: Value) -> None:
     ],
 )
 def test_old_formats(message: Any, payload: bytes | None, value: Value) -> None:
-    assert same(_values.decode(message, payload), value)
+    assert same(_encoding.decode(message, payload), value)
 
 
 @pytest.mark.parametrize(
@@ -226,4 +226,4 @@ def test_old_formats(message: Any, payload: bytes | None, value: Value) -> None:
 )
 def test_contradictions_are_refused(message: Any, payload: bytes | None) -> None:
     with pytest.raises(Invalid):
-        _values.decode(message, payload)
+        _encoding.decode(message, payload)

@@ -14,9 +14,9 @@ import pytest
 
 import snakepit
 from snakepit import errors
-from snakepit._ops.watches import WatchState
+from snakepit._client._ops.watches import WatchState
+from snakepit._client._scope import Scope
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Scope
 from tests import surfaces
 from tests.fake_bridge import FakeBridge, State
 from tests.waiting import WAIT_S

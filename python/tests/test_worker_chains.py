@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from snakepit import _codec, _values
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit._values import _codec, _encoding
 from tests.fake_node import FakeNode, Link
 from tests.waiting import Gate, eventually, wait_until
 
@@ -38,7 +38,7 @@ class Bench:
         variables = self.bridge.sessions[self.session]
         for name, value in values.items():
             variable = variables.setdefault(name, pb.Variable(id=f"id-{name}", name=name, free_type=True))
-            variable.value.CopyFrom(_values.encode(value)[0])
+            variable.value.CopyFrom(_encoding.encode(value)[0])
             variable.type = _codec.type_name(variable.value)
             variable.version += 1
             self.bridge._record(self.session, variable, "set")
@@ -85,7 +85,7 @@ def outcome(result: wire.Result) -> Any:
     if result.not_begun or result.outdated:
         assert not result.commit
         return RETURNED if result.not_begun else OUTDATED
-    return _values.decode(result.value) if result.success else result.error.type
+    return _encoding.decode(result.value) if result.success else result.error.type
 
 
 def used(result: wire.Result) -> list[tuple[str, int]]:
@@ -100,7 +100,7 @@ def seen(result: wire.Result) -> dict[str, tuple[Any, int]]:
     """What a commit depends on: the id or the chained value, and the version."""
     return {
         each.name: (
-            _values.decode(each.chained_value) if each.HasField("chained_value") else each.variable_id,
+            _encoding.decode(each.chained_value) if each.HasField("chained_value") else each.variable_id,
             each.version,
         )
         for each in commit(result).seen

@@ -20,33 +20,33 @@ except (ImportError, AttributeError) as error:
     raise
 
 if TYPE_CHECKING:
-    from snakepit._adapter import Adapter
-    from snakepit._aio_client import AsyncClient, connect_async
-    from snakepit._aio_session import AsyncSession
-    from snakepit._change import Cause, Update, Version
-    from snakepit._chunks import StreamChunk
-    from snakepit._client import Client, connect
-    from snakepit._content import Content
-    from snakepit._document import read_document, write_document
+    from snakepit._client._aio_client import AsyncClient, connect_async
+    from snakepit._client._aio_session import AsyncSession
+    from snakepit._client._client import Client, connect
+    from snakepit._client._ops.batches import Versions
+    from snakepit._client._ops.catalog import ToolInfo
+    from snakepit._client._ops.log import LogEvent
+    from snakepit._client._ops.pools import Pool, WorkerInfo
+    from snakepit._client._ops.programs import Program
+    from snakepit._client._ops.sessions import SessionInfo
+    from snakepit._client._ops.subjects import Erasure, Subject
+    from snakepit._client._ops.tools import CallOptions, CallResult, ToolChunk
+    from snakepit._client._optimization import AsyncOptimization, Optimization
+    from snakepit._client._programs import AsyncPrograms, Programs
+    from snakepit._client._session import Session
+    from snakepit._client._tool_stream import AsyncToolStream, ToolStream
+    from snakepit._client._transaction import AsyncTransaction, Transaction
+    from snakepit._client._watch import AsyncLog, AsyncWatch, Log, Watch
     from snakepit._local._cluster import LocalCluster, Node
     from snakepit._local._script import run_as_script
-    from snakepit._ops.batches import Versions
-    from snakepit._ops.catalog import ToolInfo
-    from snakepit._ops.log import LogEvent
-    from snakepit._ops.pools import Pool, WorkerInfo
-    from snakepit._ops.programs import Program
-    from snakepit._ops.sessions import SessionInfo
-    from snakepit._ops.subjects import Erasure, Subject
-    from snakepit._ops.tools import CallOptions, CallResult, ToolChunk
-    from snakepit._optimization import AsyncOptimization, Optimization
-    from snakepit._programs import AsyncPrograms, Programs
-    from snakepit._serve import AsyncService, Service, serve, serve_async
-    from snakepit._session import Session
-    from snakepit._tool import tool
-    from snakepit._tool_stream import AsyncToolStream, ToolStream
-    from snakepit._transaction import AsyncTransaction, Transaction
-    from snakepit._variable import Dependency, Lock, Registered, Variable
-    from snakepit._watch import AsyncLog, AsyncWatch, Log, Watch
+    from snakepit._offers.service import AsyncService, Service, serve, serve_async
+    from snakepit._tools._adapter import Adapter
+    from snakepit._tools._tool import tool
+    from snakepit._values._change import Cause, Update, Version
+    from snakepit._values._chunks import StreamChunk
+    from snakepit._values._content import Content
+    from snakepit._values._document import read_document, write_document
+    from snakepit._values._variable import Dependency, Lock, Registered, Variable
     from snakepit.errors import SnakepitError, ToolError, VariableNotFoundError
 
 __all__ = [
@@ -108,59 +108,59 @@ __all__ = [
 
 # The module of each name. Names are imported at first use, so that workers start faster.
 _MODULES = {
-    "Adapter": "_adapter",
-    "AsyncClient": "_aio_client",
-    "AsyncLog": "_watch",
-    "AsyncOptimization": "_optimization",
-    "AsyncPrograms": "_programs",
-    "AsyncService": "_serve",
-    "AsyncSession": "_aio_session",
-    "AsyncToolStream": "_tool_stream",
-    "AsyncTransaction": "_transaction",
-    "AsyncWatch": "_watch",
-    "CallOptions": "_ops.tools",
-    "CallResult": "_ops.tools",
-    "Cause": "_change",
-    "Client": "_client",
-    "Content": "_content",
-    "Dependency": "_variable",
+    "Adapter": "_tools._adapter",
+    "AsyncClient": "_client._aio_client",
+    "AsyncLog": "_client._watch",
+    "AsyncOptimization": "_client._optimization",
+    "AsyncPrograms": "_client._programs",
+    "AsyncService": "_offers.service",
+    "AsyncSession": "_client._aio_session",
+    "AsyncToolStream": "_client._tool_stream",
+    "AsyncTransaction": "_client._transaction",
+    "AsyncWatch": "_client._watch",
+    "CallOptions": "_client._ops.tools",
+    "CallResult": "_client._ops.tools",
+    "Cause": "_values._change",
+    "Client": "_client._client",
+    "Content": "_values._content",
+    "Dependency": "_values._variable",
     "LocalCluster": "_local._cluster",
-    "Lock": "_variable",
-    "Log": "_watch",
-    "Erasure": "_ops.subjects",
-    "LogEvent": "_ops.log",
+    "Lock": "_values._variable",
+    "Log": "_client._watch",
+    "Erasure": "_client._ops.subjects",
+    "LogEvent": "_client._ops.log",
     "Node": "_local._cluster",
-    "Optimization": "_optimization",
-    "Pool": "_ops.pools",
-    "Program": "_ops.programs",
-    "Programs": "_programs",
-    "Registered": "_variable",
-    "Service": "_serve",
-    "Session": "_session",
-    "SessionInfo": "_ops.sessions",
-    "Subject": "_ops.subjects",
+    "Optimization": "_client._optimization",
+    "Pool": "_client._ops.pools",
+    "Program": "_client._ops.programs",
+    "Programs": "_client._programs",
+    "Registered": "_values._variable",
+    "Service": "_offers.service",
+    "Session": "_client._session",
+    "SessionInfo": "_client._ops.sessions",
+    "Subject": "_client._ops.subjects",
     "SnakepitError": "errors",
-    "StreamChunk": "_chunks",
-    "ToolChunk": "_ops.tools",
+    "StreamChunk": "_values._chunks",
+    "ToolChunk": "_client._ops.tools",
     "ToolError": "errors",
-    "ToolInfo": "_ops.catalog",
-    "ToolStream": "_tool_stream",
-    "Transaction": "_transaction",
-    "Update": "_change",
-    "Variable": "_variable",
+    "ToolInfo": "_client._ops.catalog",
+    "ToolStream": "_client._tool_stream",
+    "Transaction": "_client._transaction",
+    "Update": "_values._change",
+    "Variable": "_values._variable",
     "VariableNotFoundError": "errors",
-    "Version": "_change",
-    "Versions": "_ops.batches",
-    "Watch": "_watch",
-    "WorkerInfo": "_ops.pools",
-    "connect": "_client",
-    "connect_async": "_aio_client",
-    "read_document": "_document",
+    "Version": "_values._change",
+    "Versions": "_client._ops.batches",
+    "Watch": "_client._watch",
+    "WorkerInfo": "_client._ops.pools",
+    "connect": "_client._client",
+    "connect_async": "_client._aio_client",
+    "read_document": "_values._document",
     "run_as_script": "_local._script",
-    "serve": "_serve",
-    "serve_async": "_serve",
-    "tool": "_tool",
-    "write_document": "_document",
+    "serve": "_offers.service",
+    "serve_async": "_offers.service",
+    "tool": "_tools._tool",
+    "write_document": "_values._document",
 }
 
 

@@ -14,9 +14,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextvars import ContextVar, Token
 from typing import Any, Final, Protocol
 
-from snakepit import _events
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._running import current
+from snakepit._values import _telemetry_events
 
 __all__ = [
     "correlation",
@@ -67,7 +67,9 @@ def emit(
     if sink is None or not sink.on:
         return
     if sink.wants(event if isinstance(event, str) else ".".join(event)):
-        sink.take(_events.event(event, measurements, metadata, correlation_id or get_correlation_id()))
+        sink.take(
+            _telemetry_events.event(event, measurements, metadata, correlation_id or get_correlation_id())
+        )
 
 
 @contextlib.contextmanager

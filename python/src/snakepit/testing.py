@@ -19,12 +19,12 @@ log raise Refused; test them with `snakepit.LocalCluster`.
 
 from __future__ import annotations
 
-from snakepit._aio_client import AsyncClient
-from snakepit._client import Client
-from snakepit._codec import Codec
+from snakepit._client._aio_client import AsyncClient
+from snakepit._client._client import Client
+from snakepit._client._sender import AsyncSender, Sender
 from snakepit._offers.source import Source
-from snakepit._sender import AsyncSender, Sender
 from snakepit._testing._node import AsyncMemoryEndpoints, MemoryEndpoints, Node
+from snakepit._values._codec import Codec
 
 __all__ = ["connect", "connect_async"]
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import grpc
 
-from snakepit._methods import to_headers
+from snakepit._transport._methods import to_headers
 from snakepit_bridge import _errors
 
 # Nodes answer state calls much sooner, but without a limit a lost call would wait forever.

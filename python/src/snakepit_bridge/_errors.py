@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import grpc
 
-from snakepit import _status, errors
+from snakepit import errors
+from snakepit._transport import _status
 
 _CODES: Final[tuple[tuple[type[errors.SnakepitError], grpc.StatusCode], ...]] = (
     (errors.NotFound, grpc.StatusCode.NOT_FOUND),

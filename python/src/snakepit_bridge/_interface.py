@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit import _chunks, _tool_values
 from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._values import _chunks, _tool_values
 from snakepit.worker._entries import Entry
 from snakepit.worker._interface import Interface
 from snakepit.worker._job import Job

@@ -11,8 +11,8 @@ from typing import Final
 
 from google.protobuf.any_pb2 import Any
 
-from snakepit import _unserializable
-from snakepit._values import URL_PREFIX
+from snakepit._values import _unserializable
+from snakepit._values._encoding import URL_PREFIX
 from snakepit.errors import Invalid
 
 ENVIRONMENT: Final = "SNAKEPIT_LEGACY_RESULTS"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
-from snakepit import _pickles
+from snakepit._values import _pickles
 from snakepit.errors import Invalid
 
 ALLOW: Final = "SNAKEPIT_ALLOW_PICKLE"

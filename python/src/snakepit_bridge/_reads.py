@@ -6,9 +6,9 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from snakepit import _values
-from snakepit._ops.lists import is_unsent
+from snakepit._client._ops.lists import is_unsent
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values import _encoding
 from snakepit.errors import Exhausted, Refused
 
 # Sends a request to the method with this name.
@@ -56,7 +56,7 @@ def complete(send: Send, session_id: str, variable: pb.Variable) -> None:
             break
     if len(newest) < variable.unsent_items:
         raise Refused(f"the history of the list {variable.name} lacks some of its items")
-    variable.value.type_url = f"{_values.URL_PREFIX}list"
+    variable.value.type_url = f"{_encoding.URL_PREFIX}list"
     variable.value.value = json.dumps(newest[: variable.unsent_items][::-1], ensure_ascii=False).encode()
 
 

@@ -6,9 +6,9 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from snakepit import _argument_types
+from snakepit._client._scope import require_all
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import require_all
+from snakepit._values import _argument_types
 from snakepit_bridge import _calls, _errors, _wire
 
 # Metadata that applies only to the caller's own call, and not to the calls that its tool makes.

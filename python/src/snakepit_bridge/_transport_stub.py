@@ -8,8 +8,8 @@ from typing import Any, ClassVar, Final
 
 from google.protobuf.message_factory import GetMessageClass
 
-from snakepit._methods import Method, Transport
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport._methods import Method, Transport
 from snakepit.errors import SnakepitError
 from snakepit_bridge import _errors
 from snakepit_bridge._calls import TimedCall

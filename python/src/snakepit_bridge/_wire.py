@@ -9,8 +9,8 @@ from typing import Final
 
 from google.protobuf.any_pb2 import Any
 
-from snakepit import _arrays, _values
-from snakepit._codec import encode_raw
+from snakepit._values import _arrays, _encoding
+from snakepit._values._codec import encode_raw
 from snakepit.errors import Invalid
 from snakepit_bridge import _pickles
 
@@ -33,12 +33,12 @@ def encode(value: object, type_name: str = "") -> tuple[Any, bytes | None]:
             return _encode_array("tensor", value, list(value.shape))  # type: ignore[attr-defined]
         shape, data = tensor_parts(value)
         return _encode_array("tensor", data, shape)
-    return _values.encode(value, type_name)
+    return _encoding.encode(value, type_name)
 
 
 def encode_inline(value: object) -> Any:
     """Encode a value as an Any for a message without a field for payloads."""
-    encoded, payload = _values.encode(value)
+    encoded, payload = _encoding.encode(value)
     if payload is not None:
         encoded.value = payload
     return encoded
@@ -49,15 +49,15 @@ def decode(value: Any, payload: bytes | None = None) -> Value:
 
     Raises Invalid if the value cannot be read, or is a pickle and pickles are not allowed.
     """
-    if payload and b'"pickle"' in value.value and _values.is_array(value, payload):
-        description = _values.binary_format(value.value)
+    if payload and b'"pickle"' in value.value and _encoding.is_array(value, payload):
+        description = _encoding.binary_format(value.value)
         if description.get("binary_format") == "pickle":
             data = _pickles.loads(payload)
             is_tensor = description.get("type") == "tensor"
             return {"shape": description.get("shape"), "data": data} if is_tensor else data
     if value.type_url.endswith(_SUFFIX) and not payload and not value.value:
         raise Invalid("the description of a binary value is missing")
-    return _values.decode(value, payload or None)
+    return _encoding.decode(value, payload or None)
 
 
 def is_numpy_array(value: object) -> bool:
@@ -100,7 +100,7 @@ def _encode_array(kind: str, value: Value, shape: list[int]) -> tuple[Any, bytes
 
 
 def _json(kind: str, content: object) -> Any:
-    return Any(type_url=_values.URL_PREFIX + kind, value=_values.encode_json(content))
+    return Any(type_url=_encoding.URL_PREFIX + kind, value=_encoding.encode_json(content))
 
 
 def _sequence(value: Value) -> list[Value]:

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
-from snakepit import _values
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._tool import tool as snakepit_tool
+from snakepit._tools._tool import tool as snakepit_tool
+from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit_bridge import _calls, _errors
 
@@ -194,7 +194,7 @@ class BaseAdapter:
         spec = pb.ParameterSpec(name=name, type=_annotation(parameter.annotation), required=required)
         if not required:
             try:
-                value, payload = _values.encode(parameter.default)
+                value, payload = _encoding.encode(parameter.default)
                 if payload is None:
                     spec.default_value.CopyFrom(value)
                     spec.validation_json = json.dumps({"default": parameter.default}, default=str)

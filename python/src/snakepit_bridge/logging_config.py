@@ -7,7 +7,7 @@ import os
 import sys
 from typing import Final
 
-from snakepit import _redaction
+from snakepit._values import _redaction
 
 _LEVELS: Final = {
     "debug": logging.DEBUG,

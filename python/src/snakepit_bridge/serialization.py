@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit import _redaction, _unserializable, _values
+from snakepit._values import _encoding, _redaction, _unserializable
 from snakepit_bridge import _wire
 from snakepit_bridge._wire import BINARY_THRESHOLD
 from snakepit_bridge.types import TypeValidator, VariableType, type_name
@@ -52,12 +52,12 @@ class TypeSerializer:
 
 def encode_result(value: Any) -> tuple[WireAny, bytes | None]:
     """Encode a tool's result. Objects that cannot be sent are converted, or replaced by a marker."""
-    return _values.encode(_convert(value))
+    return _encoding.encode(_convert(value))
 
 
 def encode_chunk_data(value: Any) -> bytes:
     """Encode the data of a chunk as JSON, with the same conversions."""
-    return _values.encode_json(_convert(value))
+    return _encoding.encode_json(_convert(value))
 
 
 def _convert(value: Any) -> Any:

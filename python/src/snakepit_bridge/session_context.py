@@ -11,7 +11,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from snakepit._ops.lists import is_unsent
+from snakepit._client._ops.lists import is_unsent
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit.errors import Invalid, NotFound, SessionNotFoundError, VariableNotFoundError
 from snakepit_bridge import _calls, _errors, _reads, _wire
@@ -22,7 +22,7 @@ from snakepit_bridge._remote_tools import CORRELATION_ID, RemoteTools
 from snakepit_bridge.types import TypeValidator, VariableType, type_name
 
 if TYPE_CHECKING:
-    from snakepit._session import Session
+    from snakepit._client._session import Session
 
 __all__ = [
     "BatchUpdater",

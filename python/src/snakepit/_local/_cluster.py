@@ -11,11 +11,11 @@ from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Final, Self
 
-from snakepit import _importing
-from snakepit._aio_client import AsyncClient, connect_async
-from snakepit._client import Client, connect
+from snakepit._client._aio_client import AsyncClient, connect_async
+from snakepit._client._client import Client, connect
+from snakepit._client._traces import short_traces
 from snakepit._local._launch import Launch, Settings
-from snakepit._traces import short_traces
+from snakepit._tools import _importing
 from snakepit.errors import Refused, Unavailable
 
 START_TIMEOUT_S: Final = 60.0

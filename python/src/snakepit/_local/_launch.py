@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from snakepit import _importing, _installation
+from snakepit import _installation
 from snakepit._local import _keeper, _ports
+from snakepit._tools import _importing
 from snakepit.errors import Invalid, Refused, Unavailable
 
 _ATTEMPTS: Final = 5

@@ -9,9 +9,9 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from snakepit._channels import Tls, open_async_channel, token_header
-from snakepit._methods import Metadata, to_headers
 from snakepit._proto.worker_v1_pb2 import FromWorker, ToWorker
+from snakepit._transport._channels import Tls, open_async_channel, token_header
+from snakepit._transport._methods import Metadata, to_headers
 from snakepit.worker._connection import WELCOME_TIMEOUT_S
 
 _CONNECT: Final = "/snakepit.worker.v1.WorkerService/Connect"

@@ -9,11 +9,11 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
-from snakepit._channels import Tls
-from snakepit._methods import PRINCIPAL
 from snakepit._offers import process_hooks
 from snakepit._offers.grpc_stream import GrpcStream
 from snakepit._proto.worker_v1_pb2 import Welcome
+from snakepit._transport._channels import Tls
+from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._connection import Connection

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Final
 
-from snakepit._channels import MESSAGE_BYTES_MAX, Tls
-from snakepit._endpoints import NO_ENDPOINTS
 from snakepit._offers import process_hooks, replacement
 from snakepit._offers.node_offer import Offer, OfferSettings, logger
-from snakepit._status import is_untrusted
+from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
+from snakepit._transport._endpoints import NO_ENDPOINTS
+from snakepit._transport._status import is_untrusted
 from snakepit.errors import Invalid, Refused, SnakepitError, Unavailable
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._host import Host

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from types import ModuleType
 from typing import Any, Final
 
-from snakepit._callables import name_of
-from snakepit._tool import metadata_of, tool, wrapped
+from snakepit._tools._callables import name_of
+from snakepit._tools._tool import metadata_of, tool, wrapped
 from snakepit.errors import Invalid
 from snakepit.worker import _host
 

@@ -10,9 +10,10 @@ from typing import Protocol
 
 from google.protobuf.any_pb2 import Any as Encoded
 
-from snakepit import _values, errors
+from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values import _encoding
 
 # Number of items in a part of a list, unless the request names one.
 _PAGE_SIZE = 1000
@@ -106,10 +107,10 @@ def _apply(
     variable = session.variables.get(change.name)
     value: tuple[Encoded, bytes] = (change.set, change.binary)
     if change.HasField("add"):
-        current = 0 if variable is None else _values.decode(variable.value)
+        current = 0 if variable is None else _encoding.decode(variable.value)
         if isinstance(current, bool) or not isinstance(current, (int, float)):
             raise errors.Invalid(f"variable {change.name} is not a number")
-        value = (_values.encode(current + _values.decode(change.add))[0], b"")
+        value = (_encoding.encode(current + _encoding.decode(change.add))[0], b"")
         changed.sum.CopyFrom(value[0])
     elif not change.HasField("set"):
         return _change_list(memory, session, change, cause)
@@ -124,22 +125,22 @@ def _change_list(
     is_trimmed = change.HasField("trimmed_list")
     wanted = change.trimmed_list.list if is_trimmed else change.list
     variable = session.variables.get(change.name)
-    items = [] if variable is None else _values.decode(variable.value, variable.binary_value or None)
+    items = [] if variable is None else _encoding.decode(variable.value, variable.binary_value or None)
     if not isinstance(items, list):
         raise errors.Invalid(f"variable {change.name} is not a list")
     if wanted.HasField("expected_length") and wanted.expected_length != len(items):
         raise errors.Conflict(f"the list {change.name} has {len(items)} items, not {wanted.expected_length}")
     kept = max(0, len(items) - wanted.remove_last)
-    added = [_values.decode(item) for item in wanted.items]
+    added = [_encoding.decode(item) for item in wanted.items]
     dropped = max(0, kept + len(added) - change.trimmed_list.keep_last) if is_trimmed else 0
     step = pb.ListStep(removed=len(items) - kept, dropped=dropped, length=kept + len(added) - dropped)
     changed = sessions.Changed(length=step.length)
     if wanted.return_removed:
-        changed.removed.extend(map(_values.encode_item, items[kept:]))
+        changed.removed.extend(map(_encoding.encode_item, items[kept:]))
     if added or step.removed or dropped:
-        value = _values.encode([*items[:kept], *added][dropped:])[0]
+        value = _encoding.encode([*items[:kept], *added][dropped:])[0]
         stored = memory.put(session, change.name, (value, b""), cause)
-        session.list_steps[session.history[stored.id][-1].position] = (_values.encode(added)[0], step)
+        session.list_steps[session.history[stored.id][-1].position] = (_encoding.encode(added)[0], step)
         changed.variable_id, changed.version = stored.id, stored.version
     return changed
 
@@ -158,13 +159,13 @@ def shown_version(session: Stored, entry: pb.VariableHistoryEntry) -> pb.Variabl
 
 def read_list(variable: pb.Variable, request: sessions.ReadListRequest) -> sessions.ReadListResponse:
     """A part of a list."""
-    items = _values.decode(variable.value)
+    items = _encoding.decode(variable.value)
     if not isinstance(items, list):
         raise errors.Invalid(f"variable {variable.name} is not a list")
     first: int = getattr(request, "from")
     part = (items[::-1] if request.newest_first else items)[first : first + (request.limit or _PAGE_SIZE)]
     return sessions.ReadListResponse(
-        items=map(_values.encode_item, part),
+        items=map(_encoding.encode_item, part),
         length=len(items),
         version=variable.version,
         variable_id=variable.id,

@@ -12,12 +12,12 @@ from typing import Any
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from snakepit import errors
-from snakepit._codec import type_name
-from snakepit._methods import Method
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._testing import _commits, _types
 from snakepit._testing._commits import Stored
+from snakepit._transport._methods import Method
+from snakepit._values._codec import type_name
 
 _HINT = "test this with snakepit.LocalCluster"
 

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 
-from snakepit import _methods
-from snakepit._aio_endpoints import AsyncEndpoints, AsyncStream
-from snakepit._aio_session import AsyncSession
-from snakepit._endpoints import Endpoints, Stream
-from snakepit._methods import A, Metadata, Method, Q
+from snakepit._client._aio_session import AsyncSession
+from snakepit._client._session import Session
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
-from snakepit._session import Session
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
+from snakepit._transport import _methods
+from snakepit._transport._aio_endpoints import AsyncEndpoints, AsyncStream
+from snakepit._transport._endpoints import Endpoints, Stream
+from snakepit._transport._methods import A, Metadata, Method, Q
 
 if TYPE_CHECKING:
     from snakepit._offers.source import Source

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as Encoded
 
-from snakepit import _arrays, _values
-from snakepit._codec import encode_raw
+from snakepit._values import _arrays, _encoding
+from snakepit._values._codec import encode_raw
 from snakepit.errors import Invalid
 
 _FLOATS: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -31,7 +31,7 @@ def convert(
     """Convert a value to the type of its variable. Raises Invalid if it does not match, as a node does."""
     if kind in ("embedding", "tensor"):
         return _array(kind, value, payload, constraints)
-    decoded = _values.decode(value, payload or None)
+    decoded = _encoding.decode(value, payload or None)
     if kind in _PLAIN:
         expected, error = _PLAIN[kind]
         _require(isinstance(decoded, expected), error)
@@ -40,7 +40,7 @@ def convert(
     if reader is None:
         known = ", ".join([*_SCALARS, "embedding", "tensor", *_PLAIN])
         raise Invalid(f"Unknown type: {kind}; hint: use one of {known}", hint=f"use one of {known}")
-    return _values.encode(reader(decoded, constraints), kind)[0], b""
+    return _encoding.encode(reader(decoded, constraints), kind)[0], b""
 
 
 def _require(condition: bool, error: str) -> None:
@@ -131,9 +131,9 @@ _SCALARS: Final[dict[str, Callable[[Any, Mapping[str, Any]], Any]]] = {
 def _array(
     kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]
 ) -> tuple[Encoded, bytes]:
-    if not _values.is_array(value, payload or None):
-        value, payload = _array_of_json(kind, _values.decode(value, payload or None))
-    shape = list(_values.describe_array(value.value, payload).shape)
+    if not _encoding.is_array(value, payload or None):
+        value, payload = _array_of_json(kind, _encoding.decode(value, payload or None))
+    shape = list(_encoding.describe_array(value.value, payload).shape)
     if kind == "embedding":
         _require(len(shape) == 1, "must be a numeric list")
         dimensions = constraints.get("dimensions")

@@ -10,13 +10,15 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from snakepit import _methods, _tool_errors, errors
-from snakepit._channels import MESSAGE_BYTES_MAX
+from snakepit import errors
+from snakepit._client._ops.commits import Attempts
 from snakepit._offers.source import Source, create_host
-from snakepit._ops.commits import Attempts
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
+from snakepit._transport import _methods
+from snakepit._transport._channels import MESSAGE_BYTES_MAX
+from snakepit._values import _tool_errors
 from snakepit.worker import _outcome
 from snakepit.worker._job import CHUNK_CREDITS_DEFAULT, Job, SyncCredits
 from snakepit.worker._outcome import CANCELLED

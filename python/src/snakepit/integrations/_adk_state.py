@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from snakepit import _methods
-from snakepit._ops import variables
+from snakepit._client._ops import variables
+from snakepit._client._scope import Call, Page, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._scope import Call, Page, Scope, Steps
-from snakepit._variable import Variable, decode_variable
+from snakepit._transport import _methods
+from snakepit._values._variable import Variable, decode_variable
 from snakepit.errors import Conflict, SessionNotFoundError
 from snakepit.integrations import _parts
 from snakepit.integrations._parts import Upload

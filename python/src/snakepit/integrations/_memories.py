@@ -27,9 +27,9 @@ from langgraph.store.base import (
     validate_op_namespace,
 )
 
-from snakepit import _values
-from snakepit._scope import Scope, Steps
-from snakepit._variable import Variable
+from snakepit._client._scope import Scope, Steps
+from snakepit._values import _encoding
+from snakepit._values._variable import Variable
 from snakepit.errors import Invalid
 from snakepit.integrations import _parts
 from snakepit.integrations._storage import (
@@ -162,7 +162,7 @@ def _now() -> str:
 
 def _to_json(value: Mapping[str, Any]) -> Any:
     """A copy, as it will be read. A value that cannot be stored fails here, before anything is written."""
-    return _parts.unpack(_values.decode(_parts.pack(dict(value))))
+    return _parts.unpack(_encoding.decode(_parts.pack(dict(value))))
 
 
 def _to_item(kind: type[Any], namespace: Namespace, entry: list[Any]) -> Any:
@@ -177,7 +177,7 @@ def _read_bucket(scope: Scope, bucket: str) -> Steps[tuple[Variable | None, dict
 
 
 def _to_entry(text: str) -> Any:
-    return _parts.unpack(_values.decode_json(text.encode()))
+    return _parts.unpack(_encoding.decode_json(text.encode()))
 
 
 def _read_all(scope: Scope) -> Steps[list[list[Any]]]:

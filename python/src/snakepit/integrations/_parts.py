@@ -21,10 +21,10 @@ from typing import Any, Final, TypeAlias
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from snakepit import _content, _values
+from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Scope, Steps
-from snakepit._variable import Variable
+from snakepit._values import _content, _encoding
+from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SnakepitError, Unavailable
 from snakepit.integrations._storage import (
     Commit,
@@ -56,7 +56,7 @@ _RESERVED: Final = (f'"{_TAG}"'.encode(), f'"{_content.TAG}"'.encode())
 def pack(value: Any, name: str = "value") -> Packed:
     """Encode a value. What only Python's JSON has, such as half of a surrogate pair, goes into a string."""
     try:
-        packed = _values.encode(value, name=name)[0]
+        packed = _encoding.encode(value, name=name)[0]
     except Invalid:
         if (quoted := _quote(value)) is None:
             raise
@@ -68,7 +68,7 @@ def pack(value: Any, name: str = "value") -> Packed:
 
 def _quote(value: Any) -> Packed | None:
     try:
-        return _values.encode({_TAG: json.dumps(value)})[0]
+        return _encoding.encode({_TAG: json.dumps(value)})[0]
     except (TypeError, ValueError, RecursionError):
         return None
 
@@ -114,7 +114,7 @@ def read_last(scope: Scope, entries: Sequence[Any], count: int) -> Steps[list[An
                 f"list {reference['list']} of session {scope.id} was deleted while it was read",
                 hint="read again, and change this session only through its integration",
             )
-        newest += map(unpack, reversed(_values.decode_json("".join(parts).encode())))
+        newest += map(unpack, reversed(_encoding.decode_json("".join(parts).encode())))
     return newest[:count][::-1]
 
 
@@ -171,7 +171,7 @@ class Upload:
             commit = Commit(self._scope, self._condition).set(self._name, self._lists)
             changed = yield from self._send(commit.extend(name, [text[start : start + length]]))
             self._condition = seen(self._name, changed[self._name])
-        return _values.encode({_TAG: {"list": name, "parts": len(starts)}})[0]
+        return _encoding.encode({_TAG: {"list": name, "parts": len(starts)}})[0]
 
     def _send(self, commit: Commit) -> Steps[Mapping[str, pb.Changed]]:
         if self._create is not None:

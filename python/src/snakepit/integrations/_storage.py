@@ -10,13 +10,13 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from snakepit import _methods
-from snakepit._aio_client import AsyncClient
-from snakepit._ops import commits, sessions, variables
+from snakepit._client._aio_client import AsyncClient
+from snakepit._client._ops import commits, sessions, variables
+from snakepit._client._scope import Call, Page, Pause, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
-from snakepit._scope import Call, Page, Pause, Scope, Steps
-from snakepit._variable import Variable
+from snakepit._transport import _methods
+from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
 
 T = TypeVar("T")

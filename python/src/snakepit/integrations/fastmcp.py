@@ -7,8 +7,8 @@ import math
 import uuid
 from typing import Final
 
-from snakepit._ops import programs, sessions
-from snakepit._scope import Scope, Steps
+from snakepit._client._ops import programs, sessions
+from snakepit._client._scope import Scope, Steps
 from snakepit.errors import Conflict, SnakepitError
 from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra

@@ -22,9 +22,10 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
-from snakepit import _connection_string, errors
-from snakepit._ops import sessions
-from snakepit._scope import Scope, Steps
+from snakepit import errors
+from snakepit._client._ops import sessions
+from snakepit._client._scope import Scope, Steps
+from snakepit._transport import _connection_string
 from snakepit.integrations import _adk_state, _parts
 from snakepit.integrations._adk_state import HEAD, Layout
 from snakepit.integrations._extras import needs_extra

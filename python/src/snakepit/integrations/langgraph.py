@@ -6,9 +6,9 @@ import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self
 
-from snakepit._aio_client import AsyncClient
-from snakepit._client import Client
-from snakepit._scope import Steps
+from snakepit._client._aio_client import AsyncClient
+from snakepit._client._client import Client
+from snakepit._client._scope import Steps
 from snakepit.errors import Invalid
 from snakepit.integrations._extras import needs_extra
 

@@ -6,10 +6,10 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from snakepit import _methods
-from snakepit._ops import commits, sessions
+from snakepit._client._ops import commits, sessions
+from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Scope, Steps
+from snakepit._transport import _methods
 from snakepit.errors import Conflict, SessionNotFoundError, VariableNotFoundError
 from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra

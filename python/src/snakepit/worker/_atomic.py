@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from snakepit._draft import Draft
+from snakepit._client._draft import Draft
+from snakepit._client._sent_values import Sent
+from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit._sent import Sent
-from snakepit._transaction import AsyncTransaction, Transaction
 from snakepit.errors import Exhausted, Refused
 from snakepit.worker._job import Job
 from snakepit.worker._outcome import FRAME_BYTES, exception_result

@@ -7,16 +7,16 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 
-from snakepit import _tool_frames
-from snakepit._channels import Tls
-from snakepit._endpoints import TIMEOUT_S, Endpoints
-from snakepit._methods import CALL_TOKEN, A, Metadata, Method, Q, Transport
+from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._session import Session
+from snakepit._transport import _tool_frames
+from snakepit._transport._channels import Tls
+from snakepit._transport._endpoints import TIMEOUT_S, Endpoints
+from snakepit._transport._methods import CALL_TOKEN, A, Metadata, Method, Q, Transport
 
 if TYPE_CHECKING:
-    from snakepit._aio_endpoints import AsyncEndpoints
-    from snakepit._aio_session import AsyncSession
+    from snakepit._client._aio_session import AsyncSession
+    from snakepit._transport._aio_endpoints import AsyncEndpoints
 
 CORRELATION_HEADER: Final = "x-snakepit-correlation-id"
 _CORRELATION_CHARS_MAX: Final = 256
@@ -53,8 +53,8 @@ class Callbacks:
     def async_session(self, job: Caller) -> AsyncSession:
         """The caller's session for asyncio. Sends no request."""
         # Few tools need this, and the imports take time.
-        from snakepit._aio_endpoints import AsyncEndpoints
-        from snakepit._aio_session import AsyncSession
+        from snakepit._client._aio_session import AsyncSession
+        from snakepit._transport._aio_endpoints import AsyncEndpoints
 
         if self._async_endpoints is None:
             self._async_endpoints = AsyncEndpoints(

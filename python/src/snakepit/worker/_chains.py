@@ -11,11 +11,11 @@ from typing import Final
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from snakepit import _values
-from snakepit._draft import Written
+from snakepit._client._draft import Written
+from snakepit._client._sent_values import Sent, Uncommitted
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import Call, Result
-from snakepit._sent import Sent, Uncommitted
+from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._job import Job
 
@@ -25,10 +25,10 @@ _VALUE_BYTES_MAX: Final = 16 << 10
 # All changes of one chain, with their names.
 _NAMES_MAX: Final = 1024
 _BYTES_MAX: Final = 1 << 20
-_INTEGER: Final = f"{_values.URL_PREFIX}integer"
+_INTEGER: Final = f"{_encoding.URL_PREFIX}integer"
 # A variable of any type keeps the type of its value if it can: after 0.5, a 2 becomes 2.0.
 _MAY_BE_CONVERTED: Final = frozenset(
-    (_values.URL_PREFIX + old, _values.URL_PREFIX + new)
+    (_encoding.URL_PREFIX + old, _encoding.URL_PREFIX + new)
     for old, new in (
         ("float", "integer"),
         ("float", "string"),
@@ -145,6 +145,6 @@ def _new_value(before: pb.Variable | None, written: Written) -> AnyMessage | Non
     if before.value.type_url != _INTEGER:
         return None
     try:
-        return _values.encode(_values.decode(before.value) + _values.decode(amount))[0]
+        return _encoding.encode(_encoding.decode(before.value) + _encoding.decode(amount))[0]
     except Invalid:
         return None

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 import grpc
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Heartbeat, Hello, ToWorker, Welcome
-from snakepit._status import from_status, is_untrusted
+from snakepit._transport._status import from_status, is_untrusted
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._dispatcher import Dispatcher
 from snakepit.worker._frames import FrameStream

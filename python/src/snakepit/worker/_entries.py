@@ -10,13 +10,13 @@ from dataclasses import dataclass, replace
 from types import MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from snakepit import _unserializable
-from snakepit._annotations import parameter_readers
-from snakepit._callables import is_async, is_stream, places_of
-from snakepit._checks import Reader
+from snakepit._client._transaction import TRANSACTIONS
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
-from snakepit._returns import misfit_of
-from snakepit._tool import (
+from snakepit._tools._annotations import parameter_readers
+from snakepit._tools._callables import is_async, is_stream, places_of
+from snakepit._tools._conversion import Reader
+from snakepit._tools._returns import misfit_of
+from snakepit._tools._tool import (
     ToolMetadata,
     accepts_no_session,
     hints_of,
@@ -26,8 +26,8 @@ from snakepit._tool import (
     session_parameter,
     session_type,
 )
-from snakepit._tool_spec import tool_spec
-from snakepit._transaction import TRANSACTIONS
+from snakepit._tools._tool_spec import tool_spec
+from snakepit._values import _unserializable
 from snakepit.errors import Invalid
 
 logger: Final = logging.getLogger("snakepit.worker")

@@ -11,7 +11,7 @@ import sys
 from typing import Final
 
 from snakepit import _hidden_modules
-from snakepit._redaction import redact
+from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
 from snakepit.worker._tracebacks import format_error
 

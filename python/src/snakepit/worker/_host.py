@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, Final
 
-from snakepit._adapter import Adapter
-from snakepit._importing import importing
 from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
+from snakepit._tools._adapter import Adapter
+from snakepit._tools._importing import importing
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._constructor import refuse_arguments
 from snakepit.worker._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source

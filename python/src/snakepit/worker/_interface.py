@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
 
-from snakepit import _argument_types, _chunks, _tool_values, _values
-from snakepit._checks import Reader
-from snakepit._fields import FieldReader
-from snakepit._forms import MisfitError
 from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._tools._conversion import Reader
+from snakepit._tools._pydantic_fields import FieldReader
+from snakepit._values import _argument_types, _chunks, _encoding, _tool_values
+from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._entries import Entry
 from snakepit.worker._host import Host
@@ -103,7 +103,7 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
 
 def _decode(call: Call, entry: Entry) -> dict[str, Any]:
     if not call.binary_parameters:
-        parameters, decode = call.parameters, _values.decode
+        parameters, decode = call.parameters, _encoding.decode
         return {name: decode(parameters[name]) for name in parameters}
     arguments: dict[str, Any] = {}
     for name, payload in call.binary_parameters.items():

@@ -7,12 +7,12 @@ import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from snakepit._draft import Draft
-from snakepit._methods import AsyncTransport, Method, Transport
+from snakepit._client._draft import Draft
+from snakepit._client._sent_values import Sent
+from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._running import Stream
-from snakepit._sent import Sent
-from snakepit._session import Session
+from snakepit._transport._methods import AsyncTransport, Method, Transport
 from snakepit.telemetry import Sink
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._entries import Entry
@@ -20,7 +20,7 @@ from snakepit.worker._output import CallOutput
 from snakepit.worker._tool_loop import ToolLoop
 
 if TYPE_CHECKING:
-    from snakepit._aio_session import AsyncSession
+    from snakepit._client._aio_session import AsyncSession
 
 T = TypeVar("T", Transport, AsyncTransport)
 

@@ -8,11 +8,11 @@ from typing import Final
 
 from google.protobuf.any_pb2 import Any
 
-from snakepit import _tool_errors, _values
+from snakepit._client._traces import shorten
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit._redaction import redact
-from snakepit._traces import shorten
+from snakepit._values import _encoding, _tool_errors
+from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
 from snakepit.worker._tracebacks import format_error
 
@@ -29,7 +29,7 @@ def value_result(
     value: object,
     start_ns: int,
     bytes_max: int,
-    encode: Callable[[object], tuple[Any, bytes | None]] = _values.encode,
+    encode: Callable[[object], tuple[Any, bytes | None]] = _encoding.encode,
 ) -> Result:
     """The result for a tool's value. Too large a value gives an error result.
 

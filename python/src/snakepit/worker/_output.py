@@ -16,8 +16,8 @@ import threading
 from typing import Any, Final, TextIO
 
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit._redaction import redact
 from snakepit._running import Running, Stream, current
+from snakepit._values._redaction import redact
 
 logger: Final = logging.getLogger("snakepit.worker")
 # The maximum captured output of each stream, in UTF-8. The end of the output is kept.

@@ -9,11 +9,11 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from snakepit._callables import take_places
+from snakepit._client._sent_values import Sent
+from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
 from snakepit._running import current
-from snakepit._sent import Sent
-from snakepit._session import Session
+from snakepit._tools._callables import take_places
 from snakepit.errors import Exhausted
 from snakepit.worker import _atomic, _children, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks

@@ -8,10 +8,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from snakepit import _events
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import FromWorker, Result
 from snakepit._proto.worker_v1_pb2 import Telemetry as Message
+from snakepit._values import _telemetry_events
 from snakepit.worker._job import Job
 
 WAITING_MAX: Final = 1024
@@ -26,7 +26,7 @@ class Telemetry:
     def __init__(self) -> None:
         # Checked before and after every call.
         self.on = False
-        self._controls = _events.Controls(enabled=False)
+        self._controls = _telemetry_events.Controls(enabled=False)
         self._waiting: deque[pb.TelemetryEvent] = deque()
         self._lock = threading.Lock()
         self._dropped = 0
@@ -87,7 +87,7 @@ class Telemetry:
     def memory(self, rss_bytes: int) -> None:
         """Report the memory of the process, with each heartbeat."""
         if self.on and self.wants(_MEMORY):
-            self.take(_events.event(_MEMORY, {"rss_bytes": rss_bytes}, None, ""))
+            self.take(_telemetry_events.event(_MEMORY, {"rss_bytes": rss_bytes}, None, ""))
 
     def _send(
         self, job: Job, suffix: str, measurements: dict[str, int], extra_metadata: dict[str, str]
@@ -97,7 +97,7 @@ class Telemetry:
             metadata = {"tool": job.call.tool, "call_id": job.call.call_id, **extra_metadata}
             if job.call.session_id:
                 metadata["session_id"] = job.call.session_id
-            self.take(_events.event(name, measurements, metadata, job.correlation_id))
+            self.take(_telemetry_events.event(name, measurements, metadata, job.correlation_id))
 
 
 def _nothing() -> None:

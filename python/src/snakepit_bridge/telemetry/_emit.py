@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from snakepit import _events
+from snakepit._values import _telemetry_events
 from snakepit.telemetry import get_correlation_id
 from snakepit_bridge.telemetry._backend import get_backend, is_silent
 
@@ -21,7 +21,7 @@ def emit(
     """Send an event. `event` is text with dots, or its parts. The default correlation id is the request's."""
     if not is_silent():
         get_backend().emit(
-            _events.event(event, measurements, metadata, correlation_id or get_correlation_id())
+            _telemetry_events.event(event, measurements, metadata, correlation_id or get_correlation_id())
         )
 
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
-from snakepit._events import Controls
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values._telemetry_events import Controls
 
 QUEUE_EVENTS_MAX: Final = 1024
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from langgraph.checkpoint.base import DeltaChannelHistory
 
-from snakepit._scope import Steps
+from snakepit._client._scope import Steps
 from snakepit.integrations._checkpoints import records, values
 from snakepit.integrations._checkpoints.lists import Lists, Record
 from snakepit.integrations._checkpoints.records import Key, Query

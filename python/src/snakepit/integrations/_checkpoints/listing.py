@@ -9,7 +9,7 @@ from typing import Final
 
 from langgraph.checkpoint.base import CheckpointTuple
 
-from snakepit._scope import Steps
+from snakepit._client._scope import Steps
 from snakepit.integrations._checkpoints import records
 from snakepit.integrations._checkpoints.records import Found, Key, Query
 from snakepit.integrations._checkpoints.serializer import Serializer

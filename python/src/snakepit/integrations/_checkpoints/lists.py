@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Scope, Steps
 from snakepit.errors import Conflict
 from snakepit.integrations._storage import Commit, batches, read_list
 

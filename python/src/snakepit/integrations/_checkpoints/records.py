@@ -16,7 +16,7 @@ from langgraph.checkpoint.base import (
     writes_sort_key,
 )
 
-from snakepit._scope import Steps
+from snakepit._client._scope import Steps
 from snakepit.integrations._checkpoints import values
 from snakepit.integrations._checkpoints.lists import Entry, Lists, Place, Record
 from snakepit.integrations._checkpoints.pieces import Divided, divide

@@ -6,8 +6,8 @@ import copy
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
+from snakepit._client._scope import Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Steps
 from snakepit.integrations._checkpoints import values
 from snakepit.integrations._checkpoints.lists import (
     INDEX,

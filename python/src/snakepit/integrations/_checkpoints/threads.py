@@ -7,9 +7,9 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
-from snakepit._ops import commits, sessions
+from snakepit._client._ops import commits, sessions
+from snakepit._client._scope import Pause, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._scope import Pause, Scope, Steps
 from snakepit.errors import Conflict, SessionNotFoundError
 from snakepit.integrations._checkpoints.lists import SIDE, Lists
 from snakepit.integrations._storage import (

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from snakepit._scope import Pause, Steps
+from snakepit._client._scope import Pause, Steps
 from snakepit.integrations._checkpoints import pieces
 from snakepit.integrations._checkpoints.lists import REQUEST_BYTES, VALUES, Lists, Place, list_of_channel
 from snakepit.integrations._checkpoints.pieces import Divided

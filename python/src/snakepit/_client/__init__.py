@@ -1,0 +1,1 @@
+"""The third layer: clients, sessions and transactions, with and without asyncio."""

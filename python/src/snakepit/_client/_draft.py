@@ -1,0 +1,340 @@
+"""The reads and changes of one attempt of a transaction. Nothing here sends requests."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from numbers import Integral, Real
+from typing import Any, Final
+
+from google.protobuf.any_pb2 import Any as AnyMessage
+
+from snakepit._client import _lost_changes
+from snakepit._client._ops import batches
+from snakepit._client._ops.variables import NO_DEFAULT
+from snakepit._client._scope import Scope, Steps
+from snakepit._client._sent_values import Sent
+from snakepit._client._snapshot import Snapshot
+from snakepit._client._traces import is_ours
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values import _encoding
+from snakepit.errors import Invalid, Refused, VariableNotFoundError
+
+_MISSING: Final = object()
+# The file of the methods that a transaction inherits as a mapping.
+_MIXINS: Final = Mapping.items.__code__.co_filename
+# No list is longer, and the number fits into a request.
+_KEEP_MAX: Final = 2**62
+# Python can add to some of these, or iterate over them, but nodes take them neither for numbers nor lists.
+_OTHER_TYPES: Final = (type(None), bool, str, bytes, dict)
+
+
+# Once a draft has it, it is never changed. But a frozen one takes several times as long to create.
+@dataclass(slots=True)
+class Written:
+    """The changes of one variable: a deletion, and then a `value`, an `amount`, or `items` and `keep`."""
+
+    at: str = ""
+    deleted: bool = False
+    value: tuple[AnyMessage, bytes | None] | None = None
+    amount: AnyMessage | None = None
+    items: Sequence[AnyMessage] = ()
+    keep: int | None = None
+
+    @property
+    def replaces(self) -> bool:
+        """Whether the stored value no longer matters."""
+        return self.deleted or self.value is not None
+
+    @property
+    def creates(self) -> bool:
+        """Whether the variable exists afterwards, even if it is missing before."""
+        return self.value is not None or self.amount is not None or bool(self.items)
+
+
+_NOTHING: Final = Written()
+
+
+class Draft:
+    """What a transaction has read and changed.
+
+    The methods that return steps may send requests, and must run one after the other.
+    """
+
+    __slots__ = ("_has_ended", "_scope", "_snapshot", "_written", "copies")
+
+    def __init__(
+        self, scope: Scope, values: Mapping[str, Any] | None = None, sent: Sent | None = None
+    ) -> None:
+        """With `values`, the session consists of them, and no request is necessary."""
+        self._scope = scope
+        self._snapshot = Snapshot(scope, values, sent)
+        self._written: dict[str, Written] = {}
+        self._has_ended = False
+        self.copies = _lost_changes.Copies()
+
+    @property
+    def scope(self) -> Scope:
+        """The session."""
+        return self._scope
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether another writer was faster, so that the attempt cannot be committed."""
+        return self._snapshot.is_outdated
+
+    @is_outdated.setter
+    def is_outdated(self, is_outdated: bool) -> None:
+        self._snapshot.is_outdated = is_outdated
+
+    def before_request(self) -> None:
+        """Note that a tool's call sends a request. Raises Conflict if it has read uncommitted changes."""
+        self._snapshot.before_request()
+
+    # --- reads ---
+
+    def is_at_hand(self, name: str) -> bool:
+        """Read a variable for `value`, unless that needs a request. This counts as a step."""
+        return (name in self._written and self._written[name].replaces) or self._snapshot.is_at_hand(name)
+
+    def get(self, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
+        """The value that the transaction sees. Raises VariableNotFoundError if there is no default."""
+        if not self._written.get(name, _NOTHING).replaces:
+            yield from self._snapshot.variable(name)
+        return self.value(name, default)
+
+    def value(self, name: str, default: Any) -> Any:
+        """The result of `get` for a variable that is at hand."""
+        value = self._hand_out(name, self._snapshot.found(name))
+        if value is not _MISSING:
+            return value
+        if default is NO_DEFAULT:
+            raise VariableNotFoundError(f"Variable not found: {name}")
+        return default
+
+    def get_many(self, names: tuple[str, ...], default: Any = NO_DEFAULT) -> Steps[dict[str, Any]]:
+        """The values of all names, read together. Without a default, all must exist."""
+        yield from self._snapshot.load(names)
+        if default is NO_DEFAULT and (missing := [name for name in names if not self._exists(name)]):
+            raise batches.not_found(dict.fromkeys(missing))
+        values: dict[str, Any] = {}
+        for name in names:
+            values[name] = yield from self.get(name, default)
+        return values
+
+    def peek(self, name: str, default: Any) -> Steps[Any]:
+        """The value, which may change before the commit without a conflict."""
+        value = self._hand_out(name, (yield from self._snapshot.peek(name)))
+        return default if value is _MISSING else value
+
+    def last(self, name: str, count: int) -> Steps[list[Any]]:
+        """The last items of a list, in their order. A missing list counts as empty."""
+        if count <= 0:
+            return []
+        stored: list[Any] = []
+        if not self._written.get(name, _NOTHING).replaces:
+            stored = yield from self._snapshot.last(name, count)
+        # Another task or thread may have changed the variable meanwhile.
+        written = self._written.get(name, _NOTHING)
+        if written.amount is not None:
+            raise Invalid(f"variable {name} is a number, not a list")
+        if written.value is not None:
+            stored = _as_list(name, self._scope.codec.decode(*written.value))
+        return self._with_items([] if written.deleted and not written.value else stored, written)[-count:]
+
+    def exists(self, name: str) -> Steps[bool]:
+        """Whether the variable exists. The items of a long list are not read."""
+        if not self._written.get(name, _NOTHING).replaces:
+            yield from self._snapshot.load((name,))
+        return self._exists(name)
+
+    def names(self) -> Steps[list[str]]:
+        """The names of all variables, in order. Afterwards, every change of the session is a conflict."""
+        stored = yield from self._snapshot.names()
+        return [name for name in sorted({*stored, *self._written}) if self._exists(name)]
+
+    def _exists(self, name: str) -> bool:
+        written = self._written.get(name, _NOTHING)
+        return written.creates or (self._snapshot.has(name) and not written.deleted)
+
+    def _hand_out(self, name: str, variable: pb.Variable | None) -> Any:
+        """A new copy of the value for the program."""
+        written = self._written.get(name, _NOTHING)
+        value = self._current(name, variable, written)
+        self._watch(name, value, variable, written)
+        return value
+
+    def _watch(self, name: str, copy: Any, variable: pb.Variable | None, written: Written) -> None:
+        if type(copy) not in (list, dict):
+            return
+        stored = None if variable is None or written.deleted else variable.value
+        source = written.value[0] if written.value else stored
+        if source is None or len(source.value) <= _lost_changes.VALUE_BYTES_MAX:
+            self.copies.watch(name, copy, partial(self._current, name, variable, written), _place())
+
+    def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
+        """A new copy of the value with the changes of this transaction."""
+        codec = self._scope.codec
+        if written.value is not None:
+            return codec.decode(*written.value)
+        value: Any = _MISSING
+        if variable is not None and not written.deleted:
+            value = codec.decode(variable.value, variable.binary_value or None)
+        if written.amount is not None:
+            return (0 if value is _MISSING else _as_number(name, value)) + codec.decode(written.amount)
+        if written.items or (written.keep is not None and value is not _MISSING):
+            return self._with_items([] if value is _MISSING else _as_list(name, value), written)
+        return value
+
+    def _with_items(self, stored: list[Any], written: Written) -> list[Any]:
+        items = [*stored, *map(self._scope.codec.decode, written.items)]
+        return items if written.keep is None else items[max(0, len(items) - written.keep) :]
+
+    # --- changes ---
+
+    def set(self, name: str, value: Any) -> None:
+        """Set a variable, or create it."""
+        self._write(name, Written(value=self._scope.codec.encode(value, name=f"variable {name}")))
+
+    def setdefault(self, name: str, default: Any, *, copy: bool) -> Steps[Any]:
+        """The value. A missing variable is created with `default`. Without `copy`, that is the result."""
+        if not (yield from self.exists(name)):
+            self.set(name, default)
+            if not copy:
+                self._watch(name, default, None, self._written[name])
+                return default
+        return (yield from self.get(name))
+
+    def delete(self, name: str) -> Steps[None]:
+        """Delete a variable. Raises VariableNotFoundError if it does not exist."""
+        yield from self._snapshot.load((name,))
+        if not self._exists(name):
+            raise VariableNotFoundError(f"Variable not found: {name}")
+        self._write(name, Written(deleted=True))
+        if not self._snapshot.has(name):
+            del self._written[name]
+
+    def add(self, name: str, amount: Any) -> None:
+        """Add a number, without a read. A missing variable counts as 0."""
+        if isinstance(amount, bool) or not isinstance(amount, Real):
+            raise Invalid(f"variable {name}: only a number can be added, not {type(amount).__name__}")
+        codec, written = self._scope.codec, self._written.get(name, _NOTHING)
+        if written.value is not None:
+            self.set(name, _as_number(name, codec.decode(*written.value)) + amount)
+        elif written.items or written.keep is not None:
+            raise Invalid(f"variable {name} is a list, so no number can be added")
+        else:
+            before = 0 if written.amount is None else codec.decode(written.amount)
+            self._write(name, Written(amount=codec.encode(before + amount, name=f"variable {name}")[0]))
+
+    def extend(self, name: str, items: Iterable[Any], keep_last: int | None = None) -> None:
+        """Add items to the end of a list, and drop all but the last `keep_last`, without a read.
+
+        A missing variable counts as an empty list.
+        """
+        keep = None if keep_last is None else _count(name, keep_last)
+        encoded = [_encode_item(self._scope, name, item) for item in items]
+        written = self._written.get(name, _NOTHING)
+        if written.value is not None:
+            value = _as_list(name, self._scope.codec.decode(*written.value))
+            self.set(name, self._with_items(value, Written(items=encoded, keep=keep)))
+        elif written.amount is not None:
+            raise Invalid(f"variable {name} is a number, so no item can be added")
+        elif encoded or keep is not None:
+            if written.keep is not None:
+                # The earlier limit does not count the new items.
+                keep = min(written.keep + len(encoded), _KEEP_MAX if keep is None else keep)
+            self._write(name, Written(items=[*written.items, *encoded], keep=keep))
+
+    def _write(self, name: str, change: Written) -> None:
+        """Keep a change, which replaces the earlier ones of the variable, except its deletion."""
+        self._scope.id  # noqa: B018
+        if self._has_ended:
+            raise Refused(
+                f"variable {name} was not changed, because the transaction has ended",
+                hint="wait for threads and tasks before the function returns",
+            )
+        change.at = _place()
+        change.deleted |= self._written.get(name, _NOTHING).deleted
+        self._written[name] = change
+        self.copies.forget(name)
+
+    def changes(self) -> list[tuple[str, Written]]:
+        """The changes by name."""
+        return list(self._written.items())
+
+    def check(self) -> sessions.CommitRequest:
+        """A commit without changes, which fails if something that was read has changed."""
+        return self._snapshot.request()
+
+    def request(self) -> sessions.CommitRequest | None:
+        """End the transaction. Returns the request that writes all changes, or None if there are none.
+
+        Raises Conflict if the transaction is outdated.
+        """
+        self._has_ended = True
+        if self.is_outdated:
+            raise self._snapshot.outdated("the session")
+        if not self._written:
+            return None
+        request = self._snapshot.request()
+        add = request.changes.add
+        for name, written in self.changes():
+            if written.deleted:
+                add(name=name, written_at=written.at, delete=True)
+            if written.value is not None:
+                value, payload = written.value
+                add(name=name, written_at=written.at, set=value, binary=payload)
+            elif written.amount is not None:
+                add(name=name, written_at=written.at, add=written.amount)
+            elif written.keep is not None:
+                end = sessions.ListChange(items=written.items)
+                trimmed = sessions.TrimmedListChange(list=end, keep_last=written.keep)
+                add(name=name, written_at=written.at, trimmed_list=trimmed)
+            elif written.items:
+                add(name=name, written_at=written.at, list=sessions.ListChange(items=written.items))
+        return request
+
+
+def _encode_item(scope: Scope, name: str, item: Any) -> AnyMessage:
+    encoded, payload = scope.codec.encode(item, name=f"an item of variable {name}")
+    if payload is None:
+        return encoded
+    if _encoding.is_array(encoded, payload):
+        raise Invalid(f"variable {name}: an item cannot be an array", hint="add array.tolist()")
+    return _encoding.encode_item(payload)
+
+
+def _count(name: str, count: Any) -> int:
+    if isinstance(count, bool) or not isinstance(count, Integral) or int(count) < 0:
+        raise Invalid(f"variable {name}: the number of items to keep is {count!r}", hint="give 0 or more")
+    return min(int(count), _KEEP_MAX)
+
+
+def _as_list(name: str, value: Any) -> list[Any]:
+    if isinstance(value, (*_OTHER_TYPES, int, float)):
+        raise Invalid(f"variable {name} is not a list", hint="set it to a list first")
+    return list(value)
+
+
+def _as_number(name: str, value: Any) -> Any:
+    if isinstance(value, (*_OTHER_TYPES, list)):
+        raise Invalid(f"variable {name} is not a number", hint="set it to a number first")
+    return value
+
+
+def _place() -> str:
+    """The line of the program that makes a change, for errors."""
+    # The two nearest callers are always ours.
+    frame = sys._getframe(3)
+    while _is_inner(frame.f_code.co_filename) and frame.f_back is not None:
+        frame = frame.f_back
+    return f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}"
+
+
+@lru_cache(maxsize=256)
+def _is_inner(filename: str) -> bool:
+    return is_ours(filename) or filename == _MIXINS

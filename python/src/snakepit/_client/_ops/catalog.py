@@ -1,0 +1,73 @@
+"""The list of a cluster's tools."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from snakepit._client._scope import Scope, Steps
+from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods
+
+SessionUse = Literal["none", "optional", "required"]
+
+_SESSION_USES: Final[dict[int, SessionUse]] = {
+    pb.SESSION_USE_NONE: "none",
+    pb.SESSION_USE_REQUIRED: "required",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ToolInfo:
+    """A tool of the cluster, and the `nodes` whose workers have it.
+
+    `input_schema` is the JSON Schema of its arguments. `session` says whether a call needs a session.
+    """
+
+    name: str
+    description: str
+    input_schema: dict[str, Any]
+    session: SessionUse
+    supports_streaming: bool
+    metadata: Mapping[str, str]
+    nodes: Sequence[int]
+
+
+def list_tools() -> Steps[list[ToolInfo]]:
+    """The tools of all pools, sorted by name."""
+    # A node of an earlier release ignores the token, and sends all tools again.
+    tools: dict[str, ToolInfo] = {}
+    token = ""
+    while True:
+        request = cluster.ListToolsRequest(page_token=token)
+        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda page: page)
+        tools.update((tool.spec.name, _tool(tool)) for tool in page.tools)
+        token = page.next_page_token
+        if not token:
+            return [tools[name] for name in sorted(tools)]
+
+
+def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:
+    spec = tool.spec
+    return ToolInfo(
+        name=spec.name,
+        description=spec.description,
+        input_schema=json.loads(spec.input_schema_json) if spec.input_schema_json else _names_only(spec),
+        # A worker of an earlier release does not say whether its tools use the session.
+        session=_SESSION_USES.get(spec.session, "optional"),
+        supports_streaming=spec.supports_streaming,
+        metadata=dict(spec.metadata),
+        nodes=tuple(tool.nodes),
+    )
+
+
+def _names_only(spec: pb.ToolSpec) -> dict[str, Any]:
+    """The schema of a tool for which the node has sent none."""
+    return {
+        "type": "object",
+        "properties": {parameter.name: {} for parameter in spec.parameters},
+        "required": [parameter.name for parameter in spec.parameters if parameter.required],
+    }

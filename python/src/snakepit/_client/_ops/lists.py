@@ -1,0 +1,110 @@
+"""Reads of lists that are too long for one response. All parts belong to one version of the list."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from google.protobuf.any_pb2 import Any as AnyMessage
+
+from snakepit._client._scope import Scope, Steps
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods
+from snakepit._values import _encoding
+from snakepit.errors import Conflict, Refused, VariableNotFoundError
+
+_ITEMS_MAX: Final = 2**63
+
+
+@dataclass(frozen=True, slots=True)
+class Tail:
+    """The last items of one version of a list, in their order. Nodes of earlier releases send no `id`."""
+
+    id: str
+    version: int
+    items: list[AnyMessage]
+
+
+def is_unsent(variable: pb.Variable) -> bool:
+    """Whether a node has left out the value, because it is a long list."""
+    return variable.unsent_items > 0 and not variable.HasField("value")
+
+
+def complete(scope: Scope, variable: pb.Variable) -> Steps[pb.Variable]:
+    """Give the variable its value, if a node has left it out. Returns the same object."""
+    if is_unsent(variable):
+        items = yield from last_of(scope, variable, variable.unsent_items)
+        text = b"[%b]" % b",".join(item.value for item in items)
+        variable.value.CopyFrom(AnyMessage(type_url=f"{_encoding.URL_PREFIX}list", value=text))
+    return variable
+
+
+def last_of(scope: Scope, variable: pb.Variable, count: int) -> Steps[list[AnyMessage]]:
+    """The last items of a list that a node has left out, as they were in that version."""
+    request = _request(scope, variable.id, count)
+    request.at_position = variable.unsent_position
+    return (yield from _read_on(scope, variable.name, request, variable.version, []))
+
+
+def tail(scope: Scope, name: str, count: int) -> Steps[Tail]:
+    """The last items of a list as it is now. Raises VariableNotFoundError, or Invalid if it is no list."""
+    request = _request(scope, name, count)
+    first: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
+    count = min(count, first.length)
+    newest = list(first.items)
+    if len(newest) >= count:
+        return Tail(first.variable_id, first.version, newest[:count][::-1])
+    request = _request(scope, first.variable_id or name, count)
+    request.page_token = first.next_page_token
+    items = yield from _read_on(scope, name, request, first.version, newest)
+    return Tail(first.variable_id, first.version, items)
+
+
+def length(scope: Scope, name: str) -> Steps[int]:
+    """The number of items of a list; 0 if it is missing."""
+    try:
+        return int((yield scope.call(_methods.READ_LIST, _request(scope, name, 1), lambda part: part.length)))
+    except VariableNotFoundError:
+        return 0
+
+
+def _request(scope: Scope, identifier: str, count: int) -> sessions.ReadListRequest:
+    return sessions.ReadListRequest(
+        session_id=scope.id,
+        variable_identifier=identifier,
+        limit=min(max(count, 1), _ITEMS_MAX),
+        newest_first=True,
+    )
+
+
+def _read_on(
+    scope: Scope, name: str, request: sessions.ReadListRequest, version: int, newest: list[AnyMessage]
+) -> Steps[list[AnyMessage]]:
+    """Add older items to the `newest` until there are `request.limit`. Returns all in their order.
+
+    Nodes of earlier releases know neither positions nor tokens, and read the list as it is now. So each
+    request also says where it begins, and the version of each part is checked.
+    """
+    count = request.limit
+    while len(newest) < count:
+        request.limit = count - len(newest)
+        setattr(request, "from", len(newest))
+        try:
+            part: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
+        except VariableNotFoundError:
+            raise _changed(name) from None
+        if part.version != version:
+            raise _changed(name)
+        if not part.items and part.next_page_token in ("", request.page_token):
+            raise Refused(f"a node has sent only {len(newest)} of {count} items of the list {name}")
+        newest.extend(part.items)
+        request.page_token = part.next_page_token
+    return newest[:count][::-1]
+
+
+def _changed(name: str) -> Conflict:
+    return Conflict(
+        f"the list {name} has changed while it was read in parts",
+        hint="read it again; if a node runs an earlier release, upgrade it",
+    )

@@ -1,0 +1,209 @@
+"""The event log: queries, events, and the state of a reader that survives the death of its node. No IO."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from google.protobuf.json_format import MessageToDict
+
+from snakepit._client._scope import Call
+from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._proto import events_v1_pb2 as events
+from snakepit._transport import _attempts, _methods, _status
+from snakepit._values._change import Cause
+from snakepit._values._event_fields import fields_of
+from snakepit.errors import Invalid, SnakepitError, Unavailable
+
+_KINDS: Final = {
+    field.name: field.message_type.name
+    for field in events.Event.DESCRIPTOR.oneofs_by_name["payload"].fields
+    if field.message_type is not None
+}
+
+
+@dataclass(frozen=True, slots=True)
+class LogEvent:
+    """One event of the log.
+
+    `kind` is its name, for example VariableSet. `fields` has its content: `event.fields["value"]`. `change`
+    has the same as JSON of its protobuf message (proto/snakepit/events/v1/events.proto), where large numbers
+    are text. `hash` is the event's hash in the chain. `data` contains the stored bytes, which the chain and
+    the Merkle tree cover.
+    """
+
+    position: int
+    time: datetime
+    session_id: str
+    revision: int
+    kind: str
+    change: dict[str, Any]
+    cause: Cause
+    raft_index: int
+    raft_term: int
+    hash: bytes
+    data: bytes
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The fields of the event, with Python values. Values of sealed sessions are encrypted."""
+        event = events.Event.FromString(self.data)
+        payload = event.WhichOneof("payload")
+        return fields_of(getattr(event, payload)) if payload else {}
+
+
+def decode_event(stored: cluster.StoredEvent) -> LogEvent:
+    """Decode an event."""
+    event = events.Event.FromString(stored.event)
+    field = event.WhichOneof("payload") or ""
+    change = MessageToDict(getattr(event, field), preserving_proto_field_name=True) if field else {}
+    return LogEvent(
+        position=event.position,
+        time=datetime.fromtimestamp(event.time_ms / 1000, UTC),
+        session_id=event.session_id,
+        revision=event.revision,
+        kind=_KINDS.get(field, ""),
+        change=change,
+        cause=Cause(
+            principal=event.principal.name,
+            principal_verified=event.principal.verified,
+            request_id=event.cause.request_id,
+            call_id=event.cause.call_id,
+            tool=event.cause.tool,
+            worker=event.cause.worker,
+            node=event.cause.node,
+        ),
+        raft_index=event.raft_index,
+        raft_term=event.raft_term,
+        hash=stored.hash,
+        data=stored.event,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class LogQuery:
+    """The events to read. An event must match all given filters."""
+
+    session: str = ""
+    events: Sequence[str] = ()
+    variable: str = ""
+    principal: str = ""
+    tool: str = ""
+    worker: str = ""
+    node: int = 0
+    since: datetime | None = None
+    until: datetime | None = None
+    call_id: str = ""
+    request_id: str = ""
+    start: int = 1
+    end: int = 0
+    limit: int = 0
+    follow: bool = False
+
+
+class LogState:
+    """The state of one reader. After `budget_s` seconds without a working node, it gives up."""
+
+    # The log has no initial values; see `WatchState`.
+    needs_initial_values: Final = False
+
+    def __init__(
+        self,
+        query: LogQuery,
+        *,
+        budget_s: float = _attempts.TIMEOUT_S,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        if isinstance(query.events, str):
+            raise Invalid("events is a string", hint="give a list of kinds, for example ['VariableSet']")
+        self._query = query
+        self._next = max(1, query.start)
+        self._count = 0
+        self._position = 0
+        self._budget_s = budget_s
+        self._clock = clock
+        self._attempt = 0
+        self._failing_since: float | None = None
+
+    @property
+    def position(self) -> int:
+        """The position of the last event that was passed on; 0 before the first event."""
+        return self._position
+
+    @property
+    def ends(self) -> bool:
+        """Whether the end of the stream is the end of the iteration."""
+        return not self._query.follow or self._is_full
+
+    @property
+    def _is_full(self) -> bool:
+        return 0 < self._query.limit <= self._count
+
+    def call(self) -> Call[cluster.StoredEvent]:
+        """The request that continues the reading."""
+        query = self._query
+        request = cluster.ReadEventsRequest(
+            from_position=self._next,
+            to_position=query.end,
+            limit=max(1, query.limit - self._count) if query.limit else 0,
+            session_id=query.session,
+            follow=query.follow,
+            filter=cluster.EventFilter(
+                events=query.events,
+                variable=query.variable,
+                principal=query.principal,
+                tool=query.tool,
+                worker=query.worker,
+                node=query.node,
+                since_ms=_ms(query.since),
+                until_ms=_ms(query.until),
+                call_id=query.call_id,
+                request_id=query.request_id,
+            ),
+        )
+        return Call(_methods.READ_EVENTS, request, lambda message: message)
+
+    def preview(self, limit: int) -> LogState:
+        """Another reader of the same events, from the beginning. It reads `limit` events at most."""
+        limit = min(self._query.limit or limit, limit)
+        return LogState(replace(self._query, follow=False, limit=limit))
+
+    def stream_opened(self, index: int) -> None:
+        """Called when a node accepts the request."""
+
+    def missing_items(self, message: cluster.StoredEvent) -> None:
+        """Events are always complete; see `WatchState`."""
+
+    def accept(self, message: cluster.StoredEvent) -> LogEvent | None:
+        """The event to pass on; None if it was passed on before."""
+        self._attempt = 0
+        self._failing_since = None
+        if message.position < self._next or self._is_full:
+            return None
+        self._next = message.position + 1
+        self._position = message.position
+        self._count += 1
+        return decode_event(message)
+
+    def delay_after(self, error: SnakepitError | None) -> float:
+        """The delay in seconds before the next attempt. Raises the error if a retry cannot help."""
+        if error is not None and not _status.is_resumable(error):
+            raise error
+        now = self._clock()
+        if self._failing_since is None:
+            self._failing_since = now
+        elif now - self._failing_since >= self._budget_s:
+            raise error or Unavailable("the nodes end the stream repeatedly")
+        self._attempt += 1
+        return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
+
+
+def _ms(moment: datetime | None) -> int:
+    if moment is None:
+        return 0
+    if moment.tzinfo is None:
+        raise Invalid("a time has no time zone", hint="give one, for example datetime.now(UTC)")
+    return max(1, round(moment.timestamp() * 1000))

@@ -1,0 +1,228 @@
+"""The cluster's pools and workers."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, TypeVar
+
+from snakepit._client._scope import Call, Scope, to_json
+from snakepit._proto import cluster_v1_pb2 as pb
+from snakepit._transport import _methods
+from snakepit.errors import Invalid, SnakepitError
+
+Action = Literal["restart", "drain", "kill"]
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Circuit:
+    """The circuit breaker of a tool that failed repeatedly. Times are in seconds."""
+
+    tool: str
+    state: str
+    failures: int
+    retry_after_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Pool:
+    """A pool and its state on the node `node_id`, which answered the request. `definition` has its settings.
+
+    `starting` counts processes that have not connected yet, `waiting` workers that may not start yet,
+    `backing_off` workers that wait after a crash. `origin` is cluster, file or offer. `version` counts the
+    changes of a cluster's pool. All counters begin at 0 when the node starts. `problem` states in one line
+    why workers are missing. `problem_log` is the last output of the worker that failed last, with its
+    traceback.
+    """
+
+    name: str
+    origin: str
+    version: int
+    definition: Mapping[str, Any]
+    node_id: int
+    placed: bool
+    tools: Sequence[str]
+    desired: int
+    ready: int
+    starting: int
+    waiting: int
+    backing_off: int
+    draining: int
+    tainted: int
+    slots: int
+    running: int
+    queued: int
+    calls_ok: int
+    calls_raised: int
+    calls_lost: int
+    restarts: int
+    circuits: Sequence[Circuit]
+    problem: str
+    problem_log: str = ""
+    starting_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerInfo:
+    """A worker. `problem` states why its predecessor ended, unless it was stopped on request.
+
+    That was `problem_age_s` seconds ago. `principal` is who offers the tools; it is empty for workers that
+    the node started.
+    """
+
+    id: str
+    node_id: int
+    pid: int
+    pool: str
+    state: str
+    calls: int
+    running: int
+    rss_bytes: int
+    uptime_s: float
+    restarts: int
+    generation: int
+    concurrency: str
+    python_version: str
+    problem: str
+    place: int
+    principal: str = ""
+    problem_age_s: float = 0.0
+
+
+def _listed(items: Iterable[T], left_out: int, name: str) -> list[T]:
+    if left_out:
+        warnings.warn(f"{left_out} {name} did not fit into the response", stacklevel=1)
+    return list(items)
+
+
+def list_pools() -> Call[list[Pool]]:
+    """All pools."""
+    return Scope().call(
+        _methods.LIST_POOLS,
+        pb.ListPoolsRequest(),
+        lambda response: _listed(map(_pool, response.pools), response.left_out, "pools"),
+    )
+
+
+def put(name: str, definition: Mapping[str, Any], *, expected_version: int, create_only: bool) -> Call[int]:
+    """Create a pool, or replace its definition."""
+    request = pb.PutPoolRequest(
+        name=name,
+        definition_json=to_json(definition, "definition"),
+        expected_version=expected_version,
+        create_only=create_only,
+    )
+    return Scope().call(_methods.PUT_POOL, request, lambda response: int(response.version))
+
+
+def remove(name: str) -> Call[bool]:
+    """Remove a pool."""
+    return Scope().call(
+        _methods.REMOVE_POOL, pb.RemovePoolRequest(name=name), lambda response: bool(response.existed)
+    )
+
+
+def workers() -> Call[list[WorkerInfo]]:
+    """The workers of the node that answers."""
+    return Scope().call(
+        _methods.LIST_WORKERS,
+        pb.ListWorkersRequest(),
+        lambda response: _listed(map(_worker, response.workers), response.left_out, "workers"),
+    )
+
+
+def control(action: Action, *, worker_id: str, pool: str) -> Call[list[str]]:
+    """Restart, drain or kill workers of the node that answers."""
+    request = pb.ControlWorkersRequest(action=action, worker_id=worker_id, pool=pool)
+    return Scope().call(_methods.CONTROL_WORKERS, request, lambda response: list(response.worker_ids))
+
+
+def merge_workers(call: Call[list[WorkerInfo]], responses: Iterable[Any]) -> list[WorkerInfo]:
+    """The workers of all nodes that answered, without duplicates. Raises the first error if none answered."""
+    workers: dict[tuple[int, str], WorkerInfo] = {}
+    failures = []
+    answered = False
+    for response in responses:
+        if isinstance(response, SnakepitError):
+            failures.append(response)
+        else:
+            answered = True
+            workers.update({(worker.node_id, worker.id): worker for worker in call.read(response)})
+    if failures and not answered:
+        raise failures[0]
+    return list(workers.values())
+
+
+def merge_worker_ids(call: Call[list[str]], responses: Iterable[Any]) -> list[str]:
+    """The ids of the affected workers of all nodes. Raises a node's error if there are none."""
+    worker_ids: list[str] = []
+    failure: SnakepitError | None = None
+    for response in responses:
+        if isinstance(response, SnakepitError):
+            # Nodes without this worker report Invalid. Another error is more useful, because that node may
+            # have the worker.
+            failure = response if failure is None or not isinstance(response, Invalid) else failure
+        else:
+            worker_ids += call.read(response)
+    if not worker_ids and failure is not None:
+        raise failure
+    return worker_ids
+
+
+def _pool(pool: pb.Pool) -> Pool:
+    return Pool(
+        name=pool.name,
+        origin=pool.origin,
+        version=pool.version,
+        definition=json.loads(pool.definition_json or "{}"),
+        node_id=pool.node_id,
+        placed=pool.placed,
+        tools=tuple(pool.tools),
+        desired=pool.desired,
+        ready=pool.ready,
+        starting=pool.starting,
+        waiting=pool.waiting,
+        backing_off=pool.backing_off,
+        draining=pool.draining,
+        tainted=pool.tainted,
+        slots=pool.slots,
+        running=pool.running,
+        queued=pool.queued,
+        calls_ok=pool.calls_ok,
+        calls_raised=pool.calls_raised,
+        calls_lost=pool.calls_lost,
+        restarts=pool.restarts,
+        circuits=tuple(
+            Circuit(item.tool, item.state, item.failures, item.retry_after_ms / 1000)
+            for item in pool.circuits
+        ),
+        problem=pool.problem,
+        problem_log=pool.problem_log,
+        starting_s=pool.starting_ms / 1000,
+    )
+
+
+def _worker(worker: pb.Worker) -> WorkerInfo:
+    return WorkerInfo(
+        id=worker.id,
+        node_id=worker.node_id,
+        pid=worker.pid,
+        pool=worker.pool,
+        state=worker.state,
+        calls=worker.calls,
+        running=worker.running,
+        rss_bytes=worker.rss_bytes,
+        uptime_s=worker.uptime_ms / 1000,
+        restarts=worker.restarts,
+        generation=worker.generation,
+        concurrency=worker.concurrency,
+        python_version=worker.python_version,
+        problem=worker.problem,
+        place=worker.place,
+        principal=worker.principal,
+        problem_age_s=worker.problem_age_ms / 1000,
+    )

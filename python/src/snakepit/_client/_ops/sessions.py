@@ -1,0 +1,164 @@
+"""Requests that create, describe, extend, delete and list sessions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from snakepit._client._scope import Call, Page, Scope, Steps, or_empty, require_success
+from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods
+from snakepit._values._variable import to_datetime
+from snakepit.errors import Invalid
+
+PAGE: Final = 1000
+# How long after its last use a session ends if its creator does not say it, and the node's default is not
+# longer. That is usually one hour, because programs of the bridge protocol expect it.
+TTL_S: Final = 30 * 24 * 3600
+# The longest time to live that the cluster allows, in its refusal of a longer one.
+_TTL_MAX: Final = re.compile(r"the ttl is \d+ ms, it must be \d+ to (\d+) ms")
+
+
+@dataclass(frozen=True, slots=True)
+class SessionInfo:
+    """Information about a session. Times are wall-clock times.
+
+    `variables`, `tools`, `programs` and `locks` are numbers of objects. `updates` counts the writes to its
+    variables, `revision` its events. `subject` is the subject whose key encrypts its values, empty if they
+    are not encrypted.
+    """
+
+    id: str
+    metadata: Mapping[str, str]
+    created_at: datetime
+    expires_at: datetime
+    ttl_s: int
+    variables: int
+    revision: int
+    tools: int = 0
+    updates: int = 0
+    programs: int = 0
+    locks: int = 0
+    enable_caching: bool = False
+    cache_ttl_s: int = 0
+    enable_telemetry: bool = False
+    subject: str = ""
+
+
+def create(
+    session_id: str,
+    *,
+    ttl_s: int | None,
+    metadata: Mapping[str, str] | None,
+    enable_caching: bool,
+    cache_ttl_s: int,
+    enable_telemetry: bool,
+    subject: str,
+) -> Steps[bool]:
+    """Create a session, unless it exists. Returns whether it was created."""
+    config = pb.SessionConfig(
+        enable_caching=enable_caching,
+        cache_ttl_seconds=cache_ttl_s,
+        enable_telemetry=enable_telemetry,
+        ttl_seconds=TTL_S if ttl_s is None else ttl_s,
+    )
+    request = pb.InitializeSessionRequest(
+        session_id=session_id,
+        metadata=or_empty(metadata),
+        config=config,
+        subject=subject,
+        ttl_is_minimum=ttl_s is None,
+    )
+    call = Scope().call(
+        _methods.INITIALIZE_SESSION, request, lambda response: require_success(response).created
+    )
+    try:
+        return bool((yield call))
+    except Invalid as error:
+        limit = _TTL_MAX.match(error.message)
+        if ttl_s is not None or limit is None:
+            raise
+    request.config.ttl_seconds, request.ttl_is_minimum = int(limit[1]) // 1000, False
+    return bool((yield call))
+
+
+def info(scope: Scope) -> Call[SessionInfo]:
+    """Information about the session."""
+    return scope.call(_methods.GET_SESSION, pb.GetSessionRequest(session_id=scope.id), _info)
+
+
+def touch(scope: Scope) -> Call[bool]:
+    """Extend the session's lifetime. Returns False if it no longer exists."""
+    request = pb.HeartbeatRequest(session_id=scope.id)
+    return scope.call(_methods.HEARTBEAT, request, lambda response: response.session_valid)
+
+
+def close(scope: Scope, *, force: bool) -> Call[bool]:
+    """Delete the session. Returns False if it did not exist."""
+    request = pb.CleanupSessionRequest(session_id=scope.id, force=force)
+    return scope.call(
+        _methods.CLEANUP_SESSION,
+        request,
+        lambda response: response.success and response.resources_cleaned > 0,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class SessionFilter:
+    """The sessions to list; all if empty."""
+
+    pattern: str = ""
+    metadata: Mapping[str, str] | None = None
+    created_after: datetime | None = None
+    created_before: datetime | None = None
+    idle_s: float = 0
+
+
+def list_sessions(
+    session_filter: SessionFilter, *, page_size: int = PAGE, token: str = ""
+) -> Call[Page[SessionInfo]]:
+    """The sessions that match the filter."""
+    request = cluster.ListSessionsRequest(
+        page_size=page_size,
+        page_token=token,
+        pattern=session_filter.pattern,
+        metadata=or_empty(session_filter.metadata),
+        created_after_ms=_ms(session_filter.created_after),
+        created_before_ms=_ms(session_filter.created_before),
+        idle_ms_min=round(session_filter.idle_s * 1000),
+    )
+
+    def read(response: cluster.ListSessionsResponse) -> Page[SessionInfo]:
+        token = response.next_page_token
+        next_page = list_sessions(session_filter, page_size=page_size, token=token) if token else None
+        return Page([_info(session) for session in response.sessions], next_page)
+
+    return Scope().call(_methods.LIST_SESSIONS, request, read)
+
+
+def _ms(time: datetime | None) -> int:
+    return round(time.timestamp() * 1000) if time else 0
+
+
+def _info(response: pb.GetSessionResponse) -> SessionInfo:
+    return SessionInfo(
+        id=response.session_id,
+        metadata=dict(response.metadata),
+        created_at=to_datetime(response.created_at),
+        expires_at=to_datetime(response.expires_at),
+        ttl_s=response.ttl_seconds,
+        variables=response.variable_count,
+        revision=response.revision,
+        tools=response.tool_count,
+        updates=response.update_count,
+        programs=response.program_count,
+        locks=response.lock_count,
+        enable_caching=response.config.enable_caching,
+        cache_ttl_s=response.config.cache_ttl_seconds,
+        enable_telemetry=response.config.enable_telemetry,
+        subject=response.subject,
+    )

@@ -1,0 +1,66 @@
+"""Subjects: the persons whose keys encrypt sealed sessions, and the erasure of these keys."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from snakepit._client._scope import Call, Page, Scope
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._transport import _methods
+
+PAGE: Final = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """A subject of sealed sessions. `erased_at` is None until the subject's key is destroyed."""
+
+    name: str
+    key_id: str
+    created_at: datetime
+    erased_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True)
+class Erasure:
+    """The result of an erasure. `erased` is False if the key was destroyed before.
+
+    `pending_nodes` have not confirmed the deletion of the key. Nodes that are down delete it when they
+    return.
+    """
+
+    erased: bool
+    pending_nodes: Sequence[int]
+
+
+def erase(subject: str) -> Call[Erasure]:
+    """Destroy the subject's key."""
+
+    def read(response: pb.EraseSubjectResponse) -> Erasure:
+        return Erasure(bool(response.erased), tuple(response.pending_nodes))
+
+    return Scope().call(_methods.ERASE_SUBJECT, pb.EraseSubjectRequest(subject=subject), read)
+
+
+def list_subjects(*, page_size: int = PAGE, token: str = "") -> Call[Page[Subject]]:
+    """All subjects."""
+    request = pb.ListSubjectsRequest(page_size=page_size, page_token=token)
+
+    def read(response: pb.ListSubjectsResponse) -> Page[Subject]:
+        token = response.next_page_token
+        next_page = list_subjects(page_size=page_size, token=token) if token else None
+        return Page([_subject(subject) for subject in response.subjects], next_page)
+
+    return Scope().call(_methods.LIST_SUBJECTS, request, read)
+
+
+def _subject(subject: pb.Subject) -> Subject:
+    erased_at = _time(subject.erased_ms) if subject.erased_ms else None
+    return Subject(subject.name, subject.key_id, _time(subject.created_ms), erased_at)
+
+
+def _time(ms: int) -> datetime:
+    return datetime.fromtimestamp(ms / 1000, UTC)

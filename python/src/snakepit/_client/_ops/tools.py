@@ -1,0 +1,278 @@
+"""Calls of tools."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypedDict
+
+from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods
+from snakepit._transport._methods import A, Method, Q
+from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
+from snakepit.errors import Invalid, SessionNotFoundError, ToolError
+
+# Metadata of the last chunk of a stream if the tool raised an exception.
+ERROR_TYPE: Final = "error_type"
+ERROR_MESSAGE: Final = "error_message"
+ERROR_TRACEBACK: Final = "error_traceback"
+
+
+@dataclass(frozen=True, slots=True)
+class CallResult:
+    """The result of a call: its value, where it ran, and its output (the last 16 KiB of each stream).
+
+    `recorded`: the answer of an earlier call with the same idempotency key. `attempts`: how many times the
+    call was started.
+    """
+
+    value: Any
+    node_id: int
+    worker_id: str
+    call_id: str
+    execution_time_ms: int
+    pool: str = ""
+    stdout: str = ""
+    stderr: str = ""
+    recorded: bool = False
+    attempts: int = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallOptions:
+    """Options of a call. One object can be used for many calls.
+
+    `timeout_s` limits the call with all its retries; the default is that of the client, or else of the pool.
+    Only `pool` may run the tool. `idempotent` states whether the call may run again if its worker or node
+    dies, and overrides the tool's own setting. A repeated call with the same `idempotency_key` does not run
+    again, but returns the answer of the first call; streams do not support this. With your own `request_id`,
+    you can repeat the call after an error whose `maybe_done` is set. `correlation_id` is attached to all
+    events and requests of the call. `metadata` is sent with the call; docs/bridge.md lists the keys that
+    nodes know. `principal` is for whom this call is made, instead of the client's own principal. It is not
+    verified. With `wait=False`, the client does not repeat a call that is refused because no worker is free,
+    but raises Exhausted. The call still waits in the queue of its pool, if the pool has one.
+    """
+
+    timeout_s: float | None = None
+    pool: str = ""
+    idempotent: bool | None = None
+    idempotency_key: str = ""
+    request_id: str = ""
+    correlation_id: str = ""
+    metadata: Mapping[str, str] | None = None
+    principal: str = ""
+    wait: bool = True
+
+    def as_metadata(self) -> dict[str, str]:
+        """The metadata of a request with these options. They take precedence over `metadata`."""
+        named_options = {
+            "pool": self.pool,
+            "idempotent": "" if self.idempotent is None else str(self.idempotent).lower(),
+            "idempotency_key": self.idempotency_key,
+            "correlation_id": self.correlation_id,
+        }
+        return {**(self.metadata or {}), **{key: value for key, value in named_options.items() if value}}
+
+
+class NamedOptions(TypedDict, total=False):
+    """The options of `CallOptions`, as arguments of `call_with`."""
+
+    timeout_s: float | None
+    pool: str
+    idempotent: bool | None
+    idempotency_key: str
+    request_id: str
+    correlation_id: str
+    metadata: Mapping[str, str] | None
+    principal: str
+    wait: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ToolChunk:
+    """A value that a streaming tool yielded, its number in the stream (from 0), and the stream's call id."""
+
+    value: Any
+    number: int
+    call_id: str
+    metadata: Mapping[str, str]
+
+
+class _Arguments(dict[str, Any]):
+    """The arguments of a tool, and further ones that it gets only if it has parameters with their names."""
+
+    if_declared: dict[str, Any]
+
+
+DEFAULT_OPTIONS: Final = CallOptions()
+_REPEATABLE_CALL: Final = replace(_methods.EXECUTE_TOOL, repeatable=True)
+# Arguments of these types need no description, and most arguments have one of them.
+_SELF_DESCRIBING: Final = frozenset((type(None), bool, int, float, str, bytes, list, dict))
+# The types of options that `call` accepts by name. `principal` and `wait` are missing, because tools may have
+# arguments with these names.
+_OPTION_TYPES: Final[dict[str, tuple[type, ...]]] = {
+    "timeout_s": (int, float, type(None)),
+    "pool": (str, type(None)),
+    "idempotent": (bool, type(None)),
+    "idempotency_key": (str, type(None)),
+    "request_id": (str, type(None)),
+    "correlation_id": (str, type(None)),
+    "metadata": (Mapping, type(None)),
+}
+
+
+def separate_options(
+    options: CallOptions, arguments: dict[str, Any], *, stream: bool = False
+) -> tuple[CallOptions, dict[str, Any]]:
+    """Separate options that are given by name from the arguments of the tool.
+
+    Each of them can also be meant as an argument, so a tool that has a parameter with its name gets it too.
+    They are only arguments if there are `options`, or if one of them cannot be an option, such as ``pool=1``.
+    But `metadata` with other values than texts leaves the other options as they are.
+    """
+    names = _OPTION_TYPES.keys() & arguments.keys()
+    if not names:
+        return options, arguments
+    if stream:
+        # A stream cannot have an idempotency key.
+        names.discard("idempotency_key")
+    if isinstance(arguments.get("metadata"), Mapping) and not _can_be_option(
+        "metadata", arguments["metadata"]
+    ):
+        names.discard("metadata")
+    if not names or options is not DEFAULT_OPTIONS:
+        return options, arguments
+    if not all(_can_be_option(name, arguments[name]) for name in names):
+        return options, arguments
+    separated = _Arguments(arguments)
+    given = {name: separated.pop(name) for name in names}
+    # None stands for an option that is not set, so the tool keeps its default.
+    named = separated.if_declared = {name: value for name, value in given.items() if value is not None}
+    if "metadata" in named:
+        named["metadata"] = dict(named["metadata"])
+    return CallOptions(**named), separated
+
+
+def _can_be_option(name: str, value: object) -> bool:
+    if not isinstance(value, _OPTION_TYPES[name]):
+        return False
+    texts = (*value.keys(), *value.values()) if isinstance(value, Mapping) else ()
+    return all(isinstance(text, (str, bytes)) for text in texts)
+
+
+def for_user_of(scope: Scope, options: CallOptions) -> CallOptions:
+    """The options of a call with this session. They name the session's user, unless they name another."""
+    if not scope.metadata or not scope.principal or options.principal:
+        return options
+    return replace(options, principal=scope.principal)
+
+
+def call(
+    tool: str, arguments: Mapping[str, Any], session_id: str, options: CallOptions = DEFAULT_OPTIONS
+) -> Call[CallResult]:
+    """Run a tool."""
+    request = _request(tool, arguments, session_id, options)
+    method = _REPEATABLE_CALL if options.idempotent or options.idempotency_key else _methods.EXECUTE_TOOL
+    return _scope(options).call(_waiting(method, options), request, _result)
+
+
+def stream(
+    tool: str, arguments: Mapping[str, Any], session_id: str, options: CallOptions = DEFAULT_OPTIONS
+) -> Call[ToolChunk | None]:
+    """Run a streaming tool. `read` returns None for a chunk that no tool yielded."""
+    request = _request(tool, arguments, session_id, options)
+    if options.idempotency_key:
+        raise Invalid("a stream cannot have an idempotency key", hint="use `call`, which can")
+    request.stream = True
+    return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
+
+
+def resume(call: Call[ToolChunk | None], call_id: str, number: int) -> Call[ToolChunk | None]:
+    """Continue a broken stream from the chunk `number`."""
+    request = pb.ExecuteToolRequest()
+    request.CopyFrom(call.request)
+    request.resume_call_id, request.resume_from = call_id, number
+    return replace(call, request=request)
+
+
+def explain_missing_session(error: SessionNotFoundError, method: str) -> SessionNotFoundError:
+    """The same error for a session that may be meant as an argument of the tool."""
+    hint = f"{error.default_hint}; if session is an argument of the tool, use {method}"
+    return SessionNotFoundError(error.message, maybe_done=error.maybe_done, hint=hint)
+
+
+def ping(message: str) -> Call[str]:
+    """Test whether a node answers."""
+    return Scope().call(_methods.PING, pb.PingRequest(message=message), lambda response: response.message)
+
+
+def _waiting(method: Method[Q, A], options: CallOptions) -> Method[Q, A]:
+    return method if options.wait else replace(method, waits=False)
+
+
+def _scope(options: CallOptions) -> Scope:
+    metadata = principal_metadata(options.principal)
+    return Scope(metadata=metadata) if metadata else CLUSTER_SCOPE
+
+
+def _request(
+    tool: str, arguments: Mapping[str, Any], session_id: str, options: CallOptions
+) -> pb.ExecuteToolRequest:
+    _require_type("session", session_id, str, "give a session or its id")
+    _require_type("options", options, CallOptions, "create it with CallOptions(...)")
+    request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool)
+    if options is not DEFAULT_OPTIONS:
+        request.metadata.update(options.as_metadata())
+    for name, value in arguments.items():
+        encoded, payload = _tool_values.encode(value, name=f"argument {name}")
+        request.parameters[name].CopyFrom(encoded)
+        if payload is not None:
+            request.binary_parameters[name] = payload
+        if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
+            request.metadata[f"{_argument_types.PREFIX}{name}"] = types
+    if isinstance(arguments, _Arguments):
+        for name, value in arguments.if_declared.items():
+            request.parameters_if_declared[name].CopyFrom(_tool_values.encode(value, name=name)[0])
+    return request
+
+
+def _require_type(name: str, value: object, kind: type, hint: str) -> None:
+    """Refuse an argument of the tool that has the name of an argument of `call`."""
+    if not isinstance(value, kind):
+        hint = f"{hint}; if {name} is an argument of the tool, use call_with or stream_with"
+        raise Invalid(f"{name} is a {type(value).__name__}; {hint}", hint=hint)
+
+
+def _result(response: pb.ExecuteToolResponse) -> CallResult:
+    if not response.success:
+        if response.HasField("error"):
+            raise _tool_errors.read(response.error)
+        raise ToolError("ToolError", response.error_message)
+    return CallResult(
+        value=_tool_values.decode(response.result, response.binary_result or None),
+        node_id=response.node_id,
+        worker_id=response.worker_id,
+        call_id=response.call_id,
+        execution_time_ms=response.execution_time_ms,
+        pool=response.pool,
+        stdout=response.stdout,
+        stderr=response.stderr,
+        recorded=response.recorded,
+        attempts=response.attempts or 1,
+    )
+
+
+def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
+    if ERROR_TYPE in chunk.metadata:
+        raise ToolError(
+            chunk.metadata[ERROR_TYPE],
+            chunk.metadata.get(ERROR_MESSAGE, ""),
+            chunk.metadata.get(ERROR_TRACEBACK, ""),
+        )
+    # Snakepit ends a stream with an empty chunk that the tool did not yield.
+    if chunk.data or not chunk.is_final:
+        metadata = dict(chunk.metadata)
+        value = _chunks.decode_chunk(chunk.data, metadata)
+        return ToolChunk(value, chunk.number, chunk.call_id, metadata)
+    return None

@@ -1,0 +1,233 @@
+"""Requests that read, set, register, delete and list variables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from snakepit._client._conflict_pauses import pauses
+from snakepit._client._lists import Items
+from snakepit._client._ops import lists
+from snakepit._client._scope import Apply, Call, Page, Pause, Scope, Steps, or_empty, require_success, to_json
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.session_v1_pb2 import CommitRequest, Seen
+from snakepit._transport import _methods
+from snakepit._values import _codec
+from snakepit._values._variable import Registered, Variable, decode_variable
+from snakepit.errors import Conflict, Invalid, Refused, SnakepitError, VariableNotFoundError
+
+# Variables per page of a list.
+PAGE: Final = 1000
+NO_DEFAULT: Final[Any] = object()
+# How nodes refuse a request that not all of them know.
+_NOT_SUPPORTED: Final = (SnakepitError, Refused)
+
+
+def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
+    """Read a variable with its properties."""
+    return (yield from decode(scope, (yield _read(scope, name, bypass_cache=bypass_cache))))
+
+
+def decode(scope: Scope, found: pb.Variable) -> Steps[Variable]:
+    """Decode a variable of a response. If it is a long list, read its items."""
+    return decode_variable((yield from lists.complete(scope, found)), scope.codec)
+
+
+def get(scope: Scope, name: str, default: Any = NO_DEFAULT) -> Steps[Any]:
+    """The value, or the default if the variable does not exist. Its properties would take much longer."""
+    try:
+        found: pb.Variable = yield _read(scope, name)
+    except VariableNotFoundError:
+        if default is NO_DEFAULT:
+            raise
+        return default
+    if found.unsent_items:
+        yield from lists.complete(scope, found)
+    return scope.decode(found.value, found.binary_value)
+
+
+def exists(scope: Scope, name: str) -> Steps[bool]:
+    """Whether the variable exists."""
+    try:
+        yield _read(scope, name)
+    except VariableNotFoundError:
+        return False
+    return True
+
+
+def _read(scope: Scope, name: str, *, bypass_cache: bool = False) -> Call[pb.Variable]:
+    request = pb.GetVariableRequest(
+        session_id=scope.id, variable_identifier=name, bypass_cache=bypass_cache, allow_unsent=True
+    )
+    return scope.call(_methods.GET_VARIABLE, request, lambda response: response.variable)
+
+
+def set_value(
+    scope: Scope,
+    name: str,
+    value: Any,
+    *,
+    expected_version: int = 0,
+    metadata: Mapping[str, str] | None = None,
+) -> Call[int]:
+    """Set the value. Returns the new version."""
+    encoded, payload = scope.codec.encode(value, name=f"variable {name}")
+    request = pb.SetVariableRequest(
+        session_id=scope.id,
+        variable_identifier=name,
+        value=encoded,
+        # An empty map costs as much as all other fields.
+        metadata=metadata or None,
+        expected_version=expected_version,
+        binary_value=payload or b"",
+    )
+    return scope.call(_methods.SET_VARIABLE, request, lambda response: require_success(response).new_version)
+
+
+def put(scope: Scope, name: str, value: Any) -> Steps[int]:
+    """Set the value. If the variable does not exist, create one that takes values of all types."""
+    try:
+        version: int = yield set_value(scope, name, value)
+    except VariableNotFoundError:
+        try:
+            version = yield _set_or_create(scope, name, value)
+        except SnakepitError as error:
+            if type(error) not in _NOT_SUPPORTED:
+                raise
+            # Some nodes run an earlier release, which has only variables with a fixed type.
+            registered: Registered = yield register(scope, name, value)
+            return registered.version
+    return version
+
+
+def _set_or_create(scope: Scope, name: str, value: Any) -> Call[int]:
+    encoded, payload = scope.codec.encode(value, name=f"variable {name}")
+    request = CommitRequest(session_id=scope.id)
+    request.changes.add(name=name, set=encoded, binary=payload or b"")
+    return scope.call(_methods.COMMIT, request, lambda response: response.changed[name].version)
+
+
+def change(
+    scope: Scope,
+    name: str,
+    function: Callable[[Any], Any],
+    *,
+    default: Any = NO_DEFAULT,
+    attempts: int,
+    metadata: Mapping[str, str] | None,
+) -> Steps[Any]:
+    """Read the value, apply the function and write the result; repeat if another writer was faster."""
+    for remaining, pause_s in zip(range(attempts - 1, -1, -1), pauses(), strict=False):
+        try:
+            # After a conflict, a cache could return the old version again.
+            current = yield from variable(scope, name, bypass_cache=True)
+        except VariableNotFoundError:
+            if default is NO_DEFAULT:
+                raise
+            value = yield Apply(function, default)
+            write: Call[Any] = create(scope, name, value)
+        else:
+            value = yield Apply(function, current.value)
+            write = set_value(scope, name, value, expected_version=current.version, metadata=metadata)
+            # A variable that was deleted and created again can have the same version, but has another id.
+            write.request.variable_identifier = current.id
+        try:
+            yield write
+        except (Conflict, VariableNotFoundError):
+            if not remaining:
+                raise
+            yield Pause(pause_s)
+        else:
+            return value
+    raise Invalid("attempts must be at least 1")
+
+
+def register(
+    scope: Scope,
+    name: str,
+    value: Any,
+    type: str = "",  # noqa: A002
+    *,
+    constraints: Mapping[str, Any] | None = None,
+    metadata: Mapping[str, str] | None = None,
+    access: Mapping[str, Any] | None = None,
+) -> Call[Registered]:
+    """Create a variable. Its default type is that of the value."""
+    encoded, payload = scope.codec.encode(value, type, name=f"variable {name}")
+    request = pb.RegisterVariableRequest(
+        session_id=scope.id,
+        name=name,
+        type=type or _codec.type_name(encoded),
+        initial_value=encoded,
+        constraints_json=to_json(constraints, "constraints") if constraints else "",
+        metadata=or_empty(metadata),
+        initial_binary_value=payload or b"",
+        access_control_json=to_json(access, "access") if access is not None else "",
+    )
+    return scope.call(
+        _methods.REGISTER_VARIABLE,
+        request,
+        lambda response: Registered(require_success(response).variable_id, response.version),
+    )
+
+
+def create(scope: Scope, name: str, value: Any) -> Call[None]:
+    """Create a variable, or raise Conflict if it exists."""
+    encoded, payload = scope.codec.encode(value, name=f"variable {name}")
+    request = CommitRequest(session_id=scope.id, seen=[Seen(name=name)])
+    request.changes.add(name=name, set=encoded, binary=payload or b"")
+    return scope.call(_methods.COMMIT, request, _nothing)
+
+
+def delete(scope: Scope, name: str) -> Call[None]:
+    """Delete a variable."""
+    request = pb.DeleteVariableRequest(session_id=scope.id, variable_identifier=name)
+    return scope.call(_methods.DELETE_VARIABLE, request, lambda response: _nothing(require_success(response)))
+
+
+def list_variables(
+    scope: Scope, pattern: str = "", *, page_size: int = PAGE, token: str = "", values: bool = True
+) -> Call[Page[pb.Variable]]:
+    """The variables whose whole name matches the pattern. Each of them needs `decode`."""
+    request = pb.ListVariablesRequest(
+        session_id=scope.id, pattern=pattern, page_size=page_size, page_token=token, without_values=not values
+    )
+
+    def read(response: pb.ListVariablesResponse) -> Page[pb.Variable]:
+        items, token = list(response.variables), response.next_page_token
+        if not token:
+            return Page(items, None)
+        return Page(items, list_variables(scope, pattern, page_size=page_size, token=token, values=values))
+
+    return scope.call(_methods.LIST_VARIABLES, request, read)
+
+
+def list_all_variables(scope: Scope, pattern: str = "") -> Steps[list[Variable]]:
+    """All variables whose whole name matches the pattern."""
+    result: list[Variable] = Items()
+    for found in (yield from _all_pages(list_variables(scope, pattern))):
+        result.append((yield from decode(scope, found)))  # noqa: PERF401
+    return result
+
+
+def list_without_values(scope: Scope, pattern: str = "") -> Steps[list[pb.Variable]]:
+    """The same, for callers that need no values."""
+    return _all_pages(list_variables(scope, pattern, values=False))
+
+
+def names(scope: Scope, pattern: str = "") -> Steps[list[str]]:
+    """The names that match the pattern."""
+    return [found.name for found in (yield from list_without_values(scope, pattern))]
+
+
+def _all_pages(next_page: Call[Page[pb.Variable]] | None) -> Steps[list[pb.Variable]]:
+    result: list[pb.Variable] = []
+    while next_page is not None:
+        page: Page[pb.Variable] = yield next_page
+        result.extend(page.items)
+        next_page = page.next_page
+    return result
+
+
+def _nothing(_: object) -> None:
+    return None

@@ -1,0 +1,142 @@
+"""Calls as values: a request, and a function that reads its response. Nothing here sends requests."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Generator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final, Generic, TypeVar
+
+from google.protobuf.any_pb2 import Any as AnyMessage
+
+from snakepit._transport import _methods, _status
+from snakepit._transport._methods import A, Metadata, Method, Q
+from snakepit._values._codec import Codec
+from snakepit._values._forms import MisfitError, form
+from snakepit.errors import Exhausted, Invalid
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+DEFAULT: Final = Codec()
+CONSISTENCIES: Final = ("linearizable", "lease", "stale")
+
+
+@dataclass(frozen=True, slots=True)
+class Call(Generic[R]):
+    """A request, and the function that converts its response to a result."""
+
+    method: Method[Any, Any]
+    request: Any
+    read: Callable[[Any], R]
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    """A function of the caller that runs between two calls. For asyncio it may be a coroutine function."""
+
+    function: Callable[[Any], Any]
+    argument: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """A pause between two calls."""
+
+    seconds: float
+
+
+# Several calls: yields each step, receives its result or error, and returns the final result.
+Steps = Generator[Call[Any] | Apply | Pause, Any, R]
+
+
+@dataclass(frozen=True, slots=True)
+class Page(Generic[T]):
+    """One page of a list. `next_page` is the call for the next page, None for the last one."""
+
+    items: list[T]
+    next_page: Call[Page[T]] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """What the calls of one session have in common. Without an id, the scope of the whole cluster."""
+
+    session_id: str = ""
+    codec: Codec = DEFAULT
+    metadata: Metadata = ()
+    # In a tool: who has called it.
+    caller: str = ""
+
+    @property
+    def id(self) -> str:
+        """The session's id. Raises Invalid if there is none."""
+        if not self.session_id:
+            raise Invalid("this call has no session, so it has no variables", hint="call with a session")
+        return self.session_id
+
+    @property
+    def principal(self) -> str:
+        """For whom the session acts, if `with_options` names somebody; otherwise empty."""
+        return dict(self.metadata).get(_methods.PRINCIPAL, "")
+
+    def with_metadata(self, metadata: Metadata) -> Scope:
+        """The same scope, with more metadata on each request."""
+        return replace(self, metadata=(*self.metadata, *metadata)) if metadata else self
+
+    def call(self, method: Method[Q, A], request: Q, read: Callable[[A], R]) -> Call[R]:
+        """Create a call with this scope's metadata."""
+        if self.metadata:
+            method = replace(method, metadata=(*method.metadata, *self.metadata))
+        return Call(method, request, read)
+
+    def decode(self, value: AnyMessage, binary: bytes) -> Any:
+        """Decode a value of a response."""
+        return self.codec.decode(value, binary or None)
+
+
+def consistency_metadata(level: str) -> Metadata:
+    """The metadata that requests weaker reads than linearizable ones; none if `level` is empty."""
+    if level and level not in CONSISTENCIES:
+        raise Invalid(f"consistency {level!r} is not known; use one of {', '.join(CONSISTENCIES)}")
+    return ((_methods.CONSISTENCY, level),) if level else ()
+
+
+CLUSTER_SCOPE: Final = Scope()
+
+
+def principal_metadata(principal: object) -> Metadata:
+    """The metadata that names the user for whom a request is made; none if `principal` is empty."""
+    if not isinstance(principal, str):
+        hint = "give a text, for example str(user_id)"
+        raise Invalid(f"principal is a {type(principal).__name__}; {hint}", hint=hint)
+    return ((_methods.PRINCIPAL, principal),) if principal else ()
+
+
+def require_success(response: Any) -> Any:
+    """Return the response, or raise the error that it contains."""
+    if not response.success:
+        raise _status.from_refusal(response.error_message)
+    return response
+
+
+def require_all(left_out: int, what: str) -> None:
+    """Raise Exhausted if a node has shortened a list that has no pages."""
+    if left_out:
+        raise Exhausted(
+            f"{left_out} {what} do not fit into a response; the limit is message_bytes_max",
+            hint="remove some, or raise the limit",
+        )
+
+
+def to_json(settings: Mapping[str, Any], name: str) -> str:
+    """Settings as JSON, with objects converted as in `_forms`. Raises Invalid if one cannot be converted."""
+    try:
+        return json.dumps(dict(settings), default=form)
+    except MisfitError as error:
+        raise error.as_invalid(f"something in {name}") from error.__cause__
+
+
+def or_empty(metadata: Mapping[str, str] | None) -> Mapping[str, str]:
+    """Optional metadata, for a request."""
+    return metadata or {}

@@ -1,0 +1,106 @@
+"""Sends the calls that `_ops` creates. The only difference between the sync and the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, TypeVar
+
+from snakepit._client._lists import Pages
+from snakepit._client._scope import Apply, Call, Page, Pause, Steps
+from snakepit._client._traces import shorten
+from snakepit._transport._methods import AsyncTransport, Transport
+from snakepit.errors import SnakepitError
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class Sender:
+    """Sends calls over a blocking transport."""
+
+    __slots__ = ("timeout_s", "transport")
+
+    def __init__(self, transport: Transport, timeout_s: float | None = None) -> None:
+        self.transport = transport
+        self.timeout_s = timeout_s
+
+    def send(self, call: Call[R]) -> R:
+        """Send one call."""
+        return call.read(self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
+
+    def run(self, steps: Steps[R]) -> R:
+        """Run several steps, one after the other."""
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    done = self._do(step)
+                except SnakepitError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(done)
+        except StopIteration as end:
+            result: R = end.value
+            return result
+
+    def pages(self, call: Call[Page[T]]) -> Iterator[T]:
+        """The items of a list, read in pages while the caller iterates."""
+        return Pages(call, self.send)
+
+    def _do(self, step: Call[Any] | Apply | Pause) -> Any:
+        if isinstance(step, Call):
+            return self.send(step)
+        return time.sleep(step.seconds) if isinstance(step, Pause) else step.function(step.argument)
+
+
+class AsyncSender:
+    """Sends calls over a transport for asyncio."""
+
+    __slots__ = ("timeout_s", "transport")
+
+    def __init__(self, transport: AsyncTransport, timeout_s: float | None = None) -> None:
+        self.transport = transport
+        self.timeout_s = timeout_s
+
+    async def send(self, call: Call[R]) -> R:
+        """Send one call."""
+        return call.read(await self.transport.unary(call.method, call.request, timeout_s=self.timeout_s))
+
+    async def run(self, steps: Steps[R]) -> R:
+        """Run several steps, one after the other."""
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    done = await self._do(step)
+                except SnakepitError as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(done)
+        except StopIteration as end:
+            result: R = end.value
+            return result
+
+    async def pages(self, call: Call[Page[T]]) -> AsyncIterator[T]:
+        """The items of a list, read in pages while the caller iterates."""
+        next_page: Call[Page[T]] | None = call
+        while next_page is not None:
+            try:
+                page = await self.send(next_page)
+            except SnakepitError as error:
+                shorten(error)
+                raise
+            for item in page.items:
+                yield item
+            next_page = page.next_page
+
+    async def _do(self, step: Call[Any] | Apply | Pause) -> Any:
+        if isinstance(step, Call):
+            return await self.send(step)
+        if isinstance(step, Pause):
+            return await asyncio.sleep(step.seconds)
+        done = step.function(step.argument)
+        return await done if inspect.isawaitable(done) else done

@@ -1,0 +1,422 @@
+"""The state of a session, for tools and clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, KeysView, Mapping
+from typing import Any, Literal, overload
+
+from snakepit._client._attributes import Attributes
+from snakepit._client._lists import Pages
+from snakepit._client._ops import batches, exchange, history, locks, relations, sessions, variables
+from snakepit._client._ops.batches import Versions
+from snakepit._client._ops.locks import Lease
+from snakepit._client._ops.sessions import SessionInfo
+from snakepit._client._ops.watches import WatchState
+from snakepit._client._optimization import Optimization
+from snakepit._client._programs import Programs
+from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._client._sender import Sender
+from snakepit._client._shared_changes import SharedChanges
+from snakepit._client._traces import short_traces
+from snakepit._client._views import Views
+from snakepit._client._watch import Watch
+from snakepit._transport._methods import Metadata, Transport
+from snakepit._values._change import Version
+from snakepit._values._codec import Codec
+from snakepit._values._document import Document
+from snakepit._values._variable import Registered, Variable
+from snakepit.errors import Exhausted
+
+__all__ = ["Session", "SessionInfo"]
+
+
+@short_traces
+class Session(SharedChanges, Views):
+    """A session and its typed variables, replicated by the cluster.
+
+    A tool gets the caller's session. A client creates one with `Client.create_session`, or opens an existing
+    one with `Client.session`. By default, a read sees every write that was acknowledged before it, on any
+    node. Versions begin at 1. This object caches nothing; nodes cache only for sessions that were created
+    with `enable_caching`.
+
+    A session is a mapping: `session["x"] = value` sets the variable, and registers it first if it does not
+    exist; `v` offers the same as attributes. Each read returns a new copy: ``session["x"] += [1]`` writes the
+    list, but ``session["x"].append(1)`` changes only the copy. `dict(session)` sends one request per value,
+    `dict(session.items())` reads all values together. All methods raise the errors of `snakepit.errors`:
+    SessionNotFoundError if the session no longer exists, VariableNotFoundError for an unknown name, Invalid
+    if a value violates its type or a constraint, Denied if access rules exclude the caller.
+    """
+
+    __slots__ = ("_id", "_scope", "_sender")
+
+    def __init__(
+        self,
+        transport: Transport,
+        session_id: str,
+        *,
+        codec: Codec | None = None,
+        metadata: Metadata = (),
+        timeout_s: float | None = None,
+        caller: str = "",
+    ) -> None:
+        self._id = session_id
+        self._scope = Scope(session_id, codec or Codec(), metadata, caller)
+        self._sender = Sender(transport, timeout_s)
+
+    @property
+    def id(self) -> str:
+        """The session's id. Raises Invalid in a tool call that has no session."""
+        return self._scope.id
+
+    @property
+    def caller(self) -> str:
+        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        return self._scope.caller
+
+    @property
+    def v(self) -> Attributes:
+        """The variables as attributes: ``session.v.x = 1``."""
+        return Attributes(self)
+
+    @property
+    def programs(self) -> Programs:
+        """The session's named documents."""
+        self._scope.id  # noqa: B018
+        return Programs(self._sender, self._scope)
+
+    def with_options(
+        self, *, timeout_s: float | None = None, consistency: str = "", principal: str = ""
+    ) -> Session:
+        """The same session with a different time limit per call, consistency of reads, or user.
+
+        `consistency` is linearizable, lease or stale. Any node answers stale reads from its current state.
+        `principal` is for whom the session acts, instead of the client's own. It is the author of changes in
+        the event log, also for tools that are called with this session. It is not verified. In a tool, it has
+        no effect: the author is who called the tool.
+        """
+        options = (*consistency_metadata(consistency), *principal_metadata(principal))
+        return Session(
+            self._sender.transport,
+            self._id,
+            codec=self._scope.codec,
+            metadata=self._scope.with_metadata(options).metadata,
+            timeout_s=self._sender.timeout_s if timeout_s is None else timeout_s,
+            caller=self.caller,
+        )
+
+    # --- one variable ---
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """The value, or `default` if the variable does not exist. ``session[name]`` raises an error then."""
+        return self._sender.run(variables.get(self._scope, name, default))
+
+    def variable(self, name: str, *, bypass_cache: bool = False) -> Variable:
+        """The variable with its version, type, metadata, access rules, dependencies and lock."""
+        return self._sender.run(variables.variable(self._scope, name, bypass_cache=bypass_cache))
+
+    def set(
+        self, name: str, value: Any, *, expected_version: int = 0, metadata: Mapping[str, str] | None = None
+    ) -> int:
+        """Set a registered variable; returns its new version.
+
+        With `expected_version`, raises Conflict if the current version is different (compare-and-set).
+        """
+        return self._sender.send(
+            variables.set_value(
+                self._scope, name, value, expected_version=expected_version, metadata=metadata
+            )
+        )
+
+    def put(self, name: str, value: Any) -> int:
+        """Set a variable, and register it first if it does not exist. Returns its version."""
+        return self._sender.run(variables.put(self._scope, name, value))
+
+    def register(
+        self,
+        name: str,
+        value: Any,
+        type: str = "",  # noqa: A002
+        *,
+        constraints: Mapping[str, Any] | None = None,
+        metadata: Mapping[str, str] | None = None,
+        access: Mapping[str, Any] | None = None,
+    ) -> Registered:
+        """Create a variable. Without `type`, the type is inferred from the value (a tensor for an array).
+
+        If a variable with this name and type exists, its value, constraints and metadata are replaced, and
+        its access rules if `access` is given. Raises AlreadyExists if it has a different type. `access`
+        states who may read, write and watch the variable:
+        ``{"write": {"principals": ["alice"], "tools": ["train"]}}``.
+        """
+        return self._sender.send(
+            variables.register(
+                self._scope, name, value, type, constraints=constraints, metadata=metadata, access=access
+            )
+        )
+
+    def delete(self, name: str) -> None:
+        """Delete a variable. Raises Refused if another variable requires it."""
+        self._sender.send(variables.delete(self._scope, name))
+
+    def exists(self, name: str) -> bool:
+        """Whether the variable exists and the caller may read it."""
+        return self._sender.run(variables.exists(self._scope, name))
+
+    def change(
+        self,
+        name: str,
+        function: Callable[[Any], Any],
+        *,
+        default: Any = variables.NO_DEFAULT,
+        attempts: int = 16,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Any:
+        """Read the value, apply `function` and write the result; repeat if another writer was faster.
+
+        Returns the new value. Raises Conflict after `attempts` attempts. `function` may run several times.
+        With `default`, it gets this value if the variable does not exist, and the variable is created.
+        """
+        return self._sender.run(
+            variables.change(
+                self._scope, name, function, default=default, attempts=attempts, metadata=metadata
+            )
+        )
+
+    # --- several variables ---
+
+    @overload
+    def get_many(
+        self, *names: str, include_metadata: Literal[False] = False, default: Any = ...
+    ) -> dict[str, Any]: ...
+    @overload
+    def get_many(self, *names: str, include_metadata: Literal[True]) -> dict[str, Variable]: ...
+    @overload
+    def get_many(self, *names: str, include_metadata: Literal[True], default: Any) -> dict[str, Any]: ...
+    def get_many(
+        self, *names: str, include_metadata: bool = False, default: Any = variables.NO_DEFAULT
+    ) -> dict[str, Any]:
+        """The values of all `names`, read at the same time; with `include_metadata`, whole variables.
+
+        A missing variable gets `default`. Without it, raises VariableNotFoundError with all missing names.
+        """
+        steps = batches.get_many(self._scope, names, include_metadata=include_metadata, default=default)
+        return self._sender.run(steps)
+
+    @overload
+    def update(
+        self,
+        values: Mapping[str, Any],
+        /,
+        *,
+        atomic: bool = True,
+        expected_versions: Mapping[str, int] | None = None,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Versions: ...
+    @overload
+    def update(
+        self,
+        name: str,
+        function: Callable[[Any], Any],
+        /,
+        *,
+        default: Any = ...,
+        attempts: int = 16,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Any: ...
+    def update(
+        self,
+        values: Mapping[str, Any] | str,
+        function: Callable[[Any], Any] | None = None,
+        /,
+        *,
+        atomic: bool = True,
+        expected_versions: Mapping[str, int] | None = None,
+        default: Any = variables.NO_DEFAULT,
+        attempts: int = 16,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Any:
+        """Set several registered variables in one request, or change one with a function.
+
+        ``update({"x": 1, "y": 2})`` sets all variables or none and returns their new versions. If one is
+        refused, it raises the same error as `set` of this variable. With ``atomic=False`` it sets all
+        variables that it can, and `errors` of the result contains the others. ``update("x", function)`` is
+        the same as `change`.
+        """
+        if isinstance(values, str):
+            if function is None:
+                raise TypeError("update of one variable takes a function; use set for a value")
+            return self.change(values, function, default=default, attempts=attempts, metadata=metadata)
+        return self._sender.send(
+            batches.update(
+                self._scope,
+                values,
+                atomic=atomic,
+                expected_versions=expected_versions,
+                metadata=metadata,
+            )
+        )
+
+    def list_variables(self, pattern: str = "") -> list[Variable]:
+        """All variables whose whole name matches the glob (`*` and `?`; all if empty), by name."""
+        return self._sender.run(variables.list_all_variables(self._scope, pattern))
+
+    def iter_variables(self, pattern: str = "", *, page_size: int = variables.PAGE) -> Iterator[Variable]:
+        """The same as `list_variables`, read in pages of `page_size` while you iterate."""
+        call = variables.list_variables(self._scope, pattern, page_size=page_size)
+        return Pages(
+            call, self._sender.send, lambda found: self._sender.run(variables.decode(self._scope, found))
+        )
+
+    def names(self, pattern: str = "") -> list[str]:
+        """The names of all variables, or of those that match the glob."""
+        return self._sender.run(variables.names(self._scope, pattern))
+
+    # --- history and watches ---
+
+    def history(self, name: str, *, limit: int | None = None, before: int = 0) -> Iterator[Version]:
+        """The versions of a variable, newest first, read in pages while you iterate.
+
+        Returns at most `limit` versions, and only those below version `before`.
+        """
+        return self._sender.pages(history.history(self._scope, name, limit=limit, before=before))
+
+    def rollback(
+        self,
+        name: str,
+        version: int,
+        *,
+        expected_version: int = 0,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Variable:
+        """Restore the value of an old version as a new version. Returns the variable.
+
+        Raises Invalid if the value violates a current constraint.
+        """
+        return self._sender.run(
+            history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
+        )
+
+    def watch(self, *names: str, initial: bool = True, after: int | None = None) -> Watch:
+        """The updates of these variables, or of the whole session. Survives the death of its node.
+
+        With `initial`, the current values come first, and then every later change. To resume a watch, pass
+        the `position` of the last update as `after`; there are no initial values then.
+        """
+        return Watch(self._sender, WatchState(self._scope, names, initial=initial, after=after))
+
+    # --- dependencies and access ---
+
+    def depend(self, name: str, on: str, kind: str = "derives") -> None:
+        """Record that variable `name` depends on variable `on`.
+
+        `kind` is `derives` (its value is computed from the other), `requires` (the other cannot be deleted
+        while this one exists) or `relates`. Raises Refused if this would create a cycle.
+        """
+        self._sender.send(relations.depend(self._scope, name, on, kind))
+
+    def undepend(self, name: str, on: str) -> bool:
+        """Remove a dependency. Returns False if it did not exist."""
+        return self._sender.send(relations.undepend(self._scope, name, on))
+
+    def set_access(self, name: str, rules: Mapping[str, Any] | None) -> None:
+        """Set who may read, write and watch a variable; None or {} removes all restrictions."""
+        self._sender.send(relations.set_access(self._scope, name, rules))
+
+    # --- optimizations ---
+
+    def optimize(
+        self,
+        name: str,
+        *,
+        optimizer_id: str = "",
+        lease_s: float = 0,
+        config: Mapping[str, str] | None = None,
+    ) -> Optimization:
+        """Lock a variable for the `with` block, so that only `set` of the returned object can write it.
+
+        The lock ends with the block, or `lease_s` seconds (0: 30 s) after the last write or `renew`.
+        """
+        request = locks.lock_request(
+            self._scope, name, optimizer_id=optimizer_id, lease_s=lease_s, config=config
+        )
+        return Optimization(self._sender, request)
+
+    def start_optimization(
+        self,
+        name: str,
+        *,
+        optimizer_id: str,
+        lease_s: float = 0,
+        config: Mapping[str, str] | None = None,
+    ) -> Lease:
+        """Lock a variable, or renew this optimizer's lock. The lock stays; `optimize` is safer."""
+        return self._sender.send(locks.start(self._scope, name, optimizer_id, lease_s=lease_s, config=config))
+
+    def stop_optimization(self, name: str, optimization_id: str = "", *, force: bool = False) -> Any:
+        """Unlock a variable, identified by its optimization's id, or by force. Returns its value."""
+        return self._sender.run(locks.stop(self._scope, name, optimization_id, force=force))
+
+    # --- the session itself ---
+
+    def info(self) -> SessionInfo:
+        """Information about the session, such as its metadata and expiry."""
+        return self._sender.send(sessions.info(self._scope))
+
+    def touch(self) -> bool:
+        """Extend the session's lifetime. Returns False if it no longer exists."""
+        return self._sender.send(sessions.touch(self._scope))
+
+    def export(self) -> Document:
+        """The session as plain JSON, read at one moment. See `snakepit.write_document`.
+
+        `Client.import_session` creates a new session from it.
+        """
+        try:
+            return self._sender.send(exchange.export(self._scope))
+        except Exhausted:
+            call = exchange.export_parts(self._scope)
+        parts = self._sender.transport.stream(call.method, call.request, timeout_s=self._sender.timeout_s)
+        return exchange.join(list(parts))
+
+    def close(self, *, force: bool = False) -> bool:
+        """Delete the session and everything in it. Returns False if it did not exist.
+
+        Without `force`, raises Refused while another client's optimization locks one of its variables.
+        """
+        return self._sender.send(sessions.close(self._scope, force=force))
+
+    def delete_session(self) -> bool:
+        """The same as `close` with `force`."""
+        return self.close(force=True)
+
+    # --- mapping methods ---
+
+    def keys(self) -> KeysView[str]:
+        """All names. No values are read."""
+        return dict.fromkeys(self.names()).keys()
+
+    def __getitem__(self, name: str) -> Any:
+        return self._sender.run(variables.get(self._scope, name))
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self.put(name, value)
+
+    def __delitem__(self, name: str) -> None:
+        self.delete(name)
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self.exists(name)
+
+    def __bool__(self) -> bool:
+        """Always True, without a request: `if session:` tests whether there is a session object."""
+        return True
+
+    def __len__(self) -> int:
+        """The number of variables, including those that the caller may not read."""
+        return self.info().variables
+
+    def _pairs(self) -> Iterator[tuple[str, Any]]:
+        return ((variable.name, variable.value) for variable in self.iter_variables())
+
+    def __repr__(self) -> str:
+        return f"Session({self._id!r})"

@@ -1,0 +1,263 @@
+"""Transactions: changes of a session that are written together, or not at all."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
+from typing import Any, Final, Self, TypeVar, overload
+
+from snakepit._client._attributes import Attributes
+from snakepit._client._draft import Draft
+from snakepit._client._ops.variables import NO_DEFAULT
+from snakepit._client._scope import Scope, Steps
+from snakepit._client._sender import AsyncSender, Sender
+from snakepit._client._traces import short_traces
+
+R = TypeVar("R")
+
+
+class _Base:
+    """What the sync and the asyncio class share: changes that need no request."""
+
+    __slots__ = ("_draft",)
+
+    _draft: Draft
+
+    @property
+    def draft(self) -> Draft:
+        """What was read and changed so far."""
+        return self._draft
+
+    @property
+    def id(self) -> str:
+        """The session's id."""
+        return self._draft.scope.id
+
+    @property
+    def caller(self) -> str:
+        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        return self._draft.scope.caller
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self._draft.set(name, value)
+
+    def add(self, name: str, amount: float = 1) -> None:
+        """Add a number without reading the variable, so that this never conflicts. 0 if it is missing."""
+        self._draft.add(name, amount)
+
+    def append(self, name: str, item: Any, *, keep_last: int | None = None) -> None:
+        """Add an item to the end of a list without reading it. A missing list counts as empty.
+
+        With `keep_last`, the oldest items are dropped, so that at most this many stay.
+        """
+        self._draft.extend(name, (item,), keep_last)
+
+    def extend(self, name: str, items: Iterable[Any], *, keep_last: int | None = None) -> None:
+        """Add several items to the end of a list."""
+        self._draft.extend(name, items, keep_last)
+
+    def keep_last(self, name: str, count: int) -> None:
+        """Drop all but the last `count` items of a list, without reading it."""
+        self._draft.extend(name, (), count)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._draft.scope.session_id!r})"
+
+
+@short_traces
+class Transaction(_Base, MutableMapping[str, Any]):
+    """A session whose changes are written together, if nothing that was read has changed meanwhile.
+
+    A tool with the parameter ``session: Transaction`` gets one for its call, and runs again after a conflict
+    with another caller. Functions get one from `Session.transact`, which does the same, and blocks from
+    `Session.transaction`. After an exception, nothing is written.
+
+    It is a mapping. Reading all its items, or its length, makes every change of the session a conflict. Each
+    read returns a copy, so ``session.setdefault("todo", []).append(x)`` stores no item: use `append`. For a
+    test without a node, `Transaction({"x": 1})` has these variables.
+    """
+
+    __slots__ = ("_lock", "_sender")
+
+    def __init__(self, values: Mapping[str, Any] | None = None) -> None:
+        self._draft = Draft(Scope("test"), dict(values or {}))
+        self._sender = Sender(None)  # type: ignore[arg-type]
+        self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
+
+    @classmethod
+    def begin(cls, sender: Sender, scope: Scope) -> Self:
+        """Begin one attempt. Sends no request."""
+        return cls._of(sender, Draft(scope))
+
+    @classmethod
+    def _of(cls, sender: Sender, draft: Draft) -> Self:
+        self = cls.__new__(cls)
+        self._draft, self._sender, self._lock = draft, sender, threading.Lock()
+        return self
+
+    def _read(self, steps: Steps[R]) -> R:
+        # Each read is checked against all earlier ones, so two must not overlap.
+        with self._lock:
+            return self._sender.run(steps)
+
+    def _get(self, name: str, default: Any) -> Any:
+        draft = self._draft
+        with self._lock:
+            if draft.is_at_hand(name):
+                return draft.value(name, default)
+            return self._sender.run(draft.get(name, default))
+
+    @property
+    def v(self) -> Attributes:
+        """The variables as attributes: ``session.v.x = 1``."""
+        return Attributes(self)
+
+    # The inherited `get` and `pop` would take a missing session, also a KeyError, for a missing variable.
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """The value, or `default` if the variable does not exist."""
+        return self._get(key, default)
+
+    def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
+        """Delete a variable, and return its value. Without `default`, it must exist."""
+        value = self.get(key, default)
+        if key in self:
+            del self[key]
+        return value
+
+    def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
+        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        return self._read(self._draft.get_many(names, default))
+
+    def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return self._read(self._draft.last(name, count))
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        """The value. If the variable does not exist, it is created with `default`."""
+        return self._read(self._draft.setdefault(key, default, copy=False))
+
+    def peek(self, name: str, default: Any = None) -> Any:
+        """The value, without a conflict if it changes before the end of the transaction."""
+        return self._read(self._draft.peek(name, default))
+
+    @overload  # type: ignore[override]
+    def update(self, values: Mapping[str, Any], /) -> None: ...
+    @overload
+    def update(self, name: str, function: Callable[[Any], Any], /, *, default: Any = ...) -> Any: ...
+    def update(self, values: Any, function: Any = None, /, **options: Any) -> Any:
+        """Set several variables, or change one with a function. Returns its new value.
+
+        With `default`, the function gets this value if the variable does not exist.
+        """
+        if function is None:
+            super().update(values, **options)
+            return None
+        value = function(self._read(self._draft.get(values, **options)))
+        self[values] = value
+        return value
+
+    def __getitem__(self, name: str) -> Any:
+        return self._get(name, NO_DEFAULT)
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self._read(self._draft.exists(name))
+
+    def __delitem__(self, name: str) -> None:
+        self._read(self._draft.delete(name))
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._read(self._draft.names()))
+
+    def __len__(self) -> int:
+        return len(self._read(self._draft.names()))
+
+    def __bool__(self) -> bool:
+        """Always True, without a request."""
+        return True
+
+
+@short_traces
+class AsyncTransaction(_Base):
+    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` sends nothing.
+
+    Reads that begin at the same time run one after the other. `get_many` is faster.
+    """
+
+    __slots__ = ("_lock", "_sender")
+
+    def __init__(self, values: Mapping[str, Any] | None = None) -> None:
+        self._draft = Draft(Scope("test"), dict(values or {}))
+        self._sender = AsyncSender(None)  # type: ignore[arg-type]
+        self._lock: contextlib.AbstractAsyncContextManager[Any] = contextlib.nullcontext()
+
+    @classmethod
+    def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
+        """Begin one attempt. Sends no request."""
+        return cls._of(sender, Draft(scope))
+
+    @classmethod
+    def _of(cls, sender: AsyncSender, draft: Draft) -> Self:
+        self = cls.__new__(cls)
+        self._draft, self._sender, self._lock = draft, sender, asyncio.Lock()
+        return self
+
+    async def _read(self, steps: Steps[R]) -> R:
+        # Each read is checked against all earlier ones, so two must not overlap.
+        async with self._lock:
+            return await self._sender.run(steps)
+
+    async def get(self, name: str, default: Any = None) -> Any:
+        """The value, or `default` if the variable does not exist."""
+        draft = self._draft
+        async with self._lock:
+            if draft.is_at_hand(name):
+                return draft.value(name, default)
+            return await self._sender.run(draft.get(name, default))
+
+    async def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
+        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        return await self._read(self._draft.get_many(names, default))
+
+    async def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return await self._read(self._draft.last(name, count))
+
+    async def peek(self, name: str, default: Any = None) -> Any:
+        """The value, without a conflict if it changes before the end of the transaction."""
+        return await self._read(self._draft.peek(name, default))
+
+    async def exists(self, name: str) -> bool:
+        """Whether the variable exists."""
+        return await self._read(self._draft.exists(name))
+
+    async def setdefault(self, name: str, default: Any = None) -> Any:
+        """The value. If the variable does not exist, it is created with `default`."""
+        return await self._read(self._draft.setdefault(name, default, copy=True))
+
+    async def update(self, name: str, function: Callable[[Any], Any], /, **options: Any) -> Any:
+        """Change one variable with a function, and return its new value.
+
+        With `default`, the function gets this value if the variable does not exist.
+        """
+        value = function(await self._read(self._draft.get(name, **options)))
+        self[name] = value
+        return value
+
+    async def delete(self, name: str) -> None:
+        """Delete a variable. Raises VariableNotFoundError if it does not exist."""
+        await self._read(self._draft.delete(name))
+
+    async def names(self) -> list[str]:
+        """The names of all variables. Afterwards, every change of the session is a conflict."""
+        return await self._read(self._draft.names())
+
+    async def items(self) -> AsyncIterator[tuple[str, Any]]:
+        """All names with their values. Afterwards, every change of the session is a conflict."""
+        for name in await self.names():
+            yield name, await self.get(name)
+
+
+TRANSACTIONS: Final = (Transaction, AsyncTransaction)

@@ -1,0 +1,70 @@
+"""Methods of mappings, such as `keys` and `items`, for mappings that are read from a node in pages."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, ValuesView
+from itertools import islice
+from typing import Any
+
+from snakepit._client._traces import short_traces
+
+
+@short_traces
+class Views:
+    """`keys`, `values`, `items` and iteration. Each reads all items once; later changes are not visible."""
+
+    __slots__ = ()
+
+    def keys(self) -> KeysView[str]:
+        """All names."""
+        return dict.fromkeys(name for name, _ in self._pairs()).keys()
+
+    def values(self) -> ValuesView[Any]:
+        """All values, in the order of their names."""
+        return dict(self._pairs()).values()
+
+    def items(self) -> ItemsView[str, Any]:
+        """All names with their values."""
+        return dict(self._pairs()).items()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.keys())
+
+    def _repr_html_(self) -> str:
+        """A table for notebooks."""
+        from snakepit._client import _html
+
+        rows = [list(pair) for pair in islice(self._pairs(), _html.ROWS_MAX + 1)]
+        return _html.render(["name", "value"], rows)
+
+    @abstractmethod
+    def _pairs(self) -> Iterator[tuple[str, Any]]:
+        """All names with their values, in the order of the names."""
+
+
+class AsyncViews:
+    """The same for asyncio, as async iterators that read in pages."""
+
+    __slots__ = ()
+
+    async def keys(self) -> AsyncIterator[str]:
+        """All names."""
+        async for name, _ in self._pairs():
+            yield name
+
+    async def values(self) -> AsyncIterator[Any]:
+        """All values, in the order of their names."""
+        async for _, value in self._pairs():
+            yield value
+
+    def items(self) -> AsyncIterator[tuple[str, Any]]:
+        """All names with their values."""
+        return self._pairs()
+
+    def __aiter__(self) -> AsyncIterator[str]:
+        return self.keys()
+
+    @abstractmethod
+    def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
+        """All names with their values, in the order of the names."""

@@ -1,0 +1,246 @@
+"""Offers tools of this process to the cluster. No node started the process."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import signal
+import threading
+from collections.abc import Coroutine, Iterator, Sequence
+from types import FrameType, TracebackType
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+from snakepit._client._traces import short_trace
+from snakepit._transport._targets import find_cluster
+from snakepit.errors import Refused
+
+if TYPE_CHECKING:
+    from snakepit._offers.offers import Offers
+    from snakepit._offers.source import Source
+
+T = TypeVar("T")
+START_TIMEOUT_S: Final = 10.0
+STOP_TIMEOUT_S: Final = 10.0
+
+
+class Service:
+    """Tools that this process offers, from a separate thread, until `stop` or the end of the `with` block."""
+
+    def __init__(self, offers: Offers, name: str, timeout_s: float) -> None:
+        self.name = name
+        self._offers = offers
+        self._stopped = threading.Event()
+        self._stopping = threading.Lock()
+        self._loop = asyncio.new_event_loop()
+        # gRPC's event queue reports harmless errors if several loops share it.
+        self._loop.set_exception_handler(lambda _loop, _context: None)
+        self._thread = threading.Thread(target=self._run, name="snakepit-serve", daemon=True)
+        self._thread.start()
+        # Only another thread can end the loop and wait for it.
+        offers.when_replaced(lambda: threading.Thread(target=self.stop, daemon=True).start())
+        try:
+            self._do(offers.start(timeout_s))
+        except BaseException:
+            self._end()
+            raise
+
+    @property
+    def nodes(self) -> list[int]:
+        """The ids of the nodes that can call the tools now."""
+        return self._offers.nodes
+
+    def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """Withdraw the tools. Running calls have `timeout_s` seconds to finish. Later calls do nothing."""
+        with self._stopping:
+            if self._stopped.is_set():
+                return
+            try:
+                self._do(self._offers.stop(timeout_s))
+            finally:
+                self._end()
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until another thread or a signal handler stops the service. Returns False on a timeout."""
+        return self._stopped.wait(timeout_s)
+
+    def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """Serve until SIGINT or SIGTERM, then stop. Call it in the main thread."""
+        stop_requested = threading.Event()
+        with _signals(stop_requested):
+            while not stop_requested.wait(0.5) and not self._stopped.is_set():
+                pass
+            self.stop(stop_timeout_s)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.stop()
+
+    def _run(self) -> None:
+        asyncio.set_event_loop(self._loop)
+        try:
+            self._loop.run_forever()
+        finally:
+            self._loop.close()
+
+    def _do(self, work: Coroutine[Any, Any, T]) -> T:
+        future: concurrent.futures.Future[T] = asyncio.run_coroutine_threadsafe(work, self._loop)
+        return future.result()
+
+    def _end(self) -> None:
+        self._stopped.set()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+
+
+class AsyncService:
+    """`Service` for the running event loop: from `start` to `stop`, or within `async with`."""
+
+    def __init__(self, offers: Offers, name: str, timeout_s: float) -> None:
+        self.name = name
+        self._offers = offers
+        self._timeout_s = timeout_s
+        self._stopped = asyncio.Event()
+        self._started = False
+        self._stop_task: asyncio.Task[None] | None = None
+
+    @property
+    def nodes(self) -> list[int]:
+        """The ids of the nodes that can call the tools now."""
+        return self._offers.nodes
+
+    async def start(self) -> None:
+        """Offer the tools. Raises Refused if a node refuses them, Unavailable if no node answers."""
+        if self._started:
+            raise Refused("this service was started before", hint="create a new service")
+        self._started = True
+        self._offers.when_replaced(self._stop_later)
+        try:
+            await self._offers.start(self._timeout_s)
+        except BaseException:
+            self._stopped.set()
+            raise
+
+    def _stop_later(self) -> None:
+        self._stop_task = asyncio.create_task(self.stop())
+
+    async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """Withdraw the tools. Running calls have `timeout_s` seconds to finish. Later calls do nothing."""
+        if self._started and not self._stopped.is_set():
+            self._stopped.set()
+            await self._offers.stop(timeout_s)
+
+    async def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until another task stops the service. Returns False on a timeout."""
+        try:
+            return await asyncio.wait_for(self._stopped.wait(), timeout_s)
+        except TimeoutError:
+            return False
+
+    async def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """Serve until SIGINT or SIGTERM, then stop. Call it in the loop of the main thread."""
+        loop = asyncio.get_running_loop()
+        stop_requested = asyncio.Event()
+        numbers = (signal.SIGINT, signal.SIGTERM)
+        for number in numbers:
+            loop.add_signal_handler(number, stop_requested.set)
+        waits = [asyncio.create_task(stop_requested.wait()), asyncio.create_task(self._stopped.wait())]
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            await self.stop(stop_timeout_s)
+        finally:
+            for wait in waits:
+                wait.cancel()
+            for number in numbers:
+                loop.remove_signal_handler(number)
+
+    async def __aenter__(self) -> Self:
+        if not self._started:
+            await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.stop()
+
+
+@short_trace
+def serve(
+    tools: Source,
+    endpoints: str | Sequence[str] = "",
+    *,
+    name: str,
+    slots: int = 1,
+    principal: str = "",
+    timeout_s: float = START_TIMEOUT_S,
+) -> Service:
+    """Offer tools of this process to the cluster. `name` works like the name of a pool.
+
+    `tools` is a path such as `pkg.mod` or `pkg.mod.Class`, a module, a class, or a list of functions, with or
+    without the decorator `tool`. The service opens a stream to each of the `endpoints`, which have the
+    same forms and defaults as those of `connect`. These nodes call the tools directly; the other nodes of the
+    cluster send their calls through them. If a stream breaks, its calls are cancelled and it is opened again,
+    with increasing delays, while the other streams continue. At most `slots` calls run at the same time, over
+    all streams.
+
+    If this process has a service with the same `name` at one of the `endpoints`, the new service replaces it.
+    So a notebook cell can be run again. Calls that are running continue.
+
+    Returns after each node was tried and at least one accepted the tools. Raises Invalid if there are no
+    tools, Refused if a node refuses them, and Unavailable if no node answers within `timeout_s` or if one
+    has another key than the connection string.
+    """
+    return Service(_offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s)
+
+
+@short_trace
+def serve_async(
+    tools: Source,
+    endpoints: str | Sequence[str] = "",
+    *,
+    name: str,
+    slots: int = 1,
+    principal: str = "",
+    timeout_s: float = START_TIMEOUT_S,
+) -> AsyncService:
+    """`serve` for the running event loop. The tools are offered within `async with`."""
+    return AsyncService(
+        _offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s
+    )
+
+
+def _offers(
+    tools: Source, endpoints: str | Sequence[str], *, name: str, slots: int, principal: str
+) -> Offers:
+    from snakepit._offers.offers import Offers
+    from snakepit._offers.source import create_host
+
+    host = create_host(tools, slots=slots)
+    targets, tls = find_cluster(endpoints)
+    return Offers(host, targets, tls, name=name, slots=slots, principal=principal)
+
+
+@contextlib.contextmanager
+def _signals(stop_requested: threading.Event) -> Iterator[None]:
+    """Set an event on SIGINT or SIGTERM. A second signal has its previous effect."""
+    previous_handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+
+    def restore() -> None:
+        for number, handler in previous_handlers.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    def handle(_number: int, _frame: FrameType | None) -> None:
+        stop_requested.set()
+        restore()
+
+    for number in previous_handlers:
+        signal.signal(number, handle)
+    try:
+        yield
+    finally:
+        restore()

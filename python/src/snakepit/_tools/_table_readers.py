@@ -1,0 +1,137 @@
+"""Creates arrays and tables for parameters that are annotated with them. `_tables` describes the forms."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+from snakepit._tools._conversion import Reader, checked
+from snakepit._values._tables import TIGHT
+
+_WHOLE: Final = re.compile(r"0|-?[1-9]\d*", re.ASCII)
+
+
+def reader_of(kind: type) -> Reader | None:
+    """The function that creates an array of numpy or a table of pandas or polars; None for other types."""
+    makers: dict[str, Callable[[Any], Any]] = {
+        "numpy.ndarray": _array,
+        "pandas.DataFrame": _frame,
+        "pandas.Series": _series,
+        "pandas.Index": _index,
+        "polars.DataFrame": kind,
+        "polars.Series": kind,
+    }
+    make = makers.get(f"{kind.__module__.partition('.')[0]}.{kind.__name__}")
+    return None if make is None else checked(kind, make)
+
+
+def _array(value: Any) -> Any:
+    numpy = sys.modules["numpy"]
+    if isinstance(value, str):
+        raise TypeError("it is text")
+    if not isinstance(value, list):
+        # As in Python, functions of numpy accept other values in place of arrays.
+        return value
+    dtype = getattr(value, "types", "")
+    if not dtype.startswith("timedelta64"):
+        return numpy.array(value, dtype or None)
+    with numpy.errstate(invalid="ignore"):  # NaN becomes a missing duration.
+        return (numpy.array(value, float) * 1e9).round().astype("m8[ns]").astype(dtype)
+
+
+def _index(value: Any) -> Any:
+    types = getattr(value, "types", None)
+    return _labels(value, types["index_levels"]) if types else sys.modules["pandas"].Index(value)
+
+
+def _series(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return sys.modules["pandas"].Series(value)
+    types = getattr(value, "types", None)
+    return _create(value if value.keys() == TIGHT else {None: dict(value)}, types).iloc[:, 0]
+
+
+def _frame(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return sys.modules["pandas"].DataFrame(value)
+    return _create(value, getattr(value, "types", None))
+
+
+def _create(value: dict[Any, Any], types: dict[str, Any] | None) -> Any:
+    """Create a frame from its form."""
+    pandas = sys.modules["pandas"]
+    if types is not None:
+        return _create_typed(value, types)
+    if value.keys() == TIGHT:
+        return pandas.DataFrame.from_dict(value, orient="tight")
+    frame = pandas.DataFrame(value)
+    if all(isinstance(label, str) and _WHOLE.fullmatch(label) for label in frame.index):
+        # The keys of a map are text, but rows usually have numbers.
+        frame.index = frame.index.astype("int64")
+    return frame
+
+
+def _create_typed(value: dict[Any, Any], types: dict[str, Any]) -> Any:
+    pandas = sys.modules["pandas"]
+    if value.keys() == TIGHT:
+        labels = [_hashable(label) for label in value["index"]]
+        columns = [[row[n] for row in value["data"]] for n in range(len(types["types"]))]
+    else:
+        labels = list(next(iter(value.values()), ()))
+        columns = [list(column.values()) for column in value.values()]
+    index = _labels(labels, types["index_levels"])
+    # Begin with objects, because pandas would convert whole numbers to floats if some are missing.
+    typed = [
+        _typed(pandas.Series(column, index, dtype=object), column_type)
+        for column, column_type in zip(columns, types["types"], strict=True)
+    ]
+    frame = pandas.DataFrame(dict(enumerate(typed)), index)
+    frame.columns = _labels([_hashable(label) for label in types["columns"]], types["column_levels"])
+    return frame
+
+
+def _labels(labels: list[Any], levels: list[Any]) -> Any:
+    pandas = sys.modules["pandas"]
+    names = [_hashable(name) for name, _ in levels]
+    by_level = [labels] if len(levels) == 1 else [[label[n] for label in labels] for n in range(len(levels))]
+    columns = [
+        _typed(pandas.Series(column, dtype=object), level_type)
+        for column, (_, level_type) in zip(by_level, levels, strict=True)
+    ]
+    if len(columns) == 1:
+        return pandas.Index(columns[0], name=names[0])
+    return pandas.MultiIndex.from_arrays(columns, names=names)
+
+
+def _hashable(name: Any) -> Any:
+    """A name as it was before it was sent, because tuples become lists."""
+    return tuple(name) if isinstance(name, list) else name
+
+
+def _typed(column: Any, column_type: Any) -> Any:
+    """A column of objects with its original type. It stays unchanged if a value would be lost."""
+    try:
+        typed = _converted(column, column_type)
+    except (TypeError, ValueError, OverflowError):
+        return column
+    is_lost = typed.isna() & ~column.isna() & (column != "NaT")
+    return column if is_lost.any() else typed
+
+
+def _converted(column: Any, column_type: Any) -> Any:
+    pandas = sys.modules["pandas"]
+    if isinstance(column_type, dict):
+        return column.astype(pandas.CategoricalDtype(column_type["categories"], column_type["ordered"]))
+    if column_type == "str":
+        # The type of text and its missing value differ between releases of pandas.
+        return column.astype(pandas.Series([""]).dtype)
+    if column_type == "bool":
+        return column.map({"true": True, "false": False, True: True, False: False}).astype(bool)
+    if column_type.startswith("datetime64"):
+        return pandas.to_datetime(column, utc="," in column_type, format="ISO8601").astype(column_type)
+    if column_type.startswith("timedelta64"):
+        seconds = column.where(column != "NaT", None).astype(float)
+        return pandas.to_timedelta(seconds, unit="s").astype(column_type)
+    return column.astype(column_type)

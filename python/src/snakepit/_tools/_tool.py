@@ -1,0 +1,302 @@
+"""The `tool` decorator, and what the annotations of a tool say about it."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import json
+import re
+import sys
+import types
+import typing
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Final, TypeVar, overload
+from uuid import UUID
+
+from snakepit._tools._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
+from snakepit.errors import Invalid
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+ATTRIBUTE: Final = "__snakepit_tool__"
+# The attribute in which Snakepit's decorator stores its metadata.
+_LEGACY_ATTRIBUTE: Final = "_tool_metadata"
+# Names of the parameter that receives the caller's session.
+SESSION_PARAMETERS: Final = ("session", "ctx")
+_SESSION_NAMES: Final = ("Session", "AsyncSession", "Transaction", "AsyncTransaction")
+
+
+@dataclass(frozen=True, slots=True)
+class ToolMetadata:
+    """The arguments of the decorator.
+
+    `idempotent` calls may run again after their worker died. All sync tools that are `thread_sensitive` run
+    on the same thread.
+    """
+
+    name: str = ""
+    description: str = ""
+    supports_streaming: bool = False
+    required_variables: tuple[str, ...] = ()
+    thread_sensitive: bool = False
+    idempotent: bool = False
+    metadata: Mapping[str, str] = field(default_factory=dict)
+
+
+@overload
+def tool(function: F, /) -> F: ...
+@overload
+def tool(
+    description: str = "",
+    *,
+    name: str = "",
+    supports_streaming: bool | None = None,
+    required_variables: Sequence[str] = (),
+    thread_sensitive: bool = False,
+    idempotent: bool = False,
+    **metadata: object,
+) -> Callable[[F], F]: ...
+
+
+def tool(
+    description: Any = "",
+    *,
+    name: str = "",
+    supports_streaming: bool | None = None,
+    required_variables: Sequence[str] = (),
+    thread_sensitive: bool = False,
+    idempotent: bool = False,
+    **metadata: object,
+) -> Any:
+    """Mark a function, method or other callable as a tool. The function itself is not changed.
+
+    The default name is that of the function, or of its variable if the function has none. The default
+    description is its docstring. A section such as `Args:` there describes the parameters. Generators and
+    iterators support streaming by default. Other keywords become the tool's metadata, as text. MCP clients
+    get `annotations`, such as ``{"readOnlyHint": True}``. Raises Invalid if a parameter is positional-only,
+    because callers pass arguments by name.
+    """
+
+    def mark(function: F) -> F:
+        _refuse_uncallable(function)
+        # For Python, a class method is not callable outside of its class.
+        callable_function = getattr(function, "__func__", function)
+        _refuse_positional_only(callable_function)
+        marked = ToolMetadata(
+            name=name or name_of(function),
+            description=text or doc_of(callable_function),
+            supports_streaming=(
+                is_stream(callable_function) if supports_streaming is None else supports_streaming
+            ),
+            required_variables=tuple(required_variables),
+            thread_sensitive=thread_sensitive,
+            idempotent=idempotent,
+            metadata=_annotations(metadata.get("annotations"))
+            | {key: str(value) for key, value in metadata.items()},
+        )
+        return _attach(function, marked)
+
+    if isinstance(description, str) or description is None:
+        text = description
+        return mark
+    text = ""
+    return mark(description)
+
+
+def _annotations(given: Any) -> dict[str, str]:
+    """The metadata for the annotations of MCP, from a map or from the `ToolAnnotations` of its SDK."""
+    if callable(getattr(given, "model_dump", None)):
+        given = given.model_dump()
+    if not isinstance(given, Mapping):
+        return {}
+    named = {
+        re.sub(r"_(\w)", lambda match: match[1].upper(), str(name)): value
+        for name, value in given.items()
+        if isinstance(value, (bool, str))
+    }
+    return {"mcp_annotations": json.dumps(named)}
+
+
+def _refuse_uncallable(function: object) -> None:
+    if callable(function) or isinstance(function, classmethod):
+        return
+    kind = type(function).__name__
+    inner = getattr(function, "fget", None) or getattr(function, "func", None)
+    raise Invalid(
+        f"{name_of(function) or name_of(inner) or repr(function)} is a {kind}, which cannot be a tool",
+        hint="define a method with def that uses it, and mark that method with @tool",
+    )
+
+
+def _attach(function: F, marked: ToolMetadata) -> F:
+    """Store the metadata on a function. Objects that take no attributes, such as methods, are wrapped."""
+    # Access through the class returns the inner function of a static or class method.
+    holder = function.__func__ if isinstance(function, (staticmethod, classmethod)) else function
+    try:
+        setattr(holder, ATTRIBUTE, marked)
+    except (AttributeError, TypeError):
+        wrapper = wrapped(function)
+        setattr(wrapper, ATTRIBUTE, marked)
+        return typing.cast(F, wrapper)
+    return function
+
+
+def wrapped(function: Callable[..., Any]) -> Callable[..., Any]:
+    """A new function that calls this one, and has its name, documentation and annotations."""
+
+    @functools.wraps(function)
+    def call(*arguments: Any, **named: Any) -> Any:
+        return function(*arguments, **named)
+
+    # `wraps` also copied the attribute that marks the function as a tool.
+    vars(call).pop(ATTRIBUTE, None)
+    return call
+
+
+def _refuse_positional_only(function: Callable[..., Any]) -> None:
+    parameters = parameters_of(function).values()
+    names = [p.name for p in parameters if p.kind is p.POSITIONAL_ONLY and p.name not in BOUND]
+    if names:
+        raise Invalid(
+            f"the tool {getattr(function, '__name__', function)} takes {', '.join(names)} by position only, "
+            "but callers give arguments by name; remove the / from its parameters"
+        )
+
+
+def metadata_of(function: object) -> ToolMetadata | None:
+    """The metadata that `tool` or Snakepit's decorator stored on a function; None if it is not a tool."""
+    try:
+        own = getattr(function, ATTRIBUTE, None)
+        if isinstance(own, ToolMetadata):
+            return own
+        legacy = getattr(function, _LEGACY_ATTRIBUTE, None)
+        # Some objects that modules import, such as `sqlalchemy.func`, have every attribute.
+        if not isinstance(getattr(legacy, "description", None), str):
+            return None
+    except Exception:
+        # Others can be read only at certain times, such as `flask.request`.
+        return None
+    return ToolMetadata(
+        name=getattr(function, "__name__", ""),
+        description=getattr(legacy, "description", ""),
+        supports_streaming=bool(getattr(legacy, "supports_streaming", False)),
+        required_variables=tuple(getattr(legacy, "required_variables", ()) or ()),
+    )
+
+
+def session_parameter(function: Callable[..., Any]) -> str | None:
+    """The name of the parameter that receives the session, if the function has one.
+
+    The parameter is named `session` or `ctx` and annotated with a class of `_session_types`.
+    """
+    parameters, hints = parameters_of(function), hints_of(function)
+    names = (name for name in SESSION_PARAMETERS if name in parameters)
+    return next((name for name in names if not _members(hints.get(name)).isdisjoint(_session_types())), None)
+
+
+def session_type(function: Callable[..., Any]) -> type | None:
+    """The class of the object that the parameter for the session gets; None if there is no such parameter."""
+    name = session_parameter(function)
+    members = _members(hints_of(function)[name]) if name else ()
+    return next((kind for kind in _session_types() if kind in members), None)
+
+
+def accepts_no_session(function: Callable[..., Any]) -> bool:
+    """Whether the parameter for the session allows None, by its annotation or its default."""
+    name = session_parameter(function)
+    if name is None:
+        return False
+    return parameters_of(function)[name].default is None or type(None) in _members(hints_of(function)[name])
+
+
+def is_atomic(function: Callable[..., Any]) -> bool:
+    """Whether the node writes the changes of the session together with the end of the call."""
+    from snakepit._client._transaction import TRANSACTIONS
+
+    return session_type(function) in TRANSACTIONS
+
+
+def _members(hint: object) -> set[object]:
+    """An annotation and, for a union, its members."""
+    parts: tuple[Any, ...] = (hint, *typing.get_args(hint))
+    return {part for part in parts if isinstance(part, typing.Hashable)}
+
+
+def _session_types() -> tuple[type, ...]:
+    """The classes of the parameter for the session. If a union has several, the first one counts."""
+    from snakepit._client._session import Session
+    from snakepit._client._transaction import TRANSACTIONS
+
+    # Only code that uses `AsyncSession` has imported it. This takes time.
+    module = sys.modules.get("snakepit._client._aio_session")
+    return (Session, *(() if module is None else (module.AsyncSession,)), *TRANSACTIONS)
+
+
+def list_parameters(function: Callable[..., Any]) -> frozenset[str]:
+    """The names of the parameters that are annotated as lists, tuples or sequences."""
+    return frozenset(name for name, hint in hints_of(function).items() if type_name(hint) == "list")
+
+
+_TYPE_NAMES: Final[dict[object, str]] = {
+    float: "float",
+    int: "integer",
+    str: "string",
+    bool: "boolean",
+    bytes: "bytes",
+    type(None): "null",
+    dict: "map",
+    Mapping: "map",
+    list: "list",
+    tuple: "list",
+    Sequence: "list",
+    set: "list",
+    frozenset: "list",
+    deque: "list",
+    timedelta: "float",
+    **dict.fromkeys((date, datetime, time, Decimal, UUID, Path), "string"),
+}
+
+
+def type_name(hint: object) -> str:
+    """The type name of an annotation; `any` if it allows several types."""
+    origin = typing.get_origin(hint) or hint
+    if origin is typing.Annotated:
+        return type_name(typing.get_args(hint)[0])
+    if origin in (typing.Union, types.UnionType):
+        members = [kind for kind in typing.get_args(hint) if kind is not type(None)]
+        return type_name(members[0]) if len(members) == 1 else "any"
+    if dataclasses.is_dataclass(origin) or hasattr(origin, "model_validate"):
+        return "map"
+    return _TYPE_NAMES.get(origin, "any") if isinstance(origin, typing.Hashable) else "any"
+
+
+def hints_of(function: Callable[..., Any], *, extras: bool = False) -> dict[str, Any]:
+    """The annotations of a function or class, resolved as far as possible. `extras` keeps `Annotated`."""
+    described = annotated(function)
+    try:
+        return typing.get_type_hints(described, include_extras=extras)
+    except (NameError, TypeError, AttributeError):
+        # Some names are imported for type checkers only. Those of sessions are known; other names stay text.
+        hints = getattr(described, "__annotations__", {})
+        names = {**_session_names(hints), **getattr(sys.modules.get(described.__module__), "__dict__", {})}
+        resolved: dict[str, Any] = {}
+        for name, hint in hints.items():
+            holder = types.SimpleNamespace(__annotations__={name: hint})
+            try:
+                resolved |= typing.get_type_hints(holder, names, include_extras=extras)
+            except (NameError, TypeError, AttributeError):
+                resolved[name] = hint
+        return resolved
+
+
+def _session_names(hints: Mapping[str, object]) -> dict[str, object]:
+    """Names with which annotations can refer to sessions."""
+    # An import statement would be circular.
+    snakepit = sys.modules["snakepit"]
+    used = (name for name in _SESSION_NAMES if any(name in str(hint) for hint in hints.values()))
+    return {"snakepit": snakepit, **{name: getattr(snakepit, name) for name in used}}

@@ -1,0 +1,203 @@
+"""Blocking calls to one node. Each call borrows a connection, and its own thread writes and reads."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import os
+import time
+import weakref
+from concurrent.futures import Future, wait
+from typing import Final
+
+from grpc import StatusCode
+
+from snakepit._transport._channels import Tls
+from snakepit._transport._histories import Histories
+from snakepit._transport._http2 import failure, headers
+from snakepit._transport._http2.call import SENDS_MAX, Call, encode_message
+from snakepit._transport._http2.dialer import Dialer, start_thread
+from snakepit._transport._http2.failure import NotBegun
+from snakepit._transport._http2.link import Link
+from snakepit._transport._methods import HISTORY, A, Headers, Method, Q
+
+# Nodes limit their connections, so a program with many threads must not have one for each.
+CONNECTIONS_MAX: Final = 32
+_IDLE_MAX_S: Final = 60.0
+_WATCH_INTERVAL_S: Final = 0.25
+
+_CHANNELS: Final[weakref.WeakSet[Channel]] = weakref.WeakSet()
+
+
+class Channel:
+    """The connections to one node. Safe to share between threads.
+
+    It has no lock, so a signal handler or a forked child cannot wait for one. Whoever removes a link from
+    `_idle` owns it.
+    """
+
+    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int, histories: Histories) -> None:
+        self._dialer = Dialer(target, tls, message_bytes_max)
+        self._histories = histories
+        self._idle: list[Link] = []
+        self._running: dict[Call, Link | None] = {}
+        self._is_watched = False
+        self._closed = False
+        _CHANNELS.add(self)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a further call would need too many connections."""
+        return len(self._running) >= CONNECTIONS_MAX
+
+    def call(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        metadata: Headers,
+        *,
+        last_deadline: float,
+        is_patient: bool,
+    ) -> A:
+        """Send a request and wait for its response. Raises Failure."""
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        block = self._dialer.block(method.path, metadata)
+        body = encode_message(request, self._dialer.message_bytes_max)
+        for _ in range(SENDS_MAX):
+            call = Call(block, body, deadline, last_deadline, is_patient)
+            try:
+                self._running[call] = None
+                self._run(call)
+            finally:
+                self._running.pop(call, None)
+            if not isinstance(call.failure, NotBegun):
+                break
+        if history := headers.find(call.headers, HISTORY):
+            self._histories.read(history)
+        return call.response(method.response)
+
+    def close(self) -> None:
+        """Close all connections. Running calls fail."""
+        self._closed = True
+        for link in self._running.copy().values():
+            if link is not None:
+                link.interrupt()
+        while link := self._take_idle():
+            link.close()
+
+    def _run(self, call: Call) -> None:
+        link = self._running[call] = self._borrow(call.deadline)
+        connection = link.connection
+        try:
+            self._check_open()
+            connection.add(call)
+            link.send()
+            while not call.is_done:
+                link.wait(min(call.deadline, connection.keepalive_at()) - time.monotonic())
+                if not call.is_done:
+                    connection.check_time(time.monotonic())
+                link.send()
+        except BaseException:
+            # Ctrl-C can interrupt any line, so the state of the connection is not known.
+            link.close()
+            raise
+        self._running[call] = None
+        if call.failure is None:
+            link.used_at = time.monotonic()
+            self._give_back(link)
+            return
+        # The node may be frozen. A new connection finds this out before it sends a request.
+        link.close()
+        if call.failure.code() is StatusCode.UNAVAILABLE:
+            self._check_open()
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise failure.closed()
+
+    def _borrow(self, deadline: float) -> Link:
+        if not time.monotonic() < deadline:
+            raise failure.too_late()
+        while link := self._take_idle():
+            link.drain()
+            if link.connection.is_open:
+                return link
+            link.close()
+        dial = self._dialer.start()
+        if not wait([dial.result], dial.wait_s(deadline)).done:
+            dial.result.add_done_callback(self._adopt)
+            raise dial.failure(deadline)
+        result = dial.result.result()
+        if isinstance(result, str):
+            raise NotBegun(result)
+        return result
+
+    def _take_idle(self) -> Link | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
+
+    def _adopt(self, done: Future[Link | str]) -> None:
+        """Keep a connection that came too late for its request."""
+        if isinstance(link := done.result(), Link):
+            self._give_back(link)
+
+    def _give_back(self, link: Link) -> None:
+        if not link.connection.is_open:
+            link.close()
+            return
+        self._idle.append(link)
+        if self._closed:
+            self.close()
+        elif not self._is_watched:
+            self._is_watched = True
+            start_thread(functools.partial(_watch, weakref.ref(self)), "snakepit-idle")
+
+    def _serve_idle(self) -> bool:
+        """Answer pings on idle connections, and close old ones. Returns whether to continue."""
+        now = time.monotonic()
+        for link in self._idle.copy():
+            if now - link.used_at < _WATCH_INTERVAL_S:
+                continue
+            with contextlib.suppress(ValueError):
+                self._idle.remove(link)
+                link.drain()
+                link.send()
+                if link.connection.is_open and now - link.used_at < _IDLE_MAX_S:
+                    # Calls take links from the end, so that those which are not needed grow old.
+                    self._idle.insert(0, link)
+                else:
+                    link.close()
+        if self._closed:
+            self.close()
+        if self._idle or self._running:
+            return True
+        self._is_watched = False
+        # A link may have returned since the check.
+        if returned := self._take_idle():
+            self._give_back(returned)
+        return False
+
+
+def _watch(reference: weakref.ref[Channel]) -> None:
+    """Serve idle connections. A node that shuts down sends a ping on each, and waits for the answers."""
+    while True:
+        time.sleep(_WATCH_INTERVAL_S)
+        channel = reference()
+        if channel is None or not channel._serve_idle():
+            return
+        del channel
+
+
+def _reset_in_child() -> None:
+    """A forked child has none of the other threads."""
+    for channel in list(_CHANNELS):
+        channel._running.clear()
+        channel._is_watched = False
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_in_child)

@@ -1,0 +1,101 @@
+"""How a client finds its cluster, and checks that it is the right one."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import os
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from snakepit._transport import _connection_string
+from snakepit._transport._absence import DefaultTargets
+from snakepit._transport._addresses import parse_addresses, quote
+from snakepit._transport._channels import Tls
+from snakepit._transport._connection_string import ConnectionString
+from snakepit._transport._root_certificate import root_certificate, server_name
+from snakepit.errors import Invalid
+
+# `snakepit login` writes this file.
+_LOGIN: Final = "~/.config/snakepit/endpoints"
+# The nodes that `snakepit cluster up` starts by default.
+_LOCAL_CLUSTER: Final = "127.0.0.1:7001,7002,7003"
+# Programs on Windows write this character at the beginning of a text.
+_BYTE_ORDER_MARK: Final = "\ufeff"
+# Files with environment variables keep their quotes, and chat programs add curly ones.
+_QUOTES: Final = tuple("\"'`\u201c\u201d\u2018\u2019")
+
+
+def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]:
+    """The addresses of nodes, as host:port or unix:path, and how to encrypt connections to them.
+
+    They come from `endpoints`, SNAKEPIT_ENDPOINTS, the user's login, or else the local cluster. Each of these
+    has addresses, a connection string, or the path of a file with one of both. Raises Invalid if it is wrong.
+    """
+    value = endpoints or os.environ.get("SNAKEPIT_ENDPOINTS", "")
+    # An empty list is probably a mistake of the program, which must not reach some other cluster.
+    if not value and isinstance(endpoints, str):
+        value = os.path.expanduser(_LOGIN)
+        if not os.path.exists(value):
+            return DefaultTargets(parse_addresses(_LOCAL_CLUSTER.split(","))), None
+    parts = value.split(",") if isinstance(value, str) else value
+    parts = [part.removeprefix(_BYTE_ORDER_MARK) for part in parts]
+    text = ",".join(parts).strip()
+    if text.startswith("/"):
+        return _parse(_read(text).split(","), shown=False)
+    return _parse(parts, shown=True)
+
+
+def _parse(parts: Sequence[str], *, shown: bool) -> tuple[list[str], Tls | None]:
+    # A program may have split a connection string at its commas.
+    text = ",".join(parts).strip()
+    try:
+        if not text.startswith(_connection_string.SCHEME):
+            return parse_addresses(parts, shown=shown), None
+        string = _connection_string.parse(text)
+    except Invalid:
+        if not text.startswith(_QUOTES) and not text.endswith(_QUOTES):
+            raise
+        problem, hint = "it begins or ends with a quote", "remove the quotes"
+        raise Invalid(f"the connection string is not valid: {problem}; {hint}", hint=hint) from None
+    return string.addresses, _tls(string)
+
+
+def _tls(string: ConnectionString) -> Tls | None:
+    if string.key:
+        root = ssl.DER_cert_to_PEM_cert(root_certificate(string.key))
+        return Tls(string.token, root.encode(), server_name(string.key))
+    if string.ca:
+        return Tls(string.token, _read_certificates(string.ca))
+    return Tls(string.token) if string.token else None
+
+
+def _read_certificates(path: str) -> bytes:
+    try:
+        # Checks the file. gRPC would report a wrong one as a failed connection.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise Invalid(f"cannot read certificates from {quote(path)}: {error.strerror}") from None
+    except ValueError:
+        raise Invalid(f"cannot read certificates from {quote(path)}: it is not a path") from None
+
+
+def _read(path: str) -> str:
+    try:
+        content = Path(path).read_bytes()
+    except OSError as error:
+        raise Invalid(f"cannot read {quote(path)}: {error.strerror}") from None
+    except ValueError:
+        raise Invalid(f"cannot read {quote(path)}: it is not a path") from None
+    # PowerShell writes files in UTF-16.
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    # The error of a wrong encoding has the content of the file.
+    with contextlib.suppress(UnicodeDecodeError):
+        text = content.decode("utf-16" if is_utf16 else "utf-8-sig")
+        if "\0" not in text:
+            return text
+    hint = "save it as UTF-8"
+    raise Invalid(f"cannot read {quote(path)}: it is not a text file; {hint}", hint=hint)

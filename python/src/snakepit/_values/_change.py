@@ -1,0 +1,129 @@
+"""Changes of variables: entries of a history, and updates of a watch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values._codec import Codec
+from snakepit._values._variable import Dependency, Variable, decode_dependencies, decode_variable, to_datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """Who changed something, and by which call. Unknown fields are empty or 0.
+
+    `principal` is the name that the caller gave; it is verified only if `principal_verified` is set.
+    """
+
+    principal: str = ""
+    principal_verified: bool = False
+    request_id: str = ""
+    call_id: str = ""
+    tool: str = ""
+    worker: str = ""
+    node: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """One version of a variable, from its history.
+
+    `kind` is value_change, rollback, registered or list_change. `rolled_back_to` is the version that a
+    rollback restored, else 0. `metadata` is the metadata that this change added.
+
+    The `value` of a list_change has only the new items. Before they were added, `removed` items were taken
+    from the end of the list. Afterwards `dropped` items were taken from its start, and `length` were left.
+    """
+
+    version: int
+    value: Any
+    time: datetime
+    who: str
+    cause: Cause
+    kind: str
+    metadata: Mapping[str, str]
+    rolled_back_to: int
+    position: int
+    removed: int = 0
+    dropped: int = 0
+    length: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """One change of a watched variable.
+
+    `kind` is initial_value, value_change, rollback, registered, constraint_change, deleted, access_change,
+    dependency_change, optimization_started or optimization_stopped. `value` is the value after the change,
+    and None for the last five kinds. After a change of the end of a list, it is the whole list as it was when
+    the update was sent. A watch with ``after=position`` continues after this update.
+    """
+
+    kind: str
+    name: str
+    id: str
+    value: Any
+    version: int
+    position: int
+    time: datetime
+    variable: Variable
+    source: str
+    metadata: Mapping[str, str]
+    dependents: tuple[Dependency, ...]
+    cause: Cause
+    raft_index: int
+
+
+def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:
+    """Decode an entry of a history. Raises Invalid if its value cannot be read."""
+    return Version(
+        version=entry.version,
+        value=codec.decode(entry.value, entry.binary_value or None),
+        time=to_datetime(entry.timestamp),
+        who=entry.changed_by,
+        cause=decode_cause(entry.cause),
+        kind=entry.update_type,
+        metadata=dict(entry.metadata),
+        rolled_back_to=entry.rolled_back_to,
+        position=entry.position,
+        removed=entry.list_step.removed,
+        dropped=entry.list_step.dropped,
+        length=entry.list_step.length,
+    )
+
+
+def decode_update(update: pb.VariableUpdate, codec: Codec) -> Update:
+    """Decode an update of a watch. Raises Invalid if its value cannot be read."""
+    variable = decode_variable(update.variable, codec)
+    return Update(
+        kind=update.update_type,
+        name=variable.name,
+        id=update.variable_id or variable.id,
+        value=variable.value,
+        version=variable.version,
+        position=update.position,
+        time=to_datetime(update.timestamp),
+        variable=variable,
+        source=update.update_source,
+        metadata=dict(update.update_metadata),
+        dependents=decode_dependencies(update.dependents),
+        cause=decode_cause(update.cause),
+        raft_index=update.raft_index,
+    )
+
+
+def decode_cause(cause: pb.ChangeCause) -> Cause:
+    """Decode the cause of a change."""
+    return Cause(
+        principal=cause.principal,
+        principal_verified=cause.principal_verified,
+        request_id=cause.request_id,
+        call_id=cause.call_id,
+        tool=cause.tool,
+        worker=cause.worker,
+        node=cause.node,
+    )

@@ -1,0 +1,53 @@
+"""The chunks that a streaming tool yields."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from typing import Any, Final
+
+from snakepit._values import _encoding, _unserializable
+from snakepit.errors import Invalid
+
+# Metadata of a chunk that contains bytes and not JSON.
+CONTENT_TYPE: Final = "content_type"
+OCTETS: Final = "application/octet-stream"
+
+
+@dataclass(frozen=True, slots=True)
+class StreamChunk:
+    """One chunk of a stream. A tool can also yield plain values, which count as chunks that are not final."""
+
+    data: Any
+    is_final: bool = False
+
+
+def encode_chunk(yielded: object) -> tuple[bytes, bool, dict[str, str]]:
+    """The bytes, the mark of the last chunk and the metadata of a yielded value.
+
+    Any object with `data` and `is_final` counts as a chunk, for example Snakepit's own class. Raises Invalid
+    if the data contains an object that cannot be converted to JSON.
+    """
+    data, is_final = parts(yielded)
+    if isinstance(data, (bytes, bytearray)):
+        return bytes(data), is_final, {CONTENT_TYPE: OCTETS}
+    try:
+        return _encoding.encode_json(data, name="chunk"), is_final, {}
+    except Invalid:
+        if _unserializable.DETAIL not in os.environ:
+            raise
+        return _encoding.encode_json(_unserializable.with_markers(data), name="chunk"), is_final, {}
+
+
+def parts(yielded: Any) -> tuple[Any, bool]:
+    """The data of a yielded value, and whether the tool marked it as the last one."""
+    if isinstance(yielded, StreamChunk) or (hasattr(yielded, "data") and hasattr(yielded, "is_final")):
+        return yielded.data, bool(yielded.is_final)
+    return yielded, False
+
+
+def decode_chunk(data: bytes, metadata: dict[str, str]) -> Any:
+    """The value in the bytes of a chunk."""
+    if metadata.get(CONTENT_TYPE) == OCTETS:
+        return data
+    return _encoding.decode_json(data) if data else None

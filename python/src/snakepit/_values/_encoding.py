@@ -1,0 +1,436 @@
+"""Converts Python values to `google.protobuf.Any` and back, without loss.
+
+An Any here is not packed: its value is JSON in UTF-8, and its URL, ``type.googleapis.com/snakepit.<type>``,
+names the type. Types are float, integer, string, boolean, null, map, list and bytes (whose payload is sent in
+a separate field). The types choice, module, embedding and tensor are written only on request.
+
+JSON has no NaN, infinities or bytes. A top-level float is then the JSON string ``"NaN"``, ``"Infinity"`` or
+``"-Infinity"``, as in Snakepit. Inside a map or list, where a string would be ambiguous, it is
+``{"__snakepit_float__": "NaN"}``, and bytes are ``{"__snakepit_bytes__": "<base64>"}``. If a key of the user
+equals one of these two keys or begins with ``__snakepit_=``, an ``=`` is inserted after ``__snakepit_``, and
+removed when the value is read. ``{"__snakepit_content__": [blocks]}`` is read as a `Content`.
+
+Integers can have up to INTEGER_DIGITS_MAX digits. Tuples become lists. Map keys become strings, as in JSON;
+two keys with the same string are an error. Other objects are converted by `_forms`. numpy's arrays and
+scalars become lists and numbers here, but stay arrays as values of variables (`Codec`) and as arguments and
+results of tools (`_tool_values`). The maximum depth is DEPTH_MAX.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+import math
+from collections.abc import Sequence
+from typing import Any as Value
+from typing import Final
+
+from google.protobuf import wrappers_pb2
+from google.protobuf.any_pb2 import Any
+from google.protobuf.json_format import MessageToJson
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.struct_pb2 import Value as StructValue
+
+from snakepit._values import _arrays, _content
+from snakepit._values._forms import MisfitError, form, name_of
+from snakepit.errors import Invalid
+
+URL_PREFIX: Final = "type.googleapis.com/snakepit."
+DEPTH_MAX: Final = 100
+# Python's own limit for converting text to integers, because the conversion takes quadratic time.
+INTEGER_DIGITS_MAX: Final = 4300
+
+_FLOAT_TAG: Final = "__snakepit_float__"
+_BYTES_TAG: Final = "__snakepit_bytes__"
+_PREFIX: Final = "__snakepit_"
+_ESCAPED_PREFIX: Final = "__snakepit_="
+_SPECIAL: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_NULL: Final = Any(type_url=URL_PREFIX + "null", value=b"null")
+_WRAPPERS: Final[dict[str, type[Message]]] = {
+    "google.protobuf.StringValue": wrappers_pb2.StringValue,
+    "google.protobuf.BytesValue": wrappers_pb2.BytesValue,
+    "google.protobuf.BoolValue": wrappers_pb2.BoolValue,
+    "google.protobuf.Int32Value": wrappers_pb2.Int32Value,
+    "google.protobuf.Int64Value": wrappers_pb2.Int64Value,
+    "google.protobuf.UInt32Value": wrappers_pb2.UInt32Value,
+    "google.protobuf.UInt64Value": wrappers_pb2.UInt64Value,
+    "google.protobuf.FloatValue": wrappers_pb2.FloatValue,
+    "google.protobuf.DoubleValue": wrappers_pb2.DoubleValue,
+}
+# The possible first bytes of a packed wrapper: field 1 as varint, 64 bits, length-prefixed or 32 bits.
+_FIELD_ONE: Final = b"\x08\x09\x0a\x0d"
+# URLs of types that are plain JSON.
+_PLAIN_URLS: Final = {
+    URL_PREFIX + kind: kind for kind in ("float", "integer", "string", "boolean", "null", "map", "list")
+}
+# The exact types of most values. They need no further checks.
+_JSON_TYPES: Final = frozenset((bool, int, float, str, dict, list, tuple))
+# Types that need no conversion, including their subclasses.
+_WIRE_TYPES: Final = (bool, int, float, str, dict, list, tuple, bytes, bytearray, memoryview)
+# Types that stay unchanged inside lists and maps.
+_UNCHANGED: Final = frozenset((type(None), bool, int, str))
+
+_decoder: Final = json.JSONDecoder()
+_dump = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+# --- encoding ---------------------------------------------------------------------------------------------
+
+
+def encode(value: object, type_name: str = "", *, name: str = "value") -> tuple[Any, bytes | None]:
+    """Encode a value as an Any, and a payload if the value is bytes.
+
+    `type_name` replaces the name of the inferred type, but not the JSON. Raises Invalid (a ValueError) if the
+    value, or an object in it, cannot be converted. The message begins with its path: ``name["items"][3]``.
+    """
+    if value is None:
+        return _NULL if not type_name else _any(type_name, "null"), None
+    try:
+        if type(value) not in _JSON_TYPES:
+            value = _simplified(value)
+            if isinstance(value, (bytes, bytearray, memoryview)):
+                return Any(type_url=URL_PREFIX + (type_name or "bytes")), bytes(value)
+        inferred, text = _encode_top_level(value)
+    except MisfitError as error:
+        raise error.as_invalid(name) from error.__cause__
+    return _any(type_name or inferred, text), None
+
+
+def encode_json(value: object, *, name: str = "value") -> bytes:
+    """Encode a value as JSON only, for chunks of streams. Raises Invalid like `encode`."""
+    try:
+        return _utf8(_json(value))
+    except MisfitError as error:
+        raise error.as_invalid(name) from error.__cause__
+
+
+def encode_item(item: object) -> Any:
+    """Encode an item of a list. It has no payload, so bytes are marked, as they are in the whole list."""
+    encoded, payload = encode(item)
+    return encoded if payload is None else Any(type_url=URL_PREFIX + "map", value=encode_json(payload))
+
+
+def _encode_top_level(value: object) -> tuple[str, str]:
+    if value is None:
+        return "null", "null"
+    if isinstance(value, bool):
+        return "boolean", "true" if value else "false"
+    if isinstance(value, str):
+        return "string", _dump(value)
+    if isinstance(value, int):
+        return "integer", _integer(value)
+    if isinstance(value, float):
+        if math.isfinite(value):
+            return "float", float.__repr__(value)
+        return "float", f'"{_special_name(value)}"'
+    return "map" if isinstance(value, dict) else "list", _json(value)
+
+
+def _any(type_name: str, text: str) -> Any:
+    return Any(type_url=URL_PREFIX + type_name, value=_utf8(text))
+
+
+def _utf8(text: str) -> bytes:
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise Invalid("a string contains half of a surrogate pair, which UTF-8 cannot encode") from None
+
+
+def _json(value: object) -> str:
+    plain = _plain(value, DEPTH_MAX)
+    try:
+        return _dump(plain)
+    except ValueError as error:
+        raise Invalid(f"an integer has more than {INTEGER_DIGITS_MAX} digits") from error
+
+
+def _simplified(value: object) -> object:
+    """Convert an object until it has a type that JSON has, or bytes."""
+    for _ in range(DEPTH_MAX):
+        if value is None or isinstance(value, _WIRE_TYPES):
+            return value
+        value = form(value)
+    raise _too_deep()
+
+
+def _plain(value: object, depth: int) -> Value:
+    """Convert a value to JSON's types, at most `depth` levels deep."""
+    if value is None or isinstance(value, (str, bool, int)):
+        return value
+    if isinstance(value, float):
+        return value if math.isfinite(value) else {_FLOAT_TAG: _special_name(value)}
+    if depth == 0:
+        raise _too_deep()
+    if isinstance(value, (list, tuple)):
+        return _plain_list(value, depth - 1)
+    if isinstance(value, dict):
+        return _plain_map(value, depth - 1)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return {_BYTES_TAG: base64.b64encode(value).decode()}
+    return _plain(form(value), depth - 1)
+
+
+def _plain_list(items: Sequence[Value], depth: int) -> list[Value]:
+    plain: list[Value] = []
+    try:
+        for item in items:
+            plain.append(item if type(item) in _UNCHANGED else _plain(item, depth))  # noqa: PERF401
+    except MisfitError as error:
+        error.add_step(len(plain))
+        raise
+    return plain
+
+
+def _plain_map(items: dict[Value, Value], depth: int) -> dict[str, Value]:
+    plain: dict[str, Value] = {}
+    for key, item in items.items():
+        text = key if isinstance(key, str) else _key(key)
+        try:
+            plain[_escaped(text)] = item if type(item) in _UNCHANGED else _plain(item, depth)
+        except MisfitError as error:
+            error.add_step(text)
+            raise
+    if len(plain) != len(items):
+        raise MisfitError("has two keys that are the same text, for example 1 and '1'; use one kind of key")
+    return plain
+
+
+def _key(key: object) -> str:
+    simple = _simplified(key)
+    if simple is None or isinstance(simple, (str, bool, int, float)):
+        return simple if isinstance(simple, str) else _encode_top_level(simple)[1].strip('"')
+    raise MisfitError(f"has a key of type {name_of(type(key))}; use strings or numbers")
+
+
+def _escaped(key: str) -> str:
+    if key.startswith(_PREFIX) and (key in (_FLOAT_TAG, _BYTES_TAG) or key.startswith(_ESCAPED_PREFIX)):
+        return _ESCAPED_PREFIX + key[len(_PREFIX) :]
+    return key
+
+
+def _integer(value: int) -> str:
+    try:
+        return int.__repr__(value)
+    except ValueError:
+        raise Invalid(f"an integer has more than {INTEGER_DIGITS_MAX} digits") from None
+
+
+def _special_name(value: float) -> str:
+    if math.isnan(value):
+        return "NaN"
+    return "Infinity" if value > 0 else "-Infinity"
+
+
+def _too_deep() -> MisfitError:
+    return MisfitError(f"is nested more than {DEPTH_MAX} deep, or contains itself")
+
+
+# --- decoding ---------------------------------------------------------------------------------------------
+
+
+def decode(value: Any, binary: bytes | None = None) -> Value:
+    """Decode an Any and its optional payload.
+
+    Reads all formats of Snakepit's clients and servers, except pickles and Erlang terms. Raises Invalid (a
+    ValueError) if the content contradicts the type.
+    """
+    url = value.type_url
+    if not binary and url in _PLAIN_URLS:
+        return _typed(_PLAIN_URLS[url], value.value)
+    if not url and not value.value:
+        return binary or None
+    name = url.rpartition("/")[2]
+    wrapper = _WRAPPERS.get(name)
+    if wrapper is not None:
+        return _wrapped(wrapper, value.value)
+    if name == "google.protobuf.Value":
+        return _struct_value(value.value)
+    kind = name.rpartition(".")[2]
+    if kind == "bytes":
+        return binary if binary is not None else bytes(value.value)
+    if is_array(value, binary):
+        return _array(value.value, binary or b"")
+    if binary:
+        return binary
+    return _typed(kind, value.value)
+
+
+def decode_json(data: bytes) -> Value:
+    """Decode JSON. Raises Invalid if it is not JSON."""
+    return _loads(_text(data))
+
+
+def _typed(kind: str, data: bytes) -> Value:
+    text = _text(data)
+    if kind == "string":
+        return _string(text)
+    parsed = _loads(text)
+    if kind == "float":
+        return _float(parsed)
+    if kind == "integer":
+        return _integer_value(parsed)
+    if kind == "boolean":
+        return _boolean(parsed)
+    return parsed
+
+
+def _string(text: str) -> str:
+    """Text of type `string`: normally JSON, otherwise the text itself."""
+    try:
+        parsed = _load(text)
+    except ValueError:
+        return text
+    return parsed if isinstance(parsed, str) else text
+
+
+def _float(parsed: Value) -> float:
+    if isinstance(parsed, str) and parsed in _SPECIAL:
+        return _SPECIAL[parsed]
+    if isinstance(parsed, (int, float)) and not isinstance(parsed, bool):
+        try:
+            return float(parsed)
+        except OverflowError:
+            raise Invalid("the integer is too large for a float") from None
+    raise Invalid(f"the value has type float, but contains {_kind(parsed)}")
+
+
+def _integer_value(parsed: Value) -> int:
+    if isinstance(parsed, float) and parsed.is_integer():
+        return int(parsed)
+    if isinstance(parsed, int) and not isinstance(parsed, bool):
+        return parsed
+    raise Invalid(f"the value has type integer, but contains {_kind(parsed)}")
+
+
+def _boolean(parsed: Value) -> bool:
+    if isinstance(parsed, bool):
+        return parsed
+    if parsed in ("true", "false"):
+        return bool(parsed == "true")
+    raise Invalid(f"the value has type boolean, but contains {_kind(parsed)}")
+
+
+def _wrapped(wrapper: type[Message], data: bytes) -> Value:
+    """Decode a wrapper's URL, whose data is JSON (Snakepit) or the packed wrapper.
+
+    Data that parses as the wrapper and serializes to the same bytes is packed, because JSON never begins with
+    the bytes in _FIELD_ONE.
+    """
+    message = wrapper()
+    if not data or data[0] in _FIELD_ONE:
+        try:
+            message.ParseFromString(data)
+            if message.SerializeToString() == data:
+                return getattr(message, "value")  # noqa: B009
+        except DecodeError:
+            pass
+    text = _text(data)
+    return _string_or(text) if wrapper is wrappers_pb2.StringValue else _loads(text)
+
+
+def _string_or(text: str) -> Value:
+    """The value of JSON under StringValue, or the text itself if it is not JSON."""
+    try:
+        return _loads(text)
+    except Invalid:
+        return text
+
+
+def _struct_value(data: bytes) -> Value:
+    try:
+        return _loads(_text(data))
+    except Invalid:
+        message = StructValue()
+        try:
+            message.ParseFromString(data)
+        except DecodeError as error:
+            raise Invalid("a google.protobuf.Value is neither JSON nor packed") from error
+        if message.WhichOneof("kind") == "number_value":
+            return message.number_value
+        return json.loads(MessageToJson(message))
+
+
+def _array(metadata: bytes, payload: bytes) -> Value:
+    """Decode an array as lists."""
+    description = describe_array(metadata, payload)
+    if description.kind == "list":
+        return _arrays.nested(description, payload)
+    flat = _arrays.elements(description, payload)
+    return {"shape": list(description.shape), "data": flat} if description.kind == "tensor" else flat
+
+
+def describe_array(metadata: bytes, payload: bytes) -> _arrays.Description:
+    """Read the JSON description of an array's payload. Raises Invalid if it is not a raw array."""
+    metadata_json = binary_format(metadata)
+    if metadata_json.get("binary_format") != "raw":
+        format_name = metadata_json.get("binary_format")
+        raise Invalid(
+            f"binary format {format_name!r} is refused, because reading it could run code; send 'raw'"
+        )
+    return _arrays.describe(metadata_json, len(payload))
+
+
+def binary_format(metadata: bytes) -> dict[str, Value]:
+    """The JSON description of a payload. Raises Invalid if it is not an object."""
+    description = _loads(_text(metadata))
+    if not isinstance(description, dict):
+        raise Invalid("the description of a binary value is not a JSON object")
+    return description
+
+
+def is_array(value: Any, binary: bytes | None) -> bool:
+    """Whether an Any describes a payload with array elements, and has no value itself."""
+    return value.type_url.endswith(".binary") or bool(
+        binary and value.value.startswith(b"{") and b'"binary_format"' in value.value
+    )
+
+
+def _text(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError as error:
+        raise Invalid("a value is not UTF-8") from error
+
+
+def _loads(text: str) -> Value:
+    try:
+        return json.loads(text, object_hook=_untagged) if _PREFIX in text else _load(text)
+    except RecursionError:
+        raise Invalid("a value is nested too deeply") from None
+    except ValueError as error:
+        raise Invalid(f"a value is not JSON: {error}") from error
+
+
+def _load(text: str) -> Value:
+    """Like `json.loads`, but faster for text without surrounding whitespace."""
+    try:
+        value, end = _decoder.raw_decode(text)
+    except ValueError:
+        return _decoder.decode(text)
+    return value if end == len(text) else _decoder.decode(text)
+
+
+def _untagged(decoded: dict[str, Value]) -> Value:
+    if len(decoded) == 1:
+        key, content = next(iter(decoded.items()))
+        if key == _FLOAT_TAG and isinstance(content, str) and content in _SPECIAL:
+            return _SPECIAL[content]
+        if key == _BYTES_TAG and isinstance(content, str):
+            try:
+                return base64.b64decode(content, validate=True)
+            except binascii.Error:
+                return decoded
+        if key == _content.TAG and isinstance(content, list) and all(map(_content.is_block, content)):
+            return _content.Content(*content)
+    if any(key.startswith(_ESCAPED_PREFIX) for key in decoded):
+        return {
+            _PREFIX + k[len(_ESCAPED_PREFIX) :] if k.startswith(_ESCAPED_PREFIX) else k: v
+            for k, v in decoded.items()
+        }
+    return decoded
+
+
+def _kind(parsed: Value) -> str:
+    return "null" if parsed is None else f"a {type(parsed).__name__}"

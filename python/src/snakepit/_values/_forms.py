@@ -1,0 +1,64 @@
+"""Converts objects of Python types that JSON does not have to simpler values, their forms.
+
+Used for arguments, results and chunks of tools, and for variables. docs/values.md has the table for users.
+`_library_forms` knows types outside the standard library. `_annotations` converts in the other direction, if
+a tool's parameter is annotated with the type.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Mapping, Sequence, Set, ValuesView
+from datetime import timedelta
+from decimal import Decimal
+from enum import Enum
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, Final
+from uuid import UUID
+
+from snakepit._values import _library_forms
+from snakepit._values._misfit import MisfitError, name_of
+
+__all__ = ["MisfitError", "form", "has_form", "name_of"]
+
+_TEXTS: Final = (Decimal, UUID, IPv4Address, IPv6Address)
+_OTHERS: Final = (Enum, os.PathLike, timedelta, set, frozenset, Mapping, Sequence, Set, ValuesView)
+
+
+def form(value: Any) -> Any:
+    """Convert an object to a value of a simpler type, which may need another conversion.
+
+    Raises MisfitError if this is not possible.
+    """
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, _TEXTS):
+        return str(value)
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, (set, frozenset)):
+        return _sorted(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, (Sequence, Set, ValuesView)):
+        return list(value)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return _library_forms.form(value)
+
+
+def has_form(kind: type) -> bool:
+    """Whether instances of a class have a form, apart from their content."""
+    known = (*_TEXTS, *_OTHERS)
+    return issubclass(kind, known) or dataclasses.is_dataclass(kind) or _library_forms.has_form(kind)
+
+
+def _sorted(items: set[Any] | frozenset[Any]) -> list[Any]:
+    """Sort a set, so that equal sets give equal lists in every process."""
+    try:
+        return sorted(items)
+    except TypeError:
+        return sorted(items, key=repr)

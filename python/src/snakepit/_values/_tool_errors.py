@@ -1,0 +1,37 @@
+"""Writes and reads the messages of exceptions in tools. The schema says why the field `kind` needs care."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from snakepit import _hidden_modules
+from snakepit._proto.snakepit_bridge_pb2 import ToolError as Message
+from snakepit._values import _library_errors
+from snakepit._values._redaction import redact
+from snakepit.errors import ToolError
+
+HINT_CHARS_MAX: Final = 16 * 1024
+
+
+def explain(message: Message, error: BaseException) -> None:
+    """Fill in kind, hint and details. The exception's own attribute `hint` takes precedence over ours."""
+    problem = _library_errors.describe(error, message.message)
+    own_hint = getattr(error, "hint", "")
+    hint = own_hint if isinstance(own_hint, str) and own_hint else problem.hint
+    hint = hint or _hidden_modules.explain(error)
+    message.hint = redact(hint[:HINT_CHARS_MAX]).encode(errors="backslashreplace").decode()
+    message.kind = problem.kind or message.hint
+    message.details.update(problem.details)
+
+
+def read(message: Message) -> ToolError:
+    """The exception for a message of any release."""
+    is_kind = message.kind in _library_errors.KINDS
+    return ToolError(
+        message.type,
+        message.message,
+        message.traceback,
+        kind=message.kind if is_kind else "",
+        hint=message.hint or ("" if is_kind else message.kind),
+        details=message.details,
+    )

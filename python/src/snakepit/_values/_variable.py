@@ -1,0 +1,102 @@
+"""A variable and its properties, read at one moment."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._values._codec import Codec
+
+
+class Registered(NamedTuple):
+    """The result of `Session.register`: the variable's id, and its version (from 1)."""
+
+    id: str
+    version: int
+
+
+@dataclass(frozen=True, slots=True)
+class Dependency:
+    """A dependency: the other variable, and the kind (derives, requires or relates)."""
+
+    variable: str
+    kind: str
+
+
+@dataclass(frozen=True, slots=True)
+class Lock:
+    """An optimizer's lock on a variable. It ends at `expires_at` unless the lease is renewed."""
+
+    optimizer_id: str
+    config: Mapping[str, str]
+    started_at: datetime
+    expires_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Variable:
+    """A variable's value and properties.
+
+    `access` contains its access rules, and is empty if there are no restrictions. `lock` is None if no
+    optimizer has locked the variable.
+    """
+
+    id: str
+    name: str
+    type: str
+    value: Any
+    version: int
+    constraints: Mapping[str, Any]
+    metadata: Mapping[str, str]
+    updated_at: datetime
+    created_at: datetime
+    access: Mapping[str, Any]
+    dependencies: tuple[Dependency, ...] = ()
+    dependents: tuple[Dependency, ...] = ()
+    lock: Lock | None = None
+
+
+def decode_variable(variable: pb.Variable, codec: Codec) -> Variable:
+    """Decode a variable. Raises Invalid if its value cannot be read."""
+    return Variable(
+        id=variable.id,
+        name=variable.name,
+        type=variable.type,
+        value=codec.decode(variable.value, variable.binary_value or None),
+        version=variable.version,
+        constraints=json.loads(variable.constraints_json or "{}"),
+        metadata=dict(variable.metadata),
+        updated_at=to_datetime(variable.last_updated_at),
+        created_at=to_datetime(variable.created_at),
+        access=json.loads(variable.access_control_json or "{}"),
+        dependencies=decode_dependencies(variable.dependencies),
+        dependents=decode_dependencies(variable.dependents),
+        lock=_lock(variable.optimization_status),
+    )
+
+
+def decode_dependencies(messages: Iterable[pb.Dependency]) -> tuple[Dependency, ...]:
+    """Decode dependencies."""
+    return tuple(Dependency(message.variable, message.kind) for message in messages)
+
+
+def to_datetime(timestamp: Timestamp) -> datetime:
+    """Convert a timestamp to a time in UTC."""
+    return timestamp.ToDatetime(UTC)
+
+
+def _lock(status: pb.OptimizationStatus) -> Lock | None:
+    if not status.optimizing:
+        return None
+    return Lock(
+        optimizer_id=status.optimizer_id,
+        config=dict(status.optimizer_config),
+        started_at=to_datetime(status.started_at),
+        expires_at=to_datetime(status.expires_at),
+    )

@@ -19,8 +19,8 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple
 
 import grpc
-from snakepit import _values
 from snakepit._proto import snakepit_bridge_pb2 as bridge
+from snakepit._values import _encoding
 
 from bench_lib.etcd import Etcd
 from bench_lib.extras.rig import Rig
@@ -100,7 +100,7 @@ def _snakepit(cluster: Cluster) -> Target:
     assert cluster.nodes is not None
     with cluster.nodes.connect() as client:
         client.create_session("outage").register("v", VALUE)
-    value, _ = _values.encode(VALUE, "string")
+    value, _ = _encoding.encode(VALUE, "string")
     request = bridge.SetVariableRequest(session_id="outage", variable_identifier="v", value=value)
     nodes = cluster.nodes
     leader, survivors = nodes.leader() - 1, nodes.endpoints

@@ -15,11 +15,11 @@ from hypothesis import HealthCheck, settings
 import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
 from snakepit._local import _ports
-from tests import skips
-from tests.fake_bridge import FakeBridge
-from tests.fake_node import FakeNode, Link
-from tests.mcp_node import snakepit
-from tests.waiting import Gate
+from tests.support import skips
+from tests.support.fake_bridge import FakeBridge
+from tests.support.fake_node import FakeNode, Link
+from tests.support.mcp_node import snakepit
+from tests.support.waiting import Gate
 
 # Tests must not fail on a slow machine, and a failure must print how to repeat it.
 settings.register_profile(
@@ -55,13 +55,13 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="session")
 def mcp_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """One real node with the tools of `tests.mcp_tools`. It has a node key, so that it can have users."""
+    """One real node with the tools of `tests.mcp.mcp_tools`. It has a node key, so that it can have users."""
     if not os.environ.get("SNAKEPIT_BIN"):
         pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     key = str(tmp_path_factory.mktemp("mcp") / "node.key")
     snakepit("cluster", "keygen", key)
     with LocalCluster(
-        adapter="tests.mcp_tools", workers=2, environment={"SNAKEPIT_NODE__KEY": key}
+        adapter="tests.mcp.mcp_tools", workers=2, environment={"SNAKEPIT_NODE__KEY": key}
     ) as cluster:
         yield cluster
 
@@ -108,5 +108,5 @@ def stub(node: FakeNode) -> Iterator[Any]:
 
 @pytest.fixture
 def link(node: FakeNode) -> Link:
-    """A worker with the tools of `tests.tools` and one slot."""
+    """A worker with the tools of `tests.support.tools` and one slot."""
     return node.start()[0]

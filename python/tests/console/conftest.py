@@ -11,8 +11,8 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from snakepit import Client, LocalCluster, Session
 from tests.console.finding import console
-from tests.real_nodes import PATIENT
-from tests.waiting import WAIT_S
+from tests.support.real_nodes import PATIENT
+from tests.support.waiting import WAIT_S
 
 expect.set_options(timeout=1000 * WAIT_S)
 

@@ -16,9 +16,9 @@ from playwright.sync_api import expect
 
 from snakepit import LocalCluster
 from tests.console.finding import cell, column, console
-from tests.mcp_node import snakepit
-from tests.real_nodes import needs_nodes
-from tests.waiting import wait_until
+from tests.support.mcp_node import snakepit
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
 

@@ -10,9 +10,9 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.console.finding import cell, console
-from tests.debian import nginx
-from tests.real_nodes import needs_nodes
-from tests.waiting import wait_until
+from tests.support.debian import nginx
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
 

@@ -13,8 +13,8 @@ from playwright.sync_api import expect
 
 from snakepit import CallOptions, LocalCluster
 from tests.console.finding import cell, column, console
-from tests.real_nodes import needs_nodes
-from tests.waiting import wait_until
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
 

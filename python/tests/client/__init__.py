@@ -1,0 +1,1 @@
+"""Tests of clients, sessions and transactions."""

@@ -1,0 +1,1 @@
+"""Tests of real nodes and of the command, through the Python client."""

@@ -1,0 +1,238 @@
+"""Tests of the command line with one real node: the text of others, files, and what scripts rely on."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from snakepit import Client, LocalCluster, Session
+from tests.cluster.command_tools import FORGERY, Commands
+from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.waiting import wait_until
+
+pytestmark = needs_nodes
+
+CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[LocalCluster]:
+    with LocalCluster(workers=0, environment=PATIENT) as cluster:
+        add = ["pool", "add", "full", "--adapter", "tests.cluster.command_tools", "--python", sys.executable]
+        Commands(cluster.endpoints).run(*add, "--size", 1, "--set", "journal=full", "--wait", "60s")
+        yield cluster
+
+
+@pytest.fixture
+def cli(node: LocalCluster) -> Commands:
+    return Commands(node.endpoints)
+
+
+@pytest.fixture
+def client(node: LocalCluster) -> Iterator[Client]:
+    with node.connect() as client:
+        yield client
+
+
+@pytest.fixture
+def session(client: Client) -> Session:
+    return client.create_session(f"s-{uuid.uuid4().hex[:8]}")
+
+
+def assert_harmless(text: str) -> None:
+    assert "forged" in text
+    assert not CONTROL.search(text), text
+    assert not re.search(r"^forged", text, re.MULTILINE), text
+
+
+def test_text_of_others_cannot_control_the_terminal(cli: Commands, session: Session) -> None:
+    forger = session.with_options(principal=FORGERY)
+    forger.put("x", FORGERY)
+    forger.put(FORGERY, 1)
+    session.put("locked", 1)
+    own = ("-s", session.id)
+    cli.run("var", "lock", "locked", "--optimizer", FORGERY, *own)
+    for words in [
+        ("log", "replay", "--wide", *own),
+        ("log", "replay", "-o", "json", *own),
+        ("log", "tail", "--from", 1, "--limit", 3, *own),
+        ("log", "export", *own),
+        ("var", "ls", "--wide", *own),
+        ("var", "get", "x", *own),
+        ("var", "history", "x", *own),
+        ("var", "blame", "x", *own),
+        ("session", "export", session.id),
+        ("var", "rm", "--matching", "x?*", *own),
+    ]:
+        assert_harmless(cli.run(*words)[0])
+    assert json.loads(cli.run("var", "get", "x", *own)[0]) == FORGERY
+    assert_harmless(cli.run("var", "set", "locked", 2, *own, code=1)[1])
+    assert_harmless(cli.run("call", "forge", "--verbose", code=1)[1])
+    assert not CONTROL.search(cli.run("session", "ls", "--limit", FORGERY, code=2)[1])
+
+
+def test_text_of_others_cannot_forge_a_record_of_the_node(node: LocalCluster, cli: Commands) -> None:
+    cli.run("session", "create", "observed", "--telemetry")
+    _, error = cli.run("var", "rm", FORGERY, "-s", "observed", "--principal", FORGERY, code=1)
+    assert "warning: the principal has control characters" in error
+    path = node.dir / "node-1" / "log"
+    wait_until(lambda: b"refused=" in path.read_bytes())
+    output = path.read_bytes().decode()
+    assert_harmless(output)
+    assert "a caller's name has control characters" in output
+
+
+def test_only_verified_names_have_the_mark(cli: Commands, session: Session) -> None:
+    session.put("x", 1)
+    session.with_options(principal="ann ✓").put("x", 2)
+    for words in [("var", "history", "x"), ("var", "blame", "x"), ("log", "replay", "--variable", "x")]:
+        rows = cli.run(*words, "-s", session.id)[0].splitlines()[1:]
+        marks = sorted(("ann \\u2713" in row, "✓" in row) for row in rows)
+        assert marks == [(False, True), (True, False)], rows
+
+
+def test_blame_finds_the_call_that_changed_a_value(cli: Commands, client: Client, session: Session) -> None:
+    for score in (0.5, 0.25, 0.75, 0.125):
+        client.call("trial", session, score=score)
+    blame = ("var", "blame", "best", "-s", session.id)
+    assert [write["version"] for write in cli.json(*blame)] == [4, 3, 2, 1]
+    changes = [(write["version"], write["arguments"]) for write in cli.json(*blame, "--changes")]
+    assert changes == [(3, {"score": 0.75}), (1, {"score": 0.5})]
+    assert cli.run("log", "blame", session.id, "--changes")[0].splitlines()[1].endswith("score=0.75")
+
+
+def test_blame_shows_the_whole_list_that_a_call_read(cli: Commands, client: Client, session: Session) -> None:
+    for item in "abc":
+        session.append("items", item)
+    client.call("count_items", session)
+
+    def reads() -> list[dict[str, object]]:
+        return cli.json("var", "blame", "count", "-s", session.id)[0]["reads"]
+
+    wait_until(reads)
+    assert reads()[0]["value"] == ["a", "b", "c"]
+
+
+def test_history_shows_the_items_that_were_added(cli: Commands, session: Session) -> None:
+    session["chat"] = []
+    for text in ("first", "second"):
+        session.append("chat", {"role": "user", "padding": "x" * 100, "text": text})
+    newest = cli.run("var", "history", "chat", "--wide", "-s", session.id)[0].splitlines()[1]
+    assert '[{"padding":"xxx' in newest or '[{"role":"user"' in newest, newest
+    assert "first" not in newest
+
+
+def test_a_port_of_another_cluster_is_explained(node: LocalCluster, cli: Commands, tmp_path: Path) -> None:
+    web_port = urlsplit(node.mcp_urls[0]).port
+    up = ("cluster", "up", "--detach", "--nodes", 1, "--workers", 0, "--dir", tmp_path)
+    assert "300 above its base port" in cli.run(*up, "--base-port", web_port, code=1)[1]
+
+
+def test_a_replay_has_the_fields_of_all_releases(cli: Commands, client: Client, session: Session) -> None:
+    session["items"] = [1, 2]
+    call = client.call("count_items", session).call_id
+    replay = cli.json("call", "replay", call)
+    assert (replay["same"], replay["session"], replay["tool"]) == (True, session.id, "count_items")
+    for run in (replay["then"], replay["now"]):
+        assert (run["outcome"], run["result"], run["pool"]) == ("ok", 2, "full")
+        assert run["written"] == [{"what": "variable count", "value": 2}]
+    assert replay["then"]["call"] == call != replay["now"]["call"]
+    (plan,) = cli.json("call", "replay", call, "--dry-run")
+    assert plan == {name: replay[name] for name in ("call", "session", "tool", "time", "time_ms", "then")}
+    ran, missing = cli.json("call", "replay", call, "missing", code=1)
+    assert (ran["same"], missing["same"]) == (True, False)
+    assert "does not have its arguments" in missing["not_run"]
+
+
+def test_files_may_have_a_byte_order_mark(cli: Commands, session: Session, tmp_path: Path) -> None:
+    def marked(name: str, text: str) -> Path:
+        (tmp_path / name).write_bytes(codecs.BOM_UTF8 + text.encode())
+        return tmp_path / name
+
+    file = marked("score.json", '{"score": 0.5}')
+    cli.run("var", "set", "x", "--file", file, "-s", session.id)
+    cli.run("call", "trial", "--file", file, "-s", session.id)
+    assert (session["x"], session["best"]) == ({"score": 0.5}, 0.5)
+    export = marked("session.json", cli.run("session", "export", session.id)[0])
+    assert cli.json("session", "import", export, "--as", f"{session.id}-copy")["variables"] == 2
+    checkpoint = cli.json("log", "checkpoint")
+    files = ("--checkpoint", marked("head", checkpoint["note"]), "--key", marked("key", checkpoint["key"]))
+    cli.run("log", "verify", *files)
+    cli.run("log", "export", "--out", tmp_path / "events")
+    verify = [sys.executable, "-m", "snakepit.verify", tmp_path / "events", *files]
+    subprocess.run(verify, check=True, capture_output=True)
+
+
+def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -> None:
+    write = ("var", "set", "x", "--file", "-", "-s", session.id)
+    assert "begins like JSON, but is stored as text" in cli.run(*write, input=b'{"rate": NaN}')[1]
+    assert session["x"] == '{"rate": NaN}'
+    assert not cli.run(*write, input=b"any text")[1]
+    assert not cli.run(*write, "--type", "string", input=b"[draft]")[1]
+
+
+@pytest.mark.parametrize("script", ["{loop} < rows", "cat rows | {loop}"])
+def test_a_dash_in_a_loop_gets_a_warning(
+    cli: Commands, session: Session, tmp_path: Path, script: str
+) -> None:
+    (tmp_path / "rows").write_text("a -\nb 2\n")
+    loop = f'while read k v; do "$0" var set $k $v -s {session.id}; done'
+    command = ["sh", "-c", script.format(loop=loop), cli.program]
+    done = subprocess.run(command, env=cli.environment, cwd=tmp_path, capture_output=True, check=True)
+    assert b"warning: the value - stands for standard input" in done.stderr
+    assert not cli.run("var", "set", "c", "-", "-s", session.id, input=b"[1]\n")[1]
+
+
+def test_an_export_has_the_oldest_format_that_fits(cli: Commands, session: Session, tmp_path: Path) -> None:
+    session.register("x", 1)
+    session.append("items", 1)
+    registered = next(session.history("x")).position
+
+    def format_of(name: str, *options: object) -> str:
+        cli.run("log", "export", "--from", registered, "--out", tmp_path / name, *options)
+        verify = [sys.executable, "-m", "snakepit.verify", tmp_path / name]
+        subprocess.run(verify, check=True, capture_output=True)
+        return json.loads((tmp_path / f"{name}.manifest.json").read_text())["format"]
+
+    assert format_of("events", "--limit", 1) == "snakepit-export/1"
+    assert format_of("cloud", "--limit", 1, "--form", "cloudevents") == "snakepit-export/2"
+    # The second run has all events in the file already.
+    assert [format_of("events"), format_of("events")] == ["snakepit-export/2"] * 2
+
+
+def test_bench_has_the_operations_of_all_releases(cli: Commands, client: Client) -> None:
+    operations = {"batch-set": 3, "batch-get": 3, "history": 100, "watch": 1, "list": 5_000}
+    options = ["--clients", 1, "--batch", 3, "--watchers", 2, "--rate", 50, "--value-bytes", 1]
+    rows = cli.json("bench", "--op", ",".join(operations), *options, "--warmup", "0s", "--duration", "300ms")
+    assert {row["op"]: row["items"] for row in rows} == operations
+    assert [row["clients"] for row in rows] == [1, 1, 1, 2, 1]
+    assert [row["errors"] for row in rows] == [{}] * len(operations)
+    assert all(row["latency_us"]["max"] > 0 for row in rows), rows
+    assert not cli.json("session", "ls", "bench-*")
+
+
+def test_the_verifier_escapes_what_it_prints(cli: Commands, tmp_path: Path) -> None:
+    cli.run("log", "export", "--limit", 1, "--out", tmp_path / "events")
+    path = tmp_path / "events.manifest.json"
+    manifest = json.loads(path.read_text()) | {"origin": "snakepit/\x1b[2K\x9b2Jforged"}
+    del manifest["checkpoint"]
+    path.write_text(json.dumps(manifest))
+    verify = [sys.executable, "-m", "snakepit.verify", tmp_path / "events"]
+    assert_harmless(subprocess.run(verify, check=True, capture_output=True).stdout.decode())
+
+
+def test_a_restart_names_a_dead_node_once() -> None:
+    with LocalCluster(3, adapter="tests.cluster.command_tools", workers=1, environment=PATIENT) as cluster:
+        cluster.kill(cluster.leader() % 3 + 1)
+        _, messages = Commands(cluster.endpoints).run("worker", "restart", "--all", "--wait", "60s")
+    assert messages.count("no answer from") == 1, messages
+    assert "the new workers are ready" in messages

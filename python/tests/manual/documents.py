@@ -1,0 +1,117 @@
+"""Runs the code blocks of a page unchanged, in order, in one folder."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.manual import examples, page_interpreter
+
+# It has a test of its own, because it begins without an installation.
+README = "README.md"
+_SHELLS = ("sh", "bash")
+_FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
+_END = page_interpreter.END
+_PAGE_S = 900.0
+
+
+def runnable_blocks(page: str) -> list[examples.Block]:
+    """The blocks of a page that `Page` runs, or writes to a file for later blocks."""
+    return [block for block in examples.read(page) if _is_runnable(block)]
+
+
+def runnable() -> list[str]:
+    """The pages of the manual that have such blocks, except for `README`."""
+    manual = [page for page in examples.pages() if page.startswith("docs/") or page == "python/README.md"]
+    return [page for page in manual if runnable_blocks(page)]
+
+
+def _is_runnable(block: examples.Block) -> bool:
+    return block.language in (*_SHELLS, "python")
+
+
+class Page:
+    """One page. All `sh` blocks share a shell, all `python` blocks an interpreter.
+
+    A block whose first line is a comment with a file name is written to this file, and not run.
+    """
+
+    def __init__(self, path: Path, folder: Path, environment: Mapping[str, str], python: Path) -> None:
+        self._path = path
+        self._folder = folder
+        self._environment = dict(environment)
+        self._python = python
+        self._shell = self._start("bash", "-e", "-o", "pipefail")
+        # Started by the first block that needs it, because an earlier block may install it.
+        self._interpreter: subprocess.Popen[str] | None = None
+
+    def run(self) -> str:
+        """Run all blocks. Returns their output. Raises AssertionError for the first one that fails."""
+        # A block that never ends must not block the tests.
+        watchdog = threading.Timer(_PAGE_S, self._kill)
+        watchdog.start()
+        try:
+            return self._run_blocks()
+        finally:
+            watchdog.cancel()
+
+    def close(self) -> None:
+        """End the shell and the interpreter, with all processes that they started."""
+        self._kill()
+        for process in (self._shell, self._interpreter):
+            if process is not None:
+                process.communicate()
+
+    def _kill(self) -> None:
+        for process in (self._shell, self._interpreter):
+            if process is not None:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+
+    def _run_blocks(self) -> str:
+        output = []
+        for example in filter(_is_runnable, examples.parse(self._path.name, self._path.read_text())):
+            block, line = example.text, example.line
+            file = _FILE.match(block)
+            if file is not None:
+                (self._folder / file[1]).write_text(block)
+            elif example.language in _SHELLS:
+                output.append(self._send(self._shell, f"{block}\necho {_END}\n", line))
+            else:
+                output.append(self._send(self._interpret(), f"{block}\n{_END}\n", line))
+        return "".join(output)
+
+    def _interpret(self) -> subprocess.Popen[str]:
+        if self._interpreter is None:
+            self._interpreter = self._start(str(self._python), "-u", page_interpreter.__file__)
+        return self._interpreter
+
+    def _start(self, *command: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            command,
+            cwd=self._folder,
+            env=self._environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+
+    def _send(self, process: subprocess.Popen[str], text: str, line: int) -> str:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.write(text)
+        process.stdin.flush()
+        printed: list[str] = []
+        for line_of_output in process.stdout:
+            if line_of_output == f"{_END}\n":
+                return "".join(printed)
+            printed.append(line_of_output)
+        raise AssertionError(f"{self._path.name}:{line}: the block fails:\n{''.join(printed)}")

@@ -1,0 +1,74 @@
+"""Installs the packages that cannot be in the environment of the tests. They are kept in `target`."""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import hashlib
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+SOURCE = Path(__file__).parent
+_CACHE = Path(__file__).parents[4] / "target" / "mcp-clients"
+_JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
+_MCP_1 = "mcp==1.30.0"
+# The conformance suite does not start with an older release.
+_NODE_MAJOR = 22
+
+
+@functools.cache
+def node() -> Path:
+    """A Node.js that is new enough: that of this machine, of conda-forge, or of a package of npm."""
+    if installed := shutil.which("node"):
+        version = subprocess.run([installed, "--version"], capture_output=True, text=True, check=True).stdout
+        if int(version.removeprefix("v").partition(".")[0]) >= _NODE_MAJOR:
+            return Path(installed)
+    if shutil.which("micromamba"):
+        command = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
+        package = f"nodejs={_NODE_MAJOR}"
+        return _install(package, lambda folder: [*command, "--prefix", folder, package]) / "bin/node"
+    package = f"node-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
+    return _npm(f"{package}@{_NODE_MAJOR}.24.0") / "node_modules" / package / "bin/node"
+
+
+def javascript() -> Path:
+    """The folder whose `node_modules` has the conformance suite and the TypeScript client."""
+    return _npm(*_JAVASCRIPT)
+
+
+def mcp_1() -> Path:
+    """The folder with release 1 of the Python client and its dependencies."""
+    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
+    return _install(f"{_MCP_1} {sys.version}", lambda folder: [*pip, "--target", folder, _MCP_1])
+
+
+def _npm(*packages: str) -> Path:
+    assert shutil.which("npm"), (
+        "there is no program npm; install it, on Debian with: sudo apt-get install npm"
+    )
+    options = ["--no-save", "--no-package-lock", "--no-audit", "--no-fund", "--ignore-scripts"]
+    return _install(
+        " ".join(packages), lambda folder: ["npm", "install", "--prefix", folder, *options, *packages]
+    )
+
+
+def _install(content: str, command: Callable[[str], list[str]]) -> Path:
+    """Run a command that fills a folder, unless an earlier run has installed the same content."""
+    folder = _CACHE / hashlib.sha256(content.encode()).hexdigest()[:12]
+    _CACHE.mkdir(parents=True, exist_ok=True)
+    # Tests run in several processes.
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            # An interrupted installation must not look complete.
+            with tempfile.TemporaryDirectory(dir=_CACHE) as temporary:
+                partial = os.path.join(temporary, "partial")
+                subprocess.run(command(partial), check=True)
+                os.rename(partial, folder)
+    return folder

@@ -1,0 +1,112 @@
+"""Tests that real MCP clients keep their sessions while nodes die.
+
+Each client connects once, to a load balancer, and never learns which node responds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import urlsplit
+
+from snakepit import LocalCluster
+from tests.mcp.clients import balancer, packages
+from tests.support.mcp_node import LEGACY, MODERN, Mcp
+from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.waiting import wait_until
+
+pytestmark = needs_nodes
+
+
+class Program:
+    """A client in its own process. It prints its revision, and then makes a call for each line."""
+
+    def __init__(self, name: str, process: subprocess.Popen[str]) -> None:
+        self.name = name
+        self._process = process
+
+    def read(self) -> Any:
+        assert self._process.stdout is not None
+        line = self._process.stdout.readline()
+        assert line, f"the client {self.name} has ended; see the captured output"
+        return json.loads(line)
+
+    def call(self, tool: str, **arguments: Any) -> Any:
+        print(json.dumps({"name": tool, "arguments": arguments}), file=self._process.stdin, flush=True)
+        return self.read()
+
+    def value(self, tool: str, **arguments: Any) -> Any:
+        result = self.call(tool, **arguments)
+        assert not result.get("isError"), (self.name, result)
+        return result["structuredContent"]
+
+
+@contextlib.contextmanager
+def start(name: str, url: str) -> Iterator[Program]:
+    environment = dict(os.environ)
+    command = [sys.executable, str(packages.SOURCE / "client.py"), name, url]
+    if name == "typescript":
+        command = [str(packages.node()), str(packages.SOURCE / "client.cjs"), url]
+        environment["NODE_PATH"] = str(packages.javascript() / "node_modules")
+    elif name == "mcp-1":
+        # Without `site`, Python does not see the newer release in this environment.
+        command.insert(1, "-S")
+        environment["PYTHONPATH"] = str(packages.mcp_1())
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment) as process:
+        try:
+            yield Program(name, process)
+        finally:
+            process.kill()
+
+
+def test_sessions_survive_the_death_of_two_nodes() -> None:
+    revisions = {
+        "mcp-2": MODERN,
+        "mcp-2-legacy": LEGACY,
+        "mcp-1": LEGACY,
+        "fastmcp": MODERN,
+        "typescript": LEGACY,
+    }
+    # Installing takes both cores, which could cause elections.
+    packages.javascript()
+    packages.mcp_1()
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(
+            LocalCluster(3, adapter="tests.mcp.mcp_tools", workers=1, environment=PATIENT)
+        )
+        urls = dict(enumerate(cluster.mcp_urls, 1))
+        first = cluster.leader()
+        order = [first, *(node for node in urls if node != first)]
+        port = stack.enter_context(balancer.run([urlsplit(urls[node]).port or 0 for node in order]))
+        clients = [stack.enter_context(start(name, f"http://127.0.0.1:{port}/mcp")) for name in revisions]
+        assert {client.name: client.read() for client in clients} == revisions
+        sessions = {client: client.value("create_session")["session_id"] for client in clients}
+
+        def add_everywhere(total: int) -> None:
+            for client, session_id in sessions.items():
+                assert client.value("add", session_id=session_id) == {"total": total}, client.name
+
+        add_everywhere(1)
+        cluster.kill(order[0])
+        add_everywhere(2)
+        cluster.start(order[0])
+        wait_until(lambda: "result" in Mcp(urls[order[0]]).call("echo", value=1).messages[-1])
+        cluster.kill(order[1])
+        add_everywhere(3)
+
+        with cluster.connect() as reader:
+            for client, session_id in sessions.items():
+                nodes = [version.cause.node for version in reader.session(session_id).history("total")]
+                assert nodes[::-1] == order, client.name
+        for client in clients:
+            assert client.call("test_image_content")["content"][0]["mimeType"] == "image/png", client.name
+            assert client.call("test_error_handling")["isError"], client.name
+            result = client.call("test_tool_with_progress")
+            assert result["structuredContent"] == {"result": ["one", "two", "three"]}, client.name
+            assert result["progress"] == ["one", "two", "three"], client.name

@@ -1,0 +1,1 @@
+"""Tests of the package as a whole: its names, its imports, and what is installed."""

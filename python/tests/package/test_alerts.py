@@ -1,0 +1,75 @@
+"""Tests of the alerts for Prometheus, with its program promtool."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import pytest
+
+from tests.support import debian
+from tests.support.machines import ROOT
+
+DAY = 24 * 60
+# Gets the values of each series, one for each minute, and the alerts that fire in some minutes.
+Check = Callable[[Mapping[str, str], Mapping[int, list[str]]], None]
+
+
+@pytest.fixture(scope="module")
+def check(tmp_path_factory: pytest.TempPathFactory) -> Check:
+    folder = tmp_path_factory.mktemp("promtool")
+    promtool = debian.program("prometheus", "usr/bin/promtool", folder)
+
+    def check(series: Mapping[str, str], firing: Mapping[int, list[str]]) -> None:
+        checks = [
+            {
+                "expr": 'count by (alertname, job, instance, severity) (ALERTS{alertstate="firing"})',
+                "eval_time": f"{minute}m",
+                "exp_samples": [{"labels": labels, "value": 1} for labels in alerts],
+            }
+            for minute, alerts in firing.items()
+        ]
+        inputs = [{"series": name, "values": values} for name, values in series.items()]
+        test = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+        file = folder / "test.json"
+        rules = Path(ROOT, "packaging/monitoring/alerts.yaml")
+        file.write_text(json.dumps({"rule_files": [str(rules)], "tests": [test]}))
+        result = subprocess.run(
+            [promtool, "test", "rules", file], capture_output=True, text=True, check=False
+        )
+        assert result.returncode == 0, result.stdout + result.stderr
+
+    return check
+
+
+def running(job: str, minutes: int) -> dict[str, str]:
+    """A healthy cluster, whose nodes all end after this time."""
+    names = ("build_info", "raft_leader", "voters_spare")
+    return {f'snakepit_{name}{{job="{job}",instance="{job}1"}}': f"1+0x{minutes} stale" for name in names}
+
+
+def alert(name: str, severity: str = "critical", **labels: str) -> str:
+    pairs = {"alertname": f"Snakepit{name}", "severity": severity, **labels}
+    return "{" + ",".join(f'{label}="{value}"' for label, value in pairs.items()) + "}"
+
+
+def test_one_of_two_clusters_is_down(check: Check) -> None:
+    down = [alert("Unavailable", job="a")]
+    check(running("a", 10) | running("b", 2 * DAY), {10: [], 13: down, DAY: down, DAY + 20: []})
+
+
+def test_the_only_cluster_is_down(check: Check) -> None:
+    check(running("a", 10), {10: [], 13: [alert("Unavailable", job="a")], DAY + 20: [alert("Unavailable")]})
+
+
+@pytest.mark.parametrize("kinds", [["keys"], ["segments"], ["keys", "segments"]])
+def test_data_is_missing_or_lost(check: Check, kinds: list[str]) -> None:
+    series = running("a", 100)
+    for kind in kinds:
+        series[f'snakepit_missing_{kind}{{job="a",instance="a1"}}'] = "0+0x9 2+0x59 0+0x20"
+        series[f'snakepit_lost_{kind}{{job="a",instance="a1"}}'] = "0+0x49 1+0x19 0+0x20"
+    missing = alert("DataMissing", "warning", job="a", instance="a1")
+    lost = alert("DataLost", job="a", instance="a1")
+    check(series, {39: [], 41: [missing], 54: [missing], 56: [missing, lost], 71: []})

@@ -1,0 +1,42 @@
+"""Tests of the imports between modules, including those that only type checkers see."""
+
+from __future__ import annotations
+
+import ast
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+SOURCE = Path(__file__).parents[2] / "src"
+
+
+def _name(path: Path) -> str:
+    return ".".join(path.relative_to(SOURCE).with_suffix("").parts).removesuffix(".__init__")
+
+
+MODULES = {_name(path): path for path in SOURCE.rglob("*.py") if "_proto" not in path.parts}
+
+
+def _imports(module: str) -> set[str]:
+    """The modules of this project that a module imports."""
+    imported = set()
+    for node in ast.walk(ast.parse(MODULES[module].read_text())):
+        if isinstance(node, ast.Import):
+            imported |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            # The verifier has relative imports, because it can be copied without the rest of the package.
+            parent = module.rpartition(".")[0] if node.level else ""
+            source = ".".join(filter(None, (parent, node.module)))
+            names = {f"{source}.{alias.name}" for alias in node.names}
+            imported |= names & set(MODULES) or {source}
+    return imported & set(MODULES) - {module}
+
+
+def test_there_are_no_circular_imports() -> None:
+    # Raises CycleError, which names the modules of the circle.
+    TopologicalSorter({module: _imports(module) for module in MODULES}).prepare()
+
+
+def test_the_package_does_not_know_its_bridge() -> None:
+    for module in MODULES:
+        if module.partition(".")[0] == "snakepit":
+            assert not {name for name in _imports(module) if name.startswith("snakepit_bridge")}, module

@@ -1,0 +1,1 @@
+"""Tests of the scripts that test and measure the project."""

@@ -1,0 +1,1 @@
+"""Fake nodes, adapters and helpers that the tests of several subjects share."""

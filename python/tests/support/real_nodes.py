@@ -1,0 +1,48 @@
+"""Clusters of real nodes, started with the program in SNAKEPIT_BIN."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+from typing import Any
+
+import grpc
+import pytest
+
+import snakepit_bridge_pb2_grpc as service
+from snakepit import LocalCluster
+from tests.support.waiting import WAIT_S
+
+needs_nodes = pytest.mark.skipif(
+    not os.environ.get("SNAKEPIT_BIN"), reason="SNAKEPIT_BIN does not name the snakepit program"
+)
+# For tests that need the same leader for long. On a busy machine, the default time limits cause elections.
+PATIENT = {
+    "SNAKEPIT_RAFT__HEARTBEAT_INTERVAL_MS": "250",
+    "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MIN_MS": "1000",
+    "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MAX_MS": "2000",
+}
+
+
+def metric(cluster: LocalCluster, name: str, label: str = "") -> float:
+    """The sum of a metric on all nodes, over the series that have this text in their labels."""
+    total = 0.0
+    for endpoint in cluster.endpoints:
+        host, port = endpoint.split(":")
+        with contextlib.closing(http.client.HTTPConnection(host, int(port) + 200, timeout=WAIT_S)) as web:
+            web.request("GET", "/metrics")
+            response = web.getresponse()
+            assert response.status == 200
+            for line in response.read().decode().splitlines():
+                series, _, value = line.rpartition(" ")
+                if series.partition("{")[0] == name and label in series:
+                    total += float(value)
+    return total
+
+
+def bridge_stub(endpoint: str) -> Any:
+    """The generated stub, with a plain channel to a node."""
+    return service.BridgeServiceStub(
+        grpc.insecure_channel(endpoint, options=(("grpc.enable_http_proxy", 0),))
+    )

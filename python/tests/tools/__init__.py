@@ -1,0 +1,1 @@
+"""Tests of how functions become tools."""

@@ -1,0 +1,1 @@
+"""Tests of how clients find and reach nodes."""

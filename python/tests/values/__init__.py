@@ -1,0 +1,1 @@
+"""Tests of values, and of the forms in which they travel."""

@@ -21,7 +21,7 @@ class Program:
 
 
 def rust_programs(root: Path, name: str) -> set[Program]:
-    """The programs with a test whose full name contains `name`, as in `members::a_node`."""
+    """The programs with a test whose full name contains `name`, as in `joins::machines`."""
     return {
         program
         for program, module, file in _rust_files(root)

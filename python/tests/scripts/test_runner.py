@@ -46,7 +46,7 @@ def test_each_name_needs_a_test_that_has_run(runner, tmp_path, capsys):
 @pytest.mark.parametrize(
     ("name", "package", "target"),
     [
-        ("members::a_node_without_a_vote", "snakepit-cluster-tests", "--test=cluster"),
+        ("members::changes::a_node_without_a_vote", "snakepit-cluster-tests", "--test=cluster"),
         ("acknowledged_writes_survive", "snakepit-storage", "--test=storage"),
         ("json::tests", "snakepit-machine", "--lib"),
         ("a_port_in_use_is_reported", "snakepit-cli", "--lib"),

@@ -22,7 +22,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from bench_lib.ratios import ratio
+from bench_lib.tables.ratios import ratio
 from snakepit import LocalCluster
 
 

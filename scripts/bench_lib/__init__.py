@@ -1,1 +1,1 @@
-"""Benchmarks of `scripts/bench`. Each system and each extra measurement has its own module."""
+"""The benchmarks of `scripts/bench`."""

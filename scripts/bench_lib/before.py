@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from bench_lib import processes
-from bench_lib.talk import SCRIPTS
+from bench_lib.host import processes
+from bench_lib.systems.talk import SCRIPTS
 
 
 def checkout(commit: str, folder: Path) -> Path:

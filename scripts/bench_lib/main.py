@@ -11,32 +11,20 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench_lib import (
-    asgi,
-    before,
-    celery,
-    etcd,
-    machine,
-    options,
-    outage,
-    postgres,
-    python_clients,
-    redis,
-    restate,
-    sessions,
-    sessions_table,
-    snakepit,
-)
-from bench_lib.celery import Celery
+from bench_lib import before, options
 from bench_lib.cells import Cell, state_cells
-from bench_lib.etcd import Etcd
-from bench_lib.extras import EXTRAS
+from bench_lib.extras import EXTRAS, outage
 from bench_lib.extras.rig import Rig
-from bench_lib.ray import RAY, Ray
-from bench_lib.report import Results, report
-from bench_lib.sdk import Sdk
-from bench_lib.snakepit import Cluster
-from bench_lib.system import System, measure_cell, running, say
+from bench_lib.host import machine
+from bench_lib.systems import asgi, celery, etcd, postgres, redis, restate, snakepit
+from bench_lib.systems.celery import Celery
+from bench_lib.systems.etcd import Etcd
+from bench_lib.systems.ray import RAY, Ray
+from bench_lib.systems.sdk import Sdk
+from bench_lib.systems.snakepit import Cluster
+from bench_lib.systems.system import System, measure_cell, running, say
+from bench_lib.tables import python_clients, sessions, sessions_table
+from bench_lib.tables.report import Results, report
 
 # Workers of each node. Every system has two workers in total.
 THREE_NODES, ONE_NODE = (1, 1, 0), (2,)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from bench_lib.cells import TARGETS
 from bench_lib.extras import EXTRAS
-from bench_lib.python_clients import OPERATIONS
-from bench_lib.sessions import CELLS, RIVALS, TOOLS, Size
+from bench_lib.tables.python_clients import OPERATIONS
+from bench_lib.tables.sessions import CELLS, RIVALS, TOOLS, Size
 
 STORES = ("etcd",)
 CALLERS = ("ray", "ray-get", "celery", "sdk")

@@ -29,7 +29,7 @@ def flags(bench):
 
 @pytest.fixture
 def results(bench, tmp_path):
-    return bench("report").Results(tmp_path, {}, {})
+    return bench("tables.report").Results(tmp_path, {}, {})
 
 
 def add(results, system, cell, rate=100, cpu_us=10, **counts):
@@ -60,10 +60,10 @@ class Counts:
 
 @pytest.mark.parametrize(("sessions", "share_lost"), [("a", 0.5), ("ab", 0), ("abcde", 0)])
 def test_a_load_counts_lost_updates_also_of_its_warm_up(bench, sessions, share_lost):
-    service, window = Counts(), bench("rivals.driver").Window("plain", 256, 1000, 1000)
+    service, window = Counts(), bench("programs.driver").Window("plain", 256, 1000, 1000)
     service.counts.update(7 * sessions)
     window.over = lambda: service.counts.total() >= 100
-    load = bench("rivals.steps").Load(service, list(sessions), [7] * len(sessions))
+    load = bench("programs.steps").Load(service, list(sessions), [7] * len(sessions))
     row = asyncio.run(load.run(2, window))
     assert row["calls"] > row["operations"] == 0
     assert min(service.counts.values()) > 7
@@ -71,7 +71,7 @@ def test_a_load_counts_lost_updates_also_of_its_warm_up(bench, sessions, share_l
 
 
 def test_a_failed_call_may_have_counted_and_a_surplus_hides_no_loss(bench):
-    differences, acknowledged = bench("rivals.steps").differences, Counter(a=5, b=5)
+    differences, acknowledged = bench("programs.steps").differences, Counter(a=5, b=5)
     assert differences({"a": 5, "b": 6}, acknowledged, Counter(a=1, b=1)) == {"lost": 0, "surplus": 0}
     assert differences({"a": 4, "b": 6}, acknowledged, Counter(a=1)) == {"lost": 1, "surplus": 1}
 
@@ -88,17 +88,17 @@ def test_a_failed_call_may_have_counted_and_a_surplus_hides_no_loss(bench):
     ],
 )
 def test_only_plain_tools_in_one_session_may_lose_updates(bench, results, cell, op, counts, is_fault):
-    add(results, "snakepit", bench("sessions").cell_of(cell, op), **counts)
-    assert bool(bench("sessions_table").faults(results)) == is_fault
+    add(results, "snakepit", bench("tables.sessions").cell_of(cell, op), **counts)
+    assert bool(bench("tables.sessions_table").faults(results)) == is_fault
 
 
 def test_the_table_has_medians_and_compares_within_each_round(bench, flags, results):
-    cell_of = bench("sessions").cell_of
+    cell_of = bench("tables.sessions").cell_of
     for ours, theirs in [(1000, 500), (9000, 3000), (2000, 4000)]:
         add(results, "snakepit", cell_of("many", "atomic"), ours)
         add(results, "snakepit", cell_of("shared", "atomic"), 1)
         add(results, "postgres", cell_of("many", "atomic"), theirs)
-    assert bench("sessions_table").table(results, flags("--cells many").first)[2:4] == [
+    assert bench("tables.sessions_table").table(results, flags("--cells many").first)[2:4] == [
         "| 64 | 64 | snakepit, atomic | 2,000 | - | 2.0 ms | 20.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",
         "| 64 | 64 | postgres | 3,000 | 2.00 (0.50 to 3.00) | 3.0 ms | 30.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",  # noqa: E501
     ]
@@ -107,8 +107,8 @@ def test_the_table_has_medians_and_compares_within_each_round(bench, flags, resu
 def test_a_larger_size_that_costs_more_has_ratios_above_one(bench, flags, results):
     first = flags("--sizes 100x100,1000x100 --cells one").first
     for size, rate, cpu_us in zip(first.sizes, (100, 80), (10, 40), strict=True):
-        add(results, str(size), bench("sessions").cell_of("one", "atomic", size), rate, cpu_us)
-    row = bench("sessions_table").table(results, first)[3]
+        add(results, str(size), bench("tables.sessions").cell_of("one", "atomic", size), rate, cpu_us)
+    row = bench("tables.sessions_table").table(results, first)[3]
     assert "| 1000 | 1000x100, atomic | 80 | 1.25 (1.25 to 1.25) | 1.50 (1.50 to 1.50) |" in row
 
 
@@ -142,13 +142,13 @@ def test_an_attempt_that_hangs_does_not_hold_back_the_next_one(bench):
     failed.set_exception(OSError())
     refused.set_result(False)
     acknowledged.set_result(True)
-    bench("outage").first_success_s(lambda: attempts.pop(0), bool)
+    bench("extras.outage").first_success_s(lambda: attempts.pop(0), bool)
     assert not attempts
     assert not hanging.done()
 
 
 def test_listeners_beyond_loopback_are_found(bench):
-    exposed = bench("network").exposed
+    exposed = bench("systems.network").exposed
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"
         line = subprocess.run(

@@ -1,4 +1,4 @@
-"""Measurements of Snakepit without a comparison, selected with `--extra`."""
+"""The measurements that `--extra` selects. Those in `EXTRAS` have no rival."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bench_lib.cells import Cell
 from bench_lib.extras.rig import Rig
-from bench_lib.snakepit import Cluster
-from bench_lib.system import measure_cell, running
+from bench_lib.systems.snakepit import Cluster
+from bench_lib.systems.system import measure_cell, running
 
 CLIENTS = 64
 JOURNALS = ("off", "full")

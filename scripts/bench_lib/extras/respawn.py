@@ -9,8 +9,8 @@ import time
 from snakepit import Client
 
 from bench_lib.extras.rig import Rig
-from bench_lib.snakepit import Cluster, wait_until
-from bench_lib.system import running
+from bench_lib.systems.snakepit import Cluster, wait_until
+from bench_lib.systems.system import running
 
 ROUNDS = 7
 # Time between two rounds, so that the new worker has finished its start.

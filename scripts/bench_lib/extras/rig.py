@@ -7,9 +7,9 @@ import statistics
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench_lib.report import Results
-from bench_lib.snakepit import Cluster
-from bench_lib.system import say
+from bench_lib.systems.snakepit import Cluster
+from bench_lib.systems.system import say
+from bench_lib.tables.report import Results
 
 
 @dataclass(frozen=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench_lib import processes
 from bench_lib.extras.rig import Rig
-from bench_lib.snakepit import wait_until
-from bench_lib.system import data
+from bench_lib.host import processes
+from bench_lib.systems.snakepit import wait_until
+from bench_lib.systems.system import data
 
 WORKERS = 16
 ROUNDS = 5

@@ -7,7 +7,7 @@ import time
 from snakepit import CallOptions, Client
 
 from bench_lib.extras.rig import Rig
-from bench_lib.system import running
+from bench_lib.systems.system import running
 
 # Chunks of the test calls that determine how many chunks a round needs to take `--duration` seconds.
 TRIAL_CHUNKS = 5_000

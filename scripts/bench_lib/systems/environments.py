@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench_lib.system import say
+from bench_lib.systems.system import say
 
 
 def python_with(*requirements: str) -> Path:

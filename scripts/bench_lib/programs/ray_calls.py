@@ -1,4 +1,4 @@
-"""Calls of two Ray actors with an empty method: ``python -m bench_lib.rivals.ray_calls FOLDER wait|get``.
+"""Calls of two Ray actors with an empty method: ``python -m bench_lib.programs.ray_calls FOLDER wait|get``.
 
 Ray runs as child processes and ends with this one. A single caller waits for each call with `ray.get`. With
 several callers, ``wait`` uses `ray.wait` to find a finished call, and ``get`` uses `ray.get` for the oldest.
@@ -15,7 +15,7 @@ from typing import Any
 
 import ray  # type: ignore[import-not-found]
 
-from bench_lib.rivals import driver
+from bench_lib.programs import driver
 
 ACTORS = 2
 

@@ -1,4 +1,4 @@
-"""Calls of two Ray actors that keep sessions in memory: ``python -m bench_lib.rivals.ray_steps FOLDER``."""
+"""Calls of two Ray actors that keep sessions in memory: ``python -m bench_lib.programs.ray_steps FOLDER``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import ray  # type: ignore[import-not-found]
 
-from bench_lib.rivals import driver, steps
+from bench_lib.programs import driver, steps
 
 ACTORS = 2
 

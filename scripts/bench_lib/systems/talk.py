@@ -1,4 +1,4 @@
-"""Runs a driver program of `bench_lib.rivals`. Each request and each response is one line of JSON."""
+"""Runs a driver program of `bench_lib.programs`. Each request and each response is one line of JSON."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from bench_lib.cells import Cell
-from bench_lib.processes import Child
+from bench_lib.host.processes import Child
 
-SCRIPTS = Path(__file__).resolve().parent.parent
+SCRIPTS = Path(__file__).resolve().parents[2]
 READY_S = 90.0
 # Time for the response, in addition to the measured time.
 EXTRA_TIMEOUT_S = 60.0
@@ -24,7 +24,7 @@ class Driver:
     def __init__(
         self, python: Path, module: str, *arguments: object, log: Path, env: Mapping[str, str] | None = None
     ) -> None:
-        command = [python, "-m", f"bench_lib.rivals.{module}", *arguments]
+        command = [python, "-m", f"bench_lib.programs.{module}", *arguments]
         self.child = Child(command, log, env={"PYTHONPATH": str(SCRIPTS), **(env or {})}, piped=True)
 
     def wait_ready(self) -> None:

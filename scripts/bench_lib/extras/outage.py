@@ -22,10 +22,10 @@ import grpc
 from snakepit._proto import snakepit_bridge_pb2 as bridge
 from snakepit._values import _encoding
 
-from bench_lib.etcd import Etcd
 from bench_lib.extras.rig import Rig
-from bench_lib.snakepit import Cluster
-from bench_lib.system import running, say
+from bench_lib.systems.etcd import Etcd
+from bench_lib.systems.snakepit import Cluster
+from bench_lib.systems.system import running, say
 
 INTERVAL_S = 0.002
 TIMEOUT_S = 30.0

@@ -1,4 +1,4 @@
-"""Calls of an empty Celery task: ``BENCH_REDIS=redis://… python -m bench_lib.rivals.celery_calls``.
+"""Calls of an empty Celery task: ``BENCH_REDIS=redis://… python -m bench_lib.programs.celery_calls``.
 
 Workers and Redis must already run. A single caller waits for each call with `get`. Several callers share one
 thread: it starts a new call whenever a result arrives.
@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from bench_lib.rivals import driver
-from bench_lib.rivals.celery_app import app, noop
+from bench_lib.programs import driver
+from bench_lib.programs.celery_app import app, noop
 
 START_S = 60
 RESULT_S = 30

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Protocol
 
-from bench_lib import processes
 from bench_lib.cells import Cell
-from bench_lib.machine import busy_s
+from bench_lib.host import processes
+from bench_lib.host.machine import busy_s
 
 
 class System(Protocol):

@@ -8,10 +8,10 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from bench_lib import processes
-from bench_lib.environments import python_with
-from bench_lib.processes import Child
-from bench_lib.talk import Driven, Driver
+from bench_lib.host import processes
+from bench_lib.host.processes import Child
+from bench_lib.systems.environments import python_with
+from bench_lib.systems.talk import Driven, Driver
 
 CLIENT = "redis==8.1.0"
 SERVER = shutil.which("redis-server") or "redis-server"

@@ -1,4 +1,4 @@
-"""Calls of the service on Postgres, or of Restate: ``python -m bench_lib.rivals.http_steps URL…``."""
+"""Calls of the service on Postgres, or of Restate: ``python -m bench_lib.programs.http_steps URL…``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp  # type: ignore[import-not-found]
 
-from bench_lib.rivals import driver, steps
+from bench_lib.programs import driver, steps
 
 
 class Http:

@@ -12,8 +12,8 @@ import struct
 from collections.abc import Collection
 from pathlib import Path
 
-from bench_lib import processes
-from bench_lib.system import System
+from bench_lib.host import processes
+from bench_lib.systems.system import System
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x1000_0000, 0x4000_0000
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench_lib.cells import Cell
-from bench_lib.network import isolate, require_loopback
-from bench_lib.postgres import Postgres
-from bench_lib.ray import RaySteps
-from bench_lib.report import Results
-from bench_lib.restate import Restate
-from bench_lib.stepper import SnakepitSteps, Stepper
-from bench_lib.system import measure_cell, running, say
+from bench_lib.systems.network import isolate, require_loopback
+from bench_lib.systems.postgres import Postgres
+from bench_lib.systems.ray import RaySteps
+from bench_lib.systems.restate import Restate
+from bench_lib.systems.stepper import SnakepitSteps, Stepper
+from bench_lib.systems.system import measure_cell, running, say
+from bench_lib.tables.report import Results
 
 TOOLS = ("atomic", "plain")
 RIVALS = ("postgres", "restate", "ray")

@@ -8,9 +8,9 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from bench_lib.cells import Cell
-from bench_lib.ratios import ratio
-from bench_lib.report import Results
-from bench_lib.sessions import RIVALS, cell_of
+from bench_lib.tables.ratios import ratio
+from bench_lib.tables.report import Results
+from bench_lib.tables.sessions import RIVALS, cell_of
 
 PARTS = ("client", "servers", "workers")
 Rounds = list[dict[str, Any]]

@@ -14,12 +14,12 @@ from typing import Any
 
 from snakepit import LocalCluster
 
-from bench_lib import processes
 from bench_lib.cells import Cell
-from bench_lib.system import first_row
-from bench_lib.talk import SCRIPTS
+from bench_lib.host import processes
+from bench_lib.systems.system import first_row
+from bench_lib.systems.talk import SCRIPTS
 
-ADAPTER = "bench_lib.tools"
+ADAPTER = "bench_lib.programs.tools"
 READY_S = 90.0
 POLL_INTERVAL_S = 0.005
 # Difference between a node's ports for HTTP and for clients.
@@ -39,7 +39,7 @@ def import_path(source: Path | None) -> dict[str, str]:
 class Cluster:
     """A cluster with one node for each number in `workers`, on ports from `base_port`.
 
-    `pool` has further settings of the pools. `tool` is the tool of `bench_lib.tools` that is measured.
+    `pool` has further settings of the pools. `tool` is the measured tool of `adapter`.
     `source` is the folder of another Python package for the workers.
     """
 

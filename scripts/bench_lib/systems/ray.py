@@ -7,10 +7,10 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from bench_lib import processes
-from bench_lib.environments import python_with
-from bench_lib.stepper import Stepper
-from bench_lib.talk import Driven, Driver
+from bench_lib.host import processes
+from bench_lib.systems.environments import python_with
+from bench_lib.systems.stepper import Stepper
+from bench_lib.systems.talk import Driven, Driver
 
 RAY = "ray==2.60.0"
 

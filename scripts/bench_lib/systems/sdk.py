@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from bench_lib.snakepit import Cluster
-from bench_lib.talk import Driven, Driver
+from bench_lib.systems.snakepit import Cluster
+from bench_lib.systems.talk import Driven, Driver
 
 
 class Sdk(Driven, Cluster):

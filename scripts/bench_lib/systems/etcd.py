@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from bench_lib import processes
 from bench_lib.cells import Cell
-from bench_lib.system import first_row
+from bench_lib.host import processes
+from bench_lib.systems.system import first_row
 
 ETCD = shutil.which("etcd") or "etcd"
 ETCDCTL = shutil.which("etcdctl") or "etcdctl"

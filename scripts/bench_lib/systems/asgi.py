@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from bench_lib.environments import python_with
-from bench_lib.processes import Child
-from bench_lib.stepper import Stepper
-from bench_lib.talk import READY_S, SCRIPTS, Driver
+from bench_lib.host.processes import Child
+from bench_lib.systems.environments import python_with
+from bench_lib.systems.stepper import Stepper
+from bench_lib.systems.talk import READY_S, SCRIPTS, Driver
 
 PACKAGES = ("asyncpg==0.32.0", "aiohttp==3.14.5", "granian==2.8.10", "uvloop==0.24.0", "restate-sdk==1.5.5")
 PROCESSES = 2
@@ -26,12 +26,12 @@ class Served(Stepper):
     def serve(
         self, module: str, port: int, options: Sequence[object], folder: Path, env: Mapping[str, str]
     ) -> None:
-        """Start a server for an application of `bench_lib.rivals`."""
+        """Start a server for an application of `bench_lib.programs`."""
         command = [self.python, "-m", "granian", "--interface", "asgi", "--loop", "uvloop", "--no-ws"]
         address = ["--host", "127.0.0.1", "--port", port]
         self.workers.append(
             Child(
-                [*command, *address, *options, f"bench_lib.rivals.{module}:app"],
+                [*command, *address, *options, f"bench_lib.programs.{module}:app"],
                 folder / f"{module}-{port}.log",
                 env={"PYTHONPATH": str(SCRIPTS), **env},
             )

@@ -1,4 +1,4 @@
-"""Reads and sets through redis-py: ``python -m bench_lib.rivals.redis_calls URL``."""
+"""Reads and sets through redis-py: ``python -m bench_lib.programs.redis_calls URL``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 import redis  # type: ignore[import-not-found]
 import redis.asyncio  # type: ignore[import-not-found]
 
-from bench_lib.rivals import driver
+from bench_lib.programs import driver
 
 
 def main() -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bench_lib import redis
-from bench_lib.environments import python_with
-from bench_lib.processes import Child
-from bench_lib.talk import SCRIPTS, Driven, Driver
+from bench_lib.host.processes import Child
+from bench_lib.systems import redis
+from bench_lib.systems.environments import python_with
+from bench_lib.systems.talk import SCRIPTS, Driven, Driver
 
 CELERY = "celery[redis]==5.7.0"
 WORKERS = (
@@ -31,7 +31,7 @@ class Celery(Driven):
         self.children, self.driver = [], None
         url = redis.start_server(folder, self.children, is_durable=False)
         env = {"BENCH_REDIS": url, "PYTHONPATH": str(SCRIPTS)}
-        command = [self.python, "-m", "celery", "-A", "bench_lib.rivals.celery_app", "worker", *WORKERS]
+        command = [self.python, "-m", "celery", "-A", "bench_lib.programs.celery_app", "worker", *WORKERS]
         self.children.append(Child(command, folder / "worker.log", env=env))
         self.driver = Driver(self.python, "celery_calls", log=folder / "log", env=env)
         self.children.append(self.driver.child)

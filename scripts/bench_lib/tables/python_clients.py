@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench_lib.cells import Cell
-from bench_lib.ratios import ratio
-from bench_lib.ray import Ray
-from bench_lib.redis import Redis
-from bench_lib.report import Results
-from bench_lib.snakepit import Cluster, import_path
-from bench_lib.system import System, measure_cell, running
-from bench_lib.talk import Driver
+from bench_lib.systems.ray import Ray
+from bench_lib.systems.redis import Redis
+from bench_lib.systems.snakepit import Cluster, import_path
+from bench_lib.systems.system import System, measure_cell, running
+from bench_lib.systems.talk import Driver
+from bench_lib.tables.ratios import ratio
+from bench_lib.tables.report import Results
 
 # The operations in the order of the table. `lease` is a read with this consistency.
 OPERATIONS = ("get", "lease", "set", "call")

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from bench_lib.rivals.driver import Window
+from bench_lib.programs.driver import Window
 
 T = TypeVar("T")
 # Sessions that are created or read at the same time.

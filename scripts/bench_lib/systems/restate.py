@@ -8,9 +8,9 @@ import platform
 from contextlib import closing
 from pathlib import Path
 
-from bench_lib.asgi import PROCESSES, Served, require_free
-from bench_lib.environments import npm_package
-from bench_lib.processes import Child
+from bench_lib.host.processes import Child
+from bench_lib.systems.asgi import PROCESSES, Served, require_free
+from bench_lib.systems.environments import npm_package
 
 VERSION = "1.8.1"
 NODES = 3

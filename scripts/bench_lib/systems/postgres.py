@@ -8,10 +8,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from bench_lib import processes
-from bench_lib.asgi import PROCESSES, Served, require_free
-from bench_lib.processes import Child
-from bench_lib.system import say
+from bench_lib.host import processes
+from bench_lib.host.processes import Child
+from bench_lib.systems.asgi import PROCESSES, Served, require_free
+from bench_lib.systems.system import say
 
 SCHEMA = """
 create table sessions (id text primary key, count bigint not null default 0, last text)

@@ -1,4 +1,4 @@
-"""Requests through the Python client: ``python -m bench_lib.rivals.snakepit_calls ENDPOINTS [LEADER]``.
+"""Requests through the Python client: ``python -m bench_lib.programs.snakepit_calls ENDPOINTS [LEADER]``.
 
 The drivers of the other systems are Python programs too. So this driver allows a comparison with equal client
 costs, unlike `snakepit bench`, which is a Rust program. Reads and sets go to the leader.
@@ -15,7 +15,7 @@ from typing import Any
 
 from snakepit import AsyncClient, Client
 
-from bench_lib.rivals import driver
+from bench_lib.programs import driver
 
 TOOL = "noop"
 

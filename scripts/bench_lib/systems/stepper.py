@@ -7,18 +7,18 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bench_lib import processes
 from bench_lib.cells import Cell
-from bench_lib.processes import Child
-from bench_lib.snakepit import Cluster, import_path
-from bench_lib.talk import EXTRA_TIMEOUT_S, Driver
+from bench_lib.host import processes
+from bench_lib.host.processes import Child
+from bench_lib.systems.snakepit import Cluster, import_path
+from bench_lib.systems.talk import EXTRA_TIMEOUT_S, Driver
 
 # A million variables take minutes to write.
 PREPARE_TIMEOUT_S = 1800.0
 
 
 class Stepper:
-    """A system with a driver that runs `bench_lib.rivals.steps`."""
+    """A system with a driver that runs `bench_lib.programs.steps`."""
 
     name: str
     # The variables in each session.
@@ -84,7 +84,9 @@ class SnakepitSteps(Stepper):
     ) -> None:
         super().__init__()
         self.name, self.source, self.variables = name, source, variables
-        self.cluster = Cluster(binary, base_port, (1, 1, 1), adapter="bench_lib.step_tools", source=source)
+        self.cluster = Cluster(
+            binary, base_port, (1, 1, 1), adapter="bench_lib.programs.step_tools", source=source
+        )
 
     def start(self, folder: Path) -> None:
         """Start the nodes, then the driver."""

@@ -1,4 +1,4 @@
-"""Calls of the tools in `bench_lib.step_tools`: ``python -m bench_lib.rivals.snakepit_steps ENDPOINTS``."""
+"""Calls of the tools in `step_tools`: ``python -m bench_lib.programs.snakepit_steps ENDPOINTS``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 
 from snakepit import AsyncClient
 
-from bench_lib.rivals import driver, steps
+from bench_lib.programs import driver, steps
 
 
 class Tools:

@@ -1,0 +1,1 @@
+"""The machine of the benchmarks: its facts, and its processes."""

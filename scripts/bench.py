@@ -1,13 +1,19 @@
-"""Compare Snakepit with Postgres, Restate, etcd, Redis, Ray and Celery: on one machine, one system at a time.
+"""Compare Snakepit with Postgres, Restate, etcd, Redis, Ray and Celery, one at a time on this machine.
 
-``scripts/bench`` installs what this needs and runs it. docs/benchmarks.md explains the measurements.
+``scripts/bench`` installs and builds what this needs, and runs it. docs/benchmarks.md has the results.
 """
 
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
+from bench_lib import singles
 from bench_lib.main import main
 
 if __name__ == "__main__":
-    sys.exit(main((__doc__ or "").partition("\n\n")[0]))
+    # Links to this file, such as compare.py, run the benchmark of their name. They are promised commands.
+    name = Path(sys.argv[0]).stem
+    if name not in singles.SUBJECTS and sys.argv[1:] and sys.argv[1] in singles.SUBJECTS:
+        name = sys.argv.pop(1)
+    sys.exit(singles.run(name) if name in singles.SUBJECTS else main((__doc__ or "").partition("\n\n")[0]))

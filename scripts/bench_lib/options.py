@@ -7,6 +7,7 @@ import os
 import re
 from pathlib import Path
 
+from bench_lib import singles
 from bench_lib.cells import TARGETS
 from bench_lib.extras import EXTRAS
 from bench_lib.tables.python_clients import OPERATIONS
@@ -17,10 +18,38 @@ CALLERS = ("ray", "ray-get", "celery", "sdk")
 PYTHON_RIVALS = ("grpcio", "redis", "ray")
 CLUSTER_EXTRAS = ("call", "failover")
 ALL_EXTRAS = (*CLUSTER_EXTRAS, "outage", *EXTRAS)
+NOTES = """\
+Without options, it measures a tool with its session, and then set and get beside etcd. The first run installs
+the other systems with apt, and with pip and npm into ${XDG_CACHE_HOME:-$HOME/.cache}/snakepit/rivals. They
+listen only on loopback, and their telemetry is off. Restate still asks GitHub for its latest release, so it
+is measured only if the script may move into a network namespace. If root runs the script, Postgres runs as
+nobody, in /var/tmp. `SNAKEPIT_BIN=FILE .venv/bin/python scripts/bench.py` takes the same arguments, and
+builds no node.
+
+some systems of --against:
+  sdk                   Snakepit through its Python client, instead of `snakepit bench`
+  ray-get               Ray with ray.get for the oldest call, instead of ray.wait for the next result
+  grpcio                the Python client with SNAKEPIT_TRANSPORT=grpcio
+
+measurements of --extra:
+  call                  calls of echo with a value, on three nodes with one worker each
+  outage                time from SIGKILL of the leader to the next acknowledged write; one starts every 2 ms
+  failover              the same for one writer, who waits 100 ms for a response and 5 ms after an error
+  start16               time from the start of an empty node until its 16 workers are ready
+  respawn               time from SIGKILL of one of eight workers until all are ready again
+  stream                chunks per second of one streaming call to the Python client
+  journal               calls of 64 callers, with the journals off and full in turn
+"""
 
 
 def _parser(description: str) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="scripts/bench", description=description)
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench",
+        usage="%(prog)s [option…]\n       %(prog)s NAME [argument…]",
+        description=description,
+        epilog=f"{NOTES}\n{singles.overview()}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     add = parser.add_argument
     systems = "systems to compare with: postgres, restate, etcd, ray, ray-get, celery, sdk, or none"
     add("--against", type=_words, metavar="A,B", help=systems)

@@ -7,6 +7,7 @@ import importlib
 import os
 import socket
 import subprocess
+import sys
 from collections import Counter
 from concurrent.futures import Future
 from pathlib import Path
@@ -158,3 +159,25 @@ def test_listeners_beyond_loopback_are_found(bench):
     for other in ("0.0.0.0:1", "*:1", "[::]:1", "[::ffff:192.0.2.1]:1"):
         assert exposed(line.replace(address, other), {os.getpid()}) == [other]
         assert exposed(line.replace(address, other), {0}) == []
+
+
+def usage_of(*command):
+    return subprocess.run([*command, "--help"], capture_output=True, text=True, check=True).stdout
+
+
+@pytest.mark.parametrize("name", ["compare", "flood", "operations", "shared_sessions", "web"])
+def test_a_single_benchmark_starts_by_its_name_and_by_its_promised_file(name):
+    usage = usage_of(sys.executable, SCRIPTS / "bench.py", name)
+    assert usage.startswith(f"usage: scripts/bench {name} ")
+    assert usage_of(sys.executable, SCRIPTS / f"{name}.py") == usage
+
+
+def test_the_help_lists_each_benchmark(bench):
+    singles, usage = bench("singles"), usage_of(sys.executable, SCRIPTS / "bench.py")
+    modules = {file.stem for file in (SCRIPTS / "bench_lib/singles").glob("[a-z]*.py")}
+    assert modules == set(singles.MODULES)
+    assert all(f"\n  {name} " in usage for name in singles.SUBJECTS)
+    for name in singles.EXAMPLES:
+        crates = (SCRIPTS.parent / crate for crate in ("storage", "node/pool"))
+        assert any(any(crate.glob(f"examples/{name}*")) for crate in crates)
+    assert f"({'|'.join(singles.EXAMPLES)})" in (SCRIPTS / "bench").read_text()

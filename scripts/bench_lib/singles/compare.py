@@ -1,7 +1,5 @@
 """Compare the speed of several builds or settings of Snakepit, in alternated runs on one machine.
 
-usage: .venv/bin/python scripts/compare.py [--rounds N] [--op set,get] … VARIANT VARIANT …
-
 A variant is NAME=BINARY[,VARIABLE=VALUE…]. The variables are passed to the nodes, for example
 `direct=target/release/snakepit,SNAKEPIT_LISTEN__BATCH_RESPONSES=false`. Workers do not inherit SNAKEPIT_*
 variables; env.VARIABLE=VALUE sets one for them. SNAKEPIT_NODE__KEY=FILE encrypts all connections. The first
@@ -22,8 +20,9 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from bench_lib.tables.ratios import ratio
 from snakepit import LocalCluster
+
+from bench_lib.tables.ratios import ratio
 
 
 class Variant(NamedTuple):
@@ -67,16 +66,13 @@ def rates(load: list[str], variant: Variant, cluster: LocalCluster) -> dict[str,
     return {f"{run['op']}, {run['clients']} clients": run["operations_per_s"] for run in json.loads(output)}
 
 
-def main() -> None:
+def main(parser: argparse.ArgumentParser) -> None:
     """Start a cluster for each variant, load them in turn, and print the results."""
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
     parser.add_argument("variants", nargs="+", type=variant, metavar="VARIANT")
-    parser.add_argument("--rounds", type=int, default=30, help="runs of each variant")
-    parser.add_argument("--duration", default="300ms", help="duration of each measurement")
-    parser.add_argument("--op", default="set,get", help="operations of `snakepit bench`")
-    parser.add_argument("--clients", default="1,64", help="numbers of concurrent clients")
+    parser.add_argument("--rounds", type=int, default=30, help="runs of each variant (30)")
+    parser.add_argument("--duration", default="300ms", help="duration of each measurement (300ms)")
+    parser.add_argument("--op", default="set,get", help="operations of `snakepit bench` (set,get)")
+    parser.add_argument("--clients", default="1,64", help="numbers of concurrent clients (1,64)")
     options = parser.parse_args()
     load = [options.variants[0].binary, "-o", "json", "bench", "--warmup", "50ms"]
     load += ["--duration", options.duration]
@@ -97,7 +93,3 @@ def main() -> None:
         for name, values in by_name.items():
             compared = ratio(values, by_name[options.variants[0].name])
             sys.stdout.write(f"{measurement:16} {name:12} {median(values):8.0f}/s   {compared}\n")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,12 +1,11 @@
 """Measure how much a flood of requests slows down another client.
 
-usage: .venv/bin/python scripts/flood.py BINARY
-
 The flood holds 3,000 connections with requests that never end, and opens 200 more connections each second.
 """
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
 import resource
@@ -19,6 +18,8 @@ import time
 from statistics import median
 
 from snakepit import LocalCluster
+
+from bench_lib.singles import add_binary
 
 CONNECTIONS = 3_000
 ROUNDS = 4
@@ -85,11 +86,10 @@ def latencies(binary: str, endpoint: str) -> dict[str, float]:
     return {result["op"]: result["latency_us"]["p50"] for result in json.loads(output.stdout)}
 
 
-def main() -> None:
+def main(parser: argparse.ArgumentParser) -> None:
     """Measure with and without a flood in turn, and print the medians."""
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    binary = sys.argv[1]
+    add_binary(parser)
+    binary = parser.parse_args().binary
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
     alone, flooded = [], []
@@ -106,7 +106,3 @@ def main() -> None:
             f"{op}: median latency {before:.0f} us alone, {during:.0f} us during the flood"
             f" ({during / before - 1:+.0%})\n"
         )
-
-
-if __name__ == "__main__":
-    main()

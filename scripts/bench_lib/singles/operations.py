@@ -1,12 +1,11 @@
 """Measure what operating a cluster costs: changes of members, a new node with data, backups and restores.
 
-usage: .venv/bin/python scripts/operations.py BINARY [OTHER]
-
-All nodes run on this machine. OTHER is another binary that restores the same backup, in turn.
+All nodes run on this machine.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import subprocess
@@ -21,6 +20,8 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from snakepit import LocalCluster
+
+from bench_lib.singles import add_binary
 
 ROUNDS = 4
 STATE_MB = 1_024
@@ -145,15 +146,12 @@ def run(binary: str, cluster: LocalCluster, *words: str) -> bytes:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
 
 
-def main() -> None:
+def main(parser: argparse.ArgumentParser) -> None:
     """Run all measurements."""
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    change_members(sys.argv[1])
-    add_node_with_data(sys.argv[1])
-    back_up(sys.argv[1])
-    restore(sys.argv[1:])
-
-
-if __name__ == "__main__":
-    main()
+    add_binary(parser)
+    parser.add_argument("other", nargs="?", metavar="OTHER", help="a program that restores the same backup")
+    options = parser.parse_args()
+    change_members(options.binary)
+    add_node_with_data(options.binary)
+    back_up(options.binary)
+    restore([options.binary, options.other] if options.other else [options.binary])

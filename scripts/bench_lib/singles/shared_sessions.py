@@ -1,18 +1,19 @@
 """Compare an atomic tool with a plain one, and one more message in a long chat with the first one.
 
-usage: .venv/bin/python scripts/shared_sessions.py BINARY
-
 Three nodes run on this machine. Both sides of a comparison take turns.
 """
 
 from __future__ import annotations
 
+import argparse
 import sys
 import time
 from collections.abc import Callable
 from statistics import median
 
 from snakepit import LocalCluster, Session, Transaction, tool
+
+from bench_lib.singles import add_binary
 
 TURNS = 100
 VARIABLES = "abcde"
@@ -47,11 +48,11 @@ def compare(sides: dict[str, Callable[[int], object]]) -> None:
         sys.stdout.write(f"{name:32} {1_000 * median(values):8.2f} ms\n")
 
 
-def main() -> None:
+def main(parser: argparse.ArgumentParser) -> None:
     """Run both comparisons."""
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    cluster = LocalCluster(3, binary=sys.argv[1], adapter="shared_sessions", workers=1)
+    add_binary(parser)
+    binary = parser.parse_args().binary
+    cluster = LocalCluster(3, binary=binary, adapter=__name__, workers=1)
     with cluster, cluster.connect() as client:
         session = client.create_session("s")
         compare(
@@ -68,7 +69,3 @@ def main() -> None:
                 f"one more after {CHAT_LENGTH:,}": lambda _: session.append("chat", MESSAGE),
             }
         )
-
-
-if __name__ == "__main__":
-    main()

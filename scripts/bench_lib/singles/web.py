@@ -1,12 +1,11 @@
 """Compare a tool call over MCP with one over gRPC, and measure the pages of the console for much data.
 
-usage: .venv/bin/python scripts/web.py BINARY
-
 Three nodes run on this machine. The clients use the first one. The last measurement needs Chromium.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import http.client
 import json
@@ -18,8 +17,10 @@ from statistics import median
 from urllib.parse import urlsplit
 
 from playwright.sync_api import sync_playwright
-from shared_sessions import compare
 from snakepit import LocalCluster, Transaction, connect, tool
+
+from bench_lib.singles import add_binary
+from bench_lib.singles.shared_sessions import compare
 
 SESSIONS = 100_000
 EVENTS = 100_000
@@ -108,11 +109,11 @@ def measure_changes(cluster: LocalCluster, paths: list[str]) -> None:
             sys.stdout.write(f"change on {path:46} {median(times):8.1f} ms, at most {max(times):.1f} ms\n")
 
 
-def main() -> None:
+def main(parser: argparse.ArgumentParser) -> None:
     """Run all measurements."""
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    with LocalCluster(3, binary=sys.argv[1], adapter="web", workers=1) as cluster:
+    add_binary(parser)
+    binary = parser.parse_args().binary
+    with LocalCluster(3, binary=binary, adapter=__name__, workers=1) as cluster:
         web = http.client.HTTPConnection(urlsplit(cluster.mcp_urls[0]).netloc)
         compare_calls(cluster, web)
         web.close()
@@ -132,7 +133,3 @@ def main() -> None:
         ]:
             measure_page(web, path)
         measure_changes(cluster, ["/session?id=large", "/variable?session=large&name=loss", "/log"])
-
-
-if __name__ == "__main__":
-    main()

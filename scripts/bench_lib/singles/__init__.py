@@ -1,0 +1,68 @@
+"""Benchmarks of one question, which `scripts/bench NAME` runs."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import os
+import subprocess
+import sys
+
+# The modules of this folder. Only the chosen one is imported, because some need further packages.
+MODULES = {
+    "compare": "several builds or settings, in turn",
+    "flood": "a client beside a flood of requests",
+    "operations": "changes of members, a new node with data, backups and restores",
+    "shared_sessions": "an atomic tool beside a plain one, and a long chat",
+    "web": "a call over MCP, and the pages of the console",
+}
+STORAGE = ("--package=snakepit-storage", "--features=jemalloc")
+# Examples of the Rust crates: the options of Cargo, the arguments, and the subject.
+EXAMPLES = {
+    "apply_time": (STORAGE, "[PART_OF_A_NAME]", "the time to apply the largest commands"),
+    "log_flush": (STORAGE, "DIR", "the flushes of the Raft log"),
+    "log_speed": (STORAGE, "EVENTS DIR", "reading, replaying and restoring the event log"),
+    "pool_bench": (
+        ("--package=snakepit-pool",),
+        "[--worker fake|python] [--workers N] [--slots N] [--callers N] [--seconds N] [--tool NAME]"
+        " [--credits N]",
+        "the calls of a pool, without the rest of the node",
+    ),
+}
+SUBJECTS = MODULES | {name: subject for name, (_, _, subject) in EXAMPLES.items()}
+
+
+def overview() -> str:
+    """Return the list of the benchmarks, for `--help`."""
+    lines = (f"  {name:22}{subject}" for name, subject in SUBJECTS.items())
+    return "\n".join(["single benchmarks (scripts/bench NAME --help):", *lines])
+
+
+def run(name: str) -> int:
+    """Run a benchmark with the arguments of this process, and return its exit code."""
+    if name in EXAMPLES:
+        return _run_example(name, sys.argv[1:])
+    module = importlib.import_module(f"{__name__}.{name}")
+    parser = argparse.ArgumentParser(
+        prog=f"scripts/bench {name}",
+        description=module.__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    module.main(parser)
+    return 0
+
+
+def add_binary(parser: argparse.ArgumentParser) -> None:
+    """Add the argument that names the measured program. It is optional if SNAKEPIT_BIN is set."""
+    built = os.environ.get("SNAKEPIT_BIN")
+    text = "the measured program (the one that scripts/bench builds)"
+    parser.add_argument("binary", nargs="?" if built else None, default=built, metavar="BINARY", help=text)
+
+
+def _run_example(name: str, words: list[str]) -> int:
+    options, arguments, subject = EXAMPLES[name]
+    if {"-h", "--help"} & set(words):
+        print(f"usage: scripts/bench {name} {arguments}\n\nMeasure {subject}.")
+        return 0
+    command = ["cargo", "run", "--locked", "--release", *options, "--example", name, "--", *words]
+    return subprocess.run(command, check=False).returncode

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from tests.manual import examples, page_interpreter
 
-# It has a test of its own, because it begins without an installation.
-README = "README.md"
+# They have tests of their own, because they begin without an installation.
+FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/install.md", "docs/tutorial.md")
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
 _END = page_interpreter.END
@@ -27,9 +27,9 @@ def runnable_blocks(page: str) -> list[examples.Block]:
 
 
 def runnable() -> list[str]:
-    """The pages of the manual that have such blocks, except for `README`."""
+    """The pages of the manual that have such blocks, except for `FIRST_PAGES`."""
     manual = [page for page in examples.pages() if page.startswith("docs/") or page == "python/README.md"]
-    return [page for page in manual if runnable_blocks(page)]
+    return [page for page in manual if page not in FIRST_PAGES and runnable_blocks(page)]
 
 
 def _is_runnable(block: examples.Block) -> bool:

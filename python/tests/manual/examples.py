@@ -11,6 +11,8 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 _PAGES = ("*.md", "docs/**/*.md", "python/README.md", "python/examples/**/*.md", "cluster-tests/*/README.md")
+# Their blocks show signatures and forms of commands, not examples.
+_GENERATED = {"docs/cli.md", "docs/python-api.md"}
 _BLOCK = re.compile(r"^( *)(```+|~~~+)([^\n]*)\n(.*?)^\1\2$", re.DOTALL | re.MULTILINE)
 _HEADING = re.compile(r"^## (.*)", re.MULTILINE)
 
@@ -31,8 +33,9 @@ TAKEN: set[Block] = set()
 
 
 def pages() -> list[str]:
-    """The paths of all pages, from the root of the repository."""
-    return sorted({str(path.relative_to(ROOT)) for pattern in _PAGES for path in ROOT.glob(pattern)})
+    """The paths of all pages that can have examples, from the root of the repository."""
+    found = {str(path.relative_to(ROOT)) for pattern in _PAGES for path in ROOT.glob(pattern)}
+    return sorted(found - _GENERATED)
 
 
 def parse(page: str, text: str) -> list[Block]:

@@ -34,7 +34,7 @@ def test_each_block_has_a_test_or_a_reason() -> None:
     blocks = {block for page in examples.pages() for block in examples.read(page)}
     run = {
         block
-        for page in (documents.README, *documents.runnable())
+        for page in (*documents.FIRST_PAGES, *documents.runnable())
         for block in documents.runnable_blocks(page)
     }
     untested = blocks - run - examples.TAKEN

@@ -79,10 +79,10 @@ def test_console(laptop: Machine, examples: list[Block]) -> None:
     assert "<html" in (laptop.home / "page").read_text()
 
 
-@examples_of("README.md", language="json", name="readme")
+@examples_of("docs/tutorial.md", language="json", name="tutorial")
 @examples_of("docs/mcp.md", "Connect a client", "json")
-def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], readme: list[Block]) -> None:
-    for block in (*examples, *readme):
+def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], tutorial: list[Block]) -> None:
+    for block in (*examples, *tutorial):
         assert block.text in (laptop.home / "up").read_text()
 
 

@@ -109,13 +109,13 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
 @examples_of("docs/security.md")
 @examples_of("docs/commands.md", "Connections", name="connections")
 @examples_of("docs/mcp.md", "Access", name="mcp")
-@examples_of("python/README.md", language="text", name="readme")
+@examples_of("docs/sessions.md", language="text", name="sessions")
 def test_user(
     servers: list[Machine],
     examples: list[Block],
     connections: list[Block],
     mcp: list[Block],
-    readme: list[Block],
+    sessions: list[Block],
 ) -> None:
     # The fixture has used the first two blocks.
     [_, _, add, certificate] = examples
@@ -125,7 +125,7 @@ def test_user(
     string = reader.connection_string
     reader.type(certificate.text)
     assert (machine.home / "ca.pem").read_text().startswith("-----BEGIN CERTIFICATE-----")
-    [shown] = readme
+    [shown] = sessions
     Command("", "snakepit user add", shown.text.splitlines()).check(string)
 
     [form, login] = connections

@@ -318,7 +318,7 @@ impl Client {
         Ok(answer.map(|_| ()))
     }
 
-    /// Set the access rules of a variable: a JSON object as in `docs/access.md`, or an empty text for no rules.
+    /// Set the access rules of a variable: a JSON object as in `docs/security.md`, or an empty text for no rules.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-"""Tests of sessions with real nodes: what docs/bridge.md, docs/values.md and docs/access.md promise."""
+"""Tests of sessions with real nodes: what docs/bridge.md, docs/values.md and docs/security.md promise."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ NOT_RUN = [
     ("docs/benchmarks.md", "", "measurements need a release build, other systems and an idle machine"),
     ("docs/concepts.md", "client ──► node", "it is a diagram"),
     ("docs/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
-    ("docs/operating.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
+    ("docs/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/agent/README.md", "pip install transformers", "it downloads a language model"),
 ]
 

@@ -136,7 +136,7 @@ def test_many_objects(laptop: Machine, examples: list[Block]) -> None:
     assert re.findall(r"job[\w-]*", laptop.run("snakepit session ls")) == ["jobs"]
 
 
-@examples_of("docs/access.md")
+@examples_of("docs/security.md", "Access rules")
 def test_access_rules(laptop: Machine, examples: list[Block]) -> None:
     [rules] = examples
     assert laptop.run(f"python -c {shlex.quote(ACCESS)}", rules.text) == "denied\n"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.manual.examples import Block, examples_of, read
+from tests.manual.examples import Block, examples_of
 from tests.manual.manual import Command, Reader, commands
 from tests.support.machines import Machine, Network
 from tests.support.real_nodes import needs_nodes
@@ -22,7 +22,6 @@ from tests.support.waiting import eventually
 pytestmark = needs_nodes
 
 START = "systemctl start snakepit"
-ON_SEVERAL_MACHINES = ("docs/security.md", "On several machines")
 
 
 @pytest.fixture
@@ -34,15 +33,14 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    """Three encrypted nodes, as in docs/security.md. The first machine has the key in its home folder."""
+    """Three encrypted nodes, as in docs/remote.md. The first machine has the key in its home folder."""
     network = Network(tmp_path_factory.mktemp("servers"))
     try:
         machines = [network.add(f"server-{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
-        keygen, settings, _ = read(*ON_SEVERAL_MACHINES)
-        Reader({"": machines[0]}, []).type(keygen.text)
+        machines[0].run("snakepit cluster keygen node.key")
         for number, machine in enumerate(machines, 1):
             machine.run(f"install -o snakepit -m 400 {machines[0].home}/node.key /etc/snakepit/node.key")
-            configure(machine, number, machine.address, settings.text)
+            configure(machine, number, machine.address, '[node]\nkey = "/etc/snakepit/node.key"\n')
             machine.run(START)
         addresses = ",".join(f"{machine.address}:7001" for machine in machines)
         machines[0].run(f"snakepit cluster init --endpoints {addresses} --node-key node.key")
@@ -73,7 +71,7 @@ def token_of(connection_string: str) -> str:
 @examples_of("docs/cluster.md")
 def test_create_move_add_and_replace(network: Network, examples: list[Block]) -> None:
     # test_manual_one_machine.py runs the two blocks for one machine.
-    [create, _, add, _, replace, move] = examples
+    [_, add, _, replace, move] = examples
     machines = {n: network.add(f"server-{n}", f"10.0.0.{n}", f"10.1.0.{n}") for n in range(1, 7)}
 
     def start(subnet: str, *numbers: int) -> None:
@@ -92,7 +90,7 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
         )
 
     start("10.0.0", 1, 2, 3)
-    run(create.text)
+    run("snakepit cluster init --endpoints 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001")
     run("snakepit session create kept --endpoints 10.0.0.1:7001")
     for stopping in [machines[number].start("systemctl stop snakepit") for number in (1, 2, 3)]:
         stopping.communicate()
@@ -106,7 +104,7 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
     assert members() == [1, 2, 4, 5, 6]
 
 
-@examples_of("docs/security.md")
+@examples_of("docs/security.md", "Users")
 @examples_of("docs/commands.md", "Connections", name="connections")
 @examples_of("docs/mcp.md", "Access", name="mcp")
 @examples_of("docs/sessions.md", language="text", name="sessions")
@@ -117,14 +115,11 @@ def test_user(
     mcp: list[Block],
     sessions: list[Block],
 ) -> None:
-    # The fixture has used the first two blocks.
-    [_, _, add, certificate] = examples
+    [add] = examples
     machine = servers[0]
     reader = Reader({"": machine}, [])
     reader.type(add.text)
     string = reader.connection_string
-    reader.type(certificate.text)
-    assert (machine.home / "ca.pem").read_text().startswith("-----BEGIN CERTIFICATE-----")
     [shown] = sessions
     Command("", "snakepit user add", shown.text.splitlines()).check(string)
 
@@ -155,12 +150,17 @@ def test_user(
 
 
 @examples_of("docs/metrics.md")
-def test_metrics_from_other_machines(servers: list[Machine], examples: list[Block]) -> None:
+@examples_of("docs/remote.md", "Certificates", name="certificates")
+def test_metrics_from_other_machines(
+    servers: list[Machine], examples: list[Block], certificates: list[Block]
+) -> None:
     [console, settings] = examples
-    add, certificate = commands(console.text)
+    [add] = commands(console.text)
+    [[certificate]] = [commands(block.text) for block in certificates]
     machine = servers[0]
     [string] = re.findall(r"snakepit://\S+", machine.run(add.text))
-    output = machine.run(certificate.text)
+    output = machine.run(f"{certificate.text} --node-key node.key")
+    assert (machine.home / "snakepit.pem").read_text().startswith("-----BEGIN CERTIFICATE-----")
     [shown], [name] = (re.findall(r"\w+\.snakepit", text) for text in (certificate.output[0], output))
     certificate.check(output.replace(name, shown))
 
@@ -183,11 +183,7 @@ def test_metrics_from_other_machines(servers: list[Machine], examples: list[Bloc
 
 
 @examples_of("docs/backup.md", language="text")
-@examples_of("docs/restore.md", language="text", name="restore")
-@examples_of("docs/operating.md", "A majority or everything is lost", name="runbook")
-def test_nightly_backup_and_restore(
-    servers: list[Machine], examples: list[Block], restore: list[Block], runbook: list[Block]
-) -> None:
+def test_nightly_backup_and_restore(servers: list[Machine], examples: list[Block]) -> None:
     machine = servers[0]
 
     def mounted(text: str) -> str:
@@ -195,7 +191,7 @@ def test_nightly_backup_and_restore(
 
     writer = {"SNAKEPIT_ENDPOINTS": add_user(servers, "writer")}
     machine.run("snakepit session create demo; snakepit var set best 42 -s demo", environment=writer)
-    [crontab, replay] = examples
+    [crontab, restore, replay] = examples
     variable, job = crontab.text.splitlines()
     name, file = variable.split("=")
     (machine.folder / file.removeprefix("/")).write_text(add_user(servers, "backup --role auditor"))
@@ -205,11 +201,9 @@ def test_nightly_backup_and_restore(
     [manifest] = (machine.home / "backup/prod").glob("*Z-*.json")
     assert "best" in machine.run(re.sub(r"[\w-]+\.json", manifest.name, mounted(replay.text)))
 
-    [command], [same_command] = restore, runbook
-    assert same_command.text == command.text
     new = machine.network.add("new", "10.0.0.21")
     configure(new, 21, new.address)
-    new.run(mounted(command.text))
+    new.run(mounted(restore.text))
     new.run(START)
     get = ["snakepit", "var", "get", "best", "-s", "demo", "--endpoints", f"{new.address}:7001"]
     assert new.run(f"{shlex.join(get)} --timeout 60s 2> /dev/null") == "42\n"

@@ -162,7 +162,8 @@ def start_encrypted(network: Network) -> Reader:
 
 
 @examples_of(PAGE, "A proxy in front")
-def test_proxies(network: Network, examples: list[Block]) -> None:
+@examples_of(PAGE, "Certificates", name="certificates")
+def test_proxies(network: Network, examples: list[Block], certificates: list[Block]) -> None:
     reader = start_encrypted(network)
     laptop = reader.machines["laptop"]
     reader.type("laptop$ snakepit user add ann")
@@ -172,7 +173,7 @@ def test_proxies(network: Network, examples: list[Block]) -> None:
     balancer = network.add("balancer", "192.168.7.1", "10.0.0.9")
     proxy = network.add("snakepit.example.com", "192.168.7.3", "10.0.0.8")
     ann.run(f"ip route add default via {balancer.address}")
-    [balanced, certificate, settings, proxied] = [block.text for block in examples]
+    [balanced, settings, proxied] = [block.text for block in examples]
     strings = [
         text.strip().replace("sp_ann_…", token).replace("key=…", f"key={key}") for text in (balanced, proxied)
     ]
@@ -180,7 +181,8 @@ def test_proxies(network: Network, examples: list[Block]) -> None:
     balancer.run(f'python -c {shlex.quote(BALANCE)} > "$MACHINE/log" 2>&1 &')
     use(ann, strings[0], {})
 
-    [command] = commands(certificate)
+    [certificate] = certificates
+    [command] = commands(certificate.text)
     [name] = re.findall(r"\w+\.snakepit", laptop.run(command.text))
     authority = Authority()
     private, public = authority.certify(x509.DNSName(proxy.name))

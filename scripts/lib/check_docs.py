@@ -6,7 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "python/README.md", *ROOT.glob("python/examples/*/*.md")]
+PAGES = [
+    *ROOT.glob("*.md"),
+    *ROOT.glob("docs/*.md"),
+    ROOT / "python/README.md",
+    *ROOT.glob("python/examples/*/*.md"),
+]
 ALERTS = ROOT / "packaging/monitoring/alerts.yaml"
 # ARCHITECTURE.md names the files of a crate relative to these folders.
 BASES = [

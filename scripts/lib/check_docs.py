@@ -42,10 +42,10 @@ def _missing(page: Path) -> Iterator[str]:
     text = page.read_text()
     for link in re.findall(r"\]\(([^):]+)\)", text):
         if not _exists(page, link):
-            yield f"{page.name}: link {link}"
+            yield f"{page.relative_to(ROOT)}: link {link}"
     for name in re.findall(r"`([A-Za-z0-9_./-]+)`", text):
         if TOP.match(name) and not any((ROOT / base / name).exists() for base in BASES):
-            yield f"{page.name}: {name}"
+            yield f"{page.relative_to(ROOT)}: {name}"
 
 
 def _exists(page: Path, link: str) -> bool:

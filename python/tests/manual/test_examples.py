@@ -16,7 +16,7 @@ NOT_RUN = [
     ("docs/benchmarks.md", "", "measurements need a release build, other systems and an idle machine"),
     ("docs/concepts.md", "client ──► node", "it is a diagram"),
     ("docs/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
-    ("docs/operating.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
+    ("docs/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/agent/README.md", "pip install transformers", "it downloads a language model"),
 ]
 
@@ -34,7 +34,7 @@ def test_each_block_has_a_test_or_a_reason() -> None:
     blocks = {block for page in examples.pages() for block in examples.read(page)}
     run = {
         block
-        for page in (documents.README, *documents.runnable())
+        for page in (*documents.FIRST_PAGES, *documents.runnable())
         for block in documents.runnable_blocks(page)
     }
     untested = blocks - run - examples.TAKEN

@@ -79,10 +79,10 @@ def test_console(laptop: Machine, examples: list[Block]) -> None:
     assert "<html" in (laptop.home / "page").read_text()
 
 
-@examples_of("README.md", language="json", name="readme")
+@examples_of("docs/tutorial.md", language="json", name="tutorial")
 @examples_of("docs/mcp.md", "Connect a client", "json")
-def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], readme: list[Block]) -> None:
-    for block in (*examples, *readme):
+def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], tutorial: list[Block]) -> None:
+    for block in (*examples, *tutorial):
         assert block.text in (laptop.home / "up").read_text()
 
 
@@ -136,7 +136,7 @@ def test_many_objects(laptop: Machine, examples: list[Block]) -> None:
     assert re.findall(r"job[\w-]*", laptop.run("snakepit session ls")) == ["jobs"]
 
 
-@examples_of("docs/access.md")
+@examples_of("docs/security.md", "Access rules")
 def test_access_rules(laptop: Machine, examples: list[Block]) -> None:
     [rules] = examples
     assert laptop.run(f"python -c {shlex.quote(ACCESS)}", rules.text) == "denied\n"

@@ -7,7 +7,7 @@ use serde_json::json;
 use snakepit_client::{ClientError, Indexed, Page};
 
 use crate::output::line;
-use crate::{CliError, Context, Result, failed, note};
+use crate::{Context, Error, Result, failed, note};
 
 /// Maximum number of objects in one request.
 const PAGE_SIZE: u32 = 1_000;
@@ -60,7 +60,7 @@ impl Targets {
             // Nodes take an empty pattern for `*`.
             if pattern.is_empty() {
                 return Err(
-                    CliError::usage("--matching is empty").hint("write '*' to delete everything")
+                    Error::usage("--matching is empty").hint("write '*' to delete everything")
                 );
             }
             let found = list(0, async |size, token| fetch(pattern, size, token).await).await?;
@@ -96,7 +96,7 @@ pub(crate) async fn delete(
             Ok(false) => missing.push(name.as_str()),
             Err(error) => {
                 has_failed.set(true);
-                failure.get_or_insert(CliError::from(error));
+                failure.get_or_insert(Error::from(error));
             }
         }
     }

@@ -1,44 +1,25 @@
-//! The `snakepit` command: one file or directory per subcommand. This file lists them.
+//! The `snakepit` command: it reads arguments, calls the libraries, and prints their results.
 
-mod arguments;
-mod backup;
-mod bench;
 mod bulk;
-mod call;
-mod cluster;
-mod console;
-mod difference;
-mod doctor;
-mod error;
-mod files;
-mod generate;
-mod globals;
+mod commands;
+mod context;
+mod input;
 pub mod load_generator;
-mod log;
-mod login;
-mod node;
 mod output;
-mod parsing;
-mod pool;
 mod processor;
-mod program;
-mod restore;
-mod session;
-mod subject;
-mod table;
-mod tool;
-mod user;
-mod var;
-mod worker;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use snakepit_evidence::terminal::is_control;
+use snakepit_evidence::{Error, Result, failed};
 
-use self::error::{CliError, Result, failed};
-use self::globals::{Context, Globals};
+use self::commands::Verb;
+use self::context::Context;
+use self::input::globals::Globals;
+use self::input::parsing;
+use self::output::errors::{USAGE, report};
 use self::output::note;
 
 /// Maximum time that the process waits for running threads before it exits.
@@ -60,66 +41,10 @@ struct Cli {
     verb: Verb,
 }
 
-#[derive(Debug, Subcommand)]
-enum Verb {
-    /// Run and manage a cluster on this machine
-    #[command(subcommand)]
-    Cluster(cluster::Verb),
-    /// Run one node
-    Node(node::Args),
-    /// Manage sessions
-    #[command(subcommand)]
-    Session(session::Verb),
-    /// List the subjects of sealed (encrypted) sessions, and erase their data
-    #[command(subcommand)]
-    Subject(subject::Verb),
-    /// Manage the variables of a session: values, history, dependencies, locks and access rules
-    #[command(subcommand)]
-    Var(var::Verb),
-    /// Manage programs: named documents of a session or of the cluster
-    #[command(subcommand)]
-    Program(program::Verb),
-    /// Call a tool and print its result as JSON
-    Call(call::Args),
-    /// List and describe tools
-    #[command(subcommand)]
-    Tool(tool::Verb),
-    /// Manage pools of workers
-    #[command(subcommand)]
-    Pool(pool::Verb),
-    /// List, restart, drain and kill workers
-    #[command(subcommand)]
-    Worker(worker::Verb),
-    /// Let other people and services use the cluster, and take their access back
-    #[command(subcommand)]
-    User(user::Verb),
-    /// Replay, verify, export and follow the event log
-    #[command(subcommand)]
-    Log(log::Verb),
-    /// Show the cluster in a browser: sessions at any moment, who changed what, and the live log
-    Console(console::Args),
-    /// Copy the events of a running cluster to a folder, from which it can be restored
-    Backup(backup::Args),
-    /// Begin a cluster with the events of a backup, or of old data directories
-    Restore(restore::Args),
-    /// Measure the throughput, latency and failover time of a cluster
-    Bench(bench::Args),
-    /// Generate adapters, shell completions and manual pages
-    #[command(subcommand, name = "gen")]
-    Generate(generate::Verb),
-    /// Check the installation: Python, the machine, the disk, the ports and the cluster
-    Doctor(doctor::Args),
-    /// Keep a connection string, so that all commands and Python programs use it; it is read from the terminal or from
-    /// standard input
-    Login,
-    /// Remove the connection string of the last login
-    Logout,
-}
-
 /// Run the command line and return the exit code.
 pub fn main() -> ExitCode {
     if let Some(problem) = processor::problem() {
-        return failed!("{problem}").report();
+        return report(&failed!("{problem}"));
     }
     let cli = match parsing::parse(std::env::args_os()) {
         Ok(cli) => cli,
@@ -132,7 +57,7 @@ pub fn main() -> ExitCode {
             } else {
                 let _ = error.print();
             }
-            return ExitCode::from(if error.use_stderr() { error::USAGE } else { 0 });
+            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
         }
     };
     // The runtime is started here and not in main.rs, so that generic code is compiled only once, in this crate.
@@ -147,39 +72,13 @@ pub fn main() -> ExitCode {
     }
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed!("cannot start threads: {error}").report(),
+        Err(error) => return report(&failed!("cannot start threads: {error}")),
     };
-    let result = runtime.block_on(run(cli));
+    let result = runtime.block_on(commands::run(&Context::new(cli.globals), cli.verb));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => error.report(),
-    }
-}
-
-async fn run(cli: Cli) -> Result {
-    let context = Context::new(cli.globals);
-    match cli.verb {
-        Verb::Cluster(verb) => cluster::run(&context, verb).await,
-        Verb::Node(args) => node::run(args).await,
-        Verb::Session(verb) => session::run(&context, verb).await,
-        Verb::Subject(verb) => subject::run(&context, verb).await,
-        Verb::Var(verb) => var::run(&context, verb).await,
-        Verb::Program(verb) => program::run(&context, verb).await,
-        Verb::Call(args) => call::run(&context, args).await,
-        Verb::Tool(verb) => tool::run(&context, verb).await,
-        Verb::Pool(verb) => pool::run(&context, verb).await,
-        Verb::Worker(verb) => worker::run(&context, verb).await,
-        Verb::User(verb) => user::run(&context, verb).await,
-        Verb::Log(verb) => log::run(&context, verb).await,
-        Verb::Console(args) => console::run(&context, args).await,
-        Verb::Backup(args) => backup::run(&context, args).await,
-        Verb::Restore(args) => restore::run(&context, args).await,
-        Verb::Bench(args) => bench::run(&context, args).await,
-        Verb::Generate(verb) => generate::run(&context, verb),
-        Verb::Doctor(args) => doctor::run(&context, args).await,
-        Verb::Login => login::login(&context).await,
-        Verb::Logout => login::logout(&context),
+        Err(error) => report(&error),
     }
 }
 

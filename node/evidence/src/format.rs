@@ -100,6 +100,28 @@ pub fn last_chars(text: &str, count: usize) -> &str {
     &text[rest.as_str().len()..]
 }
 
+/// A time in seconds.
+pub fn without_fraction(time: &str) -> String {
+    time.split_once('.')
+        .map_or(String::new(), |(seconds, _)| format!("{seconds}Z"))
+}
+
+/// The first 6 bytes of a hash in hexadecimal.
+pub fn short_hash(hash: &[u8]) -> String {
+    hex(&hash[..hash.len().min(6)])
+}
+
+/// An error message without its hint.
+pub fn without_hint(text: &str) -> &str {
+    text.split_once("; hint: ")
+        .map_or(text, |(message, _)| message)
+}
+
+/// A number with its noun: `1 event`, or `2 events`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,11 +1,14 @@
 //! What the log says about a tool call. It has either the start and the end of a call, or a single record.
 
+use futures_util::StreamExt as _;
 use serde_json::{Map, Value as Json};
+use snakepit_client::{Client, EventQuery};
 use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::values;
 
-use crate::value_json;
+use crate::source::{decode, online};
+use crate::{Result, value_json};
 
 /// The journal of one call.
 #[derive(Clone, Debug, Default)]
@@ -97,4 +100,20 @@ impl Journal {
             _ => {}
         }
     }
+}
+
+/// Read the journal of a call. It is empty if there was no call, or if it was not journaled.
+pub async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
+    let mut journal = Journal::default();
+    if call_id.is_empty() {
+        return Ok(journal);
+    }
+    let mut events = online(client.read_events(EventQuery {
+        journal_of: call_id.to_owned(),
+        ..Default::default()
+    }));
+    while let Some(stored) = events.next().await {
+        journal.add(call_id, decode(&stored?)?);
+    }
+    Ok(journal)
 }

@@ -1,0 +1,89 @@
+//! Finds tools that several pools offer although their adapters are different. A call that names no pool goes to any of
+//! them, so two teams can get each other's calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::pools::PoolStatus;
+
+/// For each tool, the pools that offer it.
+pub fn pools_by_tool(pools: &[PoolStatus]) -> BTreeMap<&str, BTreeSet<&str>> {
+    let mut tools: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for pool in pools {
+        for tool in pool.nodes.iter().flat_map(|node| &node.tools) {
+            tools.entry(tool).or_default().insert(&pool.name);
+        }
+    }
+    tools
+}
+
+/// A sentence for each group of pools with different adapters and a tool of the same name. If `wanted` is given, only
+/// for groups with this pool.
+pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
+    let adapters = pools.iter().map(|pool| {
+        let adapter = pool
+            .definition
+            .get("adapter")
+            .and_then(|name| name.as_str());
+        // Processes that offer tools have no adapter. Each name stands for other code.
+        let adapter = adapter
+            .filter(|name| !name.is_empty())
+            .unwrap_or(&pool.name);
+        (pool.name.as_str(), adapter)
+    });
+    let adapters: BTreeMap<_, _> = adapters.collect();
+    let mut groups: BTreeMap<BTreeSet<&str>, Vec<&str>> = BTreeMap::new();
+    for (tool, pools) in pools_by_tool(pools) {
+        let different: BTreeSet<_> = pools.iter().map(|pool| adapters[pool]).collect();
+        if different.len() > 1 && wanted.is_none_or(|wanted| pools.contains(wanted)) {
+            groups.entry(pools).or_default().push(tool);
+        }
+    }
+    let groups = groups.into_iter().map(|(pools, tools)| {
+        let pools: Vec<_> = pools.into_iter().collect();
+        format!(
+            "the pools {} have different adapters, but tools with the same name: {}",
+            pools.join(" and "),
+            tools.join(", ")
+        )
+    });
+    groups.collect()
+}
+
+/// How to call the tool that is meant.
+pub const REMEDY: &str =
+    "calls go to any of these pools, unless they name one with --pool; or rename the tools";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use snakepit_client::Pool;
+
+    use super::*;
+
+    #[test]
+    fn only_pools_with_different_adapters_overlap() {
+        let pool = |name: &str, adapter: &str, tools: &[&str]| PoolStatus {
+            name: name.into(),
+            definition: [("adapter".to_owned(), json!(adapter))]
+                .into_iter()
+                .collect(),
+            nodes: vec![Pool {
+                tools: tools.iter().map(|tool| (*tool).to_owned()).collect(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let pools = [
+            pool("live", "production", &["send_mail", "log"]),
+            pool("more", "production", &["send_mail", "log"]),
+            pool("other", "x", &["y"]),
+            pool("test", "staging", &["send_mail"]),
+        ];
+        let found = overlaps(&pools, None);
+        let expected = "the pools live and more and test have different adapters, but tools with the same name: send_mail";
+        assert_eq!(found, [expected]);
+        assert_eq!(overlaps(&pools, Some("test")).len(), 1);
+        assert_eq!(overlaps(&pools, Some("other")), [""; 0]);
+        assert_eq!(overlaps(&pools[..2], None), [""; 0]);
+    }
+}

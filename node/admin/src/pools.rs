@@ -1,0 +1,310 @@
+//! Gets the pools of all nodes, merges them by name, and checks whether their workers are ready.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Map, Value as Json, json};
+use snakepit_client::{Client, Pool};
+use snakepit_evidence::format::human_ms;
+use snakepit_evidence::{Error, Result, failed};
+use tokio::time::{Instant, sleep};
+
+/// Origin of a pool that `snakepit pool add` created. Other pools come from a node's settings file, or from a process
+/// that offers its tools.
+const CLUSTER_ORIGIN: &str = "cluster";
+/// Pause between two checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for nodes to learn of a new pool. A pool that no node runs after this time is not placed.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A pool and its status on each node that answered.
+#[derive(Clone, Debug, Default)]
+pub struct PoolStatus {
+    /// Its name.
+    pub name: String,
+    /// Where it comes from: `cluster`, `offer`, or a settings file.
+    pub origin: String,
+    /// The newest version that a node has.
+    pub version: u64,
+    /// The settings in this version.
+    pub definition: Map<String, Json>,
+    /// The pool on each node, in the order of the node numbers.
+    pub nodes: Vec<Pool>,
+}
+
+/// Whether the workers of a pool are ready, on all nodes that run it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// Each node has a ready worker, or should have none.
+    Ready,
+    /// A node has no ready worker yet. The longest start has taken this time so far, such as `12s`.
+    Starting(String),
+    /// A node has no ready worker, for this reason.
+    Broken(String),
+    /// No node runs the pool.
+    NotPlaced,
+}
+
+/// Get all pools, ordered by name, and a message for each node that does not answer.
+pub async fn fetch(client: &Client) -> Result<(Vec<PoolStatus>, Vec<String>)> {
+    let (mut found, mut messages) = (Vec::new(), Vec::new());
+    for (member, pools) in client.list_pools_of_members().await? {
+        match pools {
+            Ok(pools) => found.extend(pools),
+            Err(error) => {
+                messages.push(format!("no answer from {}: {error}", member.client_address))
+            }
+        }
+    }
+    Ok((merge(found)?, messages))
+}
+
+/// Get a pool from one node, to change it. An error if it was not created with `snakepit pool add`.
+pub async fn fetch_changeable(client: &Client, name: &str) -> Result<PoolStatus> {
+    let pool = find(merge(client.list_pools().await?.value)?, name)?;
+    let (origin, hint) = match pool.origin.as_str() {
+        CLUSTER_ORIGIN => return Ok(pool),
+        "offer" => (
+            "is offered by a separate process",
+            "change it where you start that process",
+        ),
+        _ => (
+            "comes from the node's settings file",
+            "change the file and restart the node, or add a pool with a different name",
+        ),
+    };
+    Err(failed!("pool {name} {origin}").hint(hint))
+}
+
+/// The pool with this name.
+pub fn find(pools: Vec<PoolStatus>, name: &str) -> Result<PoolStatus> {
+    let names: Vec<_> = pools.iter().map(|pool| pool.name.clone()).collect();
+    let pool = pools.into_iter().find(|pool| pool.name == name);
+    pool.ok_or_else(|| {
+        failed!("there is no pool {name}").hint(match names.is_empty() {
+            true => "add one with `snakepit pool add`".to_owned(),
+            false => format!("the pools are {}", names.join(", ")),
+        })
+    })
+}
+
+fn merge(pools: Vec<Pool>) -> Result<Vec<PoolStatus>> {
+    let mut by_name: BTreeMap<String, BTreeMap<u64, Pool>> = BTreeMap::new();
+    for pool in pools {
+        let nodes = by_name.entry(pool.name.clone()).or_default();
+        nodes.insert(pool.node_id, pool);
+    }
+    let pools = by_name.into_iter().map(|(name, nodes)| {
+        // Some nodes may not have the newest version of the pool yet.
+        let newest = nodes.values().max_by_key(|pool| pool.version).cloned();
+        let newest = newest.unwrap_or_default();
+        let definition = match newest.definition_json.as_str() {
+            "" => Map::new(),
+            text => match snakepit_machine::json::read(text) {
+                Ok(Json::Object(definition)) => definition,
+                _ => {
+                    return Err(failed!("the settings of pool {name} cannot be read")
+                        .hint("use the release of the nodes"));
+                }
+            },
+        };
+        Ok(PoolStatus {
+            name,
+            origin: newest.origin,
+            version: newest.version,
+            definition,
+            nodes: nodes.into_values().collect(),
+        })
+    });
+    pools.collect()
+}
+
+impl PoolStatus {
+    /// Whether `snakepit pool` can change this pool.
+    pub fn is_cluster_pool(&self) -> bool {
+        self.origin == CLUSTER_ORIGIN
+    }
+
+    /// Add up a number over all nodes.
+    pub fn sum(&self, number: impl Fn(&Pool) -> u32) -> u64 {
+        self.nodes.iter().map(|pool| u64::from(number(pool))).sum()
+    }
+
+    /// The readiness on the node where it is worst.
+    pub fn readiness(&self) -> Readiness {
+        let placed: Vec<_> = self.nodes.iter().filter(|pool| pool.placed).collect();
+        if placed.is_empty() {
+            return Readiness::NotPlaced;
+        }
+        let empty = placed
+            .iter()
+            .filter(|pool| pool.ready == 0 && pool.desired > 0);
+        if let Some(broken) = empty.clone().find(|pool| !pool.problem.is_empty()) {
+            let (node, problem) = (broken.node_id, &broken.problem);
+            let is_everywhere = placed.iter().all(|pool| pool.problem == *problem);
+            return Readiness::Broken(match is_everywhere {
+                true => problem.clone(),
+                false => format!("on node {node}: {problem}"),
+            });
+        }
+        match empty.map(|pool| pool.starting_ms).max() {
+            Some(ms) => Readiness::Starting(human_ms(ms)),
+            None => Readiness::Ready,
+        }
+    }
+
+    /// The name, the numbers of workers and the problem.
+    pub fn readiness_json(&self) -> Json {
+        let problem = match self.readiness() {
+            Readiness::Broken(reason) => reason,
+            _ => String::new(),
+        };
+        json!({
+            "name": self.name,
+            "ready": self.sum(|pool| pool.ready),
+            "desired": self.sum(|pool| pool.desired),
+            "problem": problem,
+        })
+    }
+}
+
+/// Fetch pools until each of them is ready or has a problem, or until the time limit. `progress` is called after each
+/// check that does not end the wait.
+pub async fn wait_for_workers<F>(
+    fetch: impl Fn() -> F,
+    time_limit: Option<Duration>,
+    mut progress: impl FnMut(&[PoolStatus]),
+) -> Result<Vec<PoolStatus>>
+where
+    F: Future<Output = Result<Vec<PoolStatus>>>,
+{
+    let began = Instant::now();
+    loop {
+        let pools = fetch().await?;
+        let must_wait = |pool: &PoolStatus| match pool.readiness() {
+            Readiness::Starting(_) => true,
+            Readiness::NotPlaced => began.elapsed() < PLACEMENT_TIMEOUT,
+            Readiness::Ready | Readiness::Broken(_) => false,
+        };
+        let is_over = time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit);
+        if is_over || !pools.iter().any(must_wait) {
+            return Ok(pools);
+        }
+        progress(&pools);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The error of a pool without workers. `remedy` is added to the hint of `reason`.
+pub fn broken_pool(pool: &str, reason: &str, remedy: &str) -> Error {
+    let error = failed!("pool {pool} has no worker: {reason}");
+    let hint = match &error.hint {
+        Some(hint) => format!("{hint}; {remedy}"),
+        None => remedy.to_owned(),
+    };
+    Error {
+        hint: Some(hint),
+        ..error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node_pool(node_id: u64, ready: u32, problem: &str) -> Pool {
+        Pool {
+            node_id,
+            ready,
+            problem: problem.into(),
+            placed: true,
+            desired: 2,
+            starting_ms: 1_500,
+            ..Pool::default()
+        }
+    }
+
+    fn readiness(nodes: Vec<Pool>) -> Readiness {
+        let pool = PoolStatus {
+            nodes,
+            ..PoolStatus::default()
+        };
+        pool.readiness()
+    }
+
+    #[test]
+    fn readiness_is_that_of_the_worst_node() {
+        assert_eq!(readiness(vec![]), Readiness::NotPlaced);
+        assert_eq!(
+            readiness(vec![
+                node_pool(1, 1, ""),
+                node_pool(2, 2, "one worker is missing")
+            ]),
+            Readiness::Ready
+        );
+        assert_eq!(
+            readiness(vec![node_pool(1, 1, ""), node_pool(2, 0, "")]),
+            Readiness::Starting("1.5s".into())
+        );
+        let nodes = vec![node_pool(1, 0, ""), node_pool(2, 0, "x")];
+        assert_eq!(readiness(nodes), Readiness::Broken("on node 2: x".into()));
+        let nodes = vec![node_pool(1, 0, "x"), node_pool(2, 0, "x")];
+        assert_eq!(readiness(nodes), Readiness::Broken("x".into()));
+    }
+
+    #[test]
+    fn pools_are_merged_with_their_newest_settings() {
+        let pool = |node_id, version, size: u32| Pool {
+            name: "a".into(),
+            origin: "cluster".into(),
+            node_id,
+            version,
+            desired: size,
+            definition_json: json!({ "size": size }).to_string(),
+            ..Default::default()
+        };
+        let pools = merge(vec![pool(2, 3, 4), pool(1, 2, 1)]).unwrap();
+        let error = find(pools.clone(), "x").unwrap_err().to_string();
+        assert!(error.ends_with("the pools are a"), "{error}");
+        let pool = find(pools, "a").unwrap();
+        assert_eq!((pool.version, &pool.definition["size"]), (3, &json!(4)));
+        assert_eq!(pool.sum(|pool| pool.desired), 5);
+        assert_eq!(pool.nodes[0].node_id, 1);
+    }
+
+    #[test]
+    fn the_hint_of_the_reason_comes_first() {
+        let error = broken_pool("p", "no module x; hint: install x", "or remove p");
+        assert_eq!(error.message, "pool p has no worker: no module x");
+        assert_eq!(error.hint.unwrap(), "install x; or remove p");
+    }
+
+    #[tokio::test]
+    async fn waiting_ends_with_a_result_or_at_the_time_limit() {
+        let fetches = std::cell::Cell::new(0);
+        let fetch = |last: fn() -> Pool| {
+            fetches.set(fetches.get() + 1);
+            let nodes = vec![if fetches.get() < 3 {
+                node_pool(1, 0, "")
+            } else {
+                last()
+            }];
+            std::future::ready(Ok(vec![PoolStatus {
+                nodes,
+                ..PoolStatus::default()
+            }]))
+        };
+        let mut waited = 0;
+        let pools =
+            wait_for_workers(|| fetch(|| node_pool(1, 0, "x")), None, |_| waited += 1).await;
+        assert_eq!(pools.unwrap()[0].readiness(), Readiness::Broken("x".into()));
+        assert_eq!((fetches.get(), waited), (3, 2));
+        fetches.set(0);
+        let time_limit = Some(Duration::from_millis(250));
+        let pools = wait_for_workers(|| fetch(|| node_pool(1, 0, "")), time_limit, |_| {}).await;
+        assert!(matches!(
+            pools.unwrap()[0].readiness(),
+            Readiness::Starting(_)
+        ));
+    }
+}

@@ -1,0 +1,79 @@
+//! What is wrong with a cluster although its nodes answer: two histories, missing data, or full disks.
+
+use snakepit_client::StatusResponse;
+
+use crate::status::NodeStatus;
+
+/// What to do about keys and segments that no responding member has.
+pub const LOST_HINT: &str = "start all members, and keep the directories of removed nodes; see docs/operating.md#keys-or-segments-are-missing";
+/// What to do about two histories.
+pub const HISTORIES_HINT: &str =
+    "stop the nodes of the one that was given up, and move their data directories away";
+
+fn members(nodes: &[NodeStatus]) -> impl Iterator<Item = (&NodeStatus, &StatusResponse)> {
+    let statuses = nodes
+        .iter()
+        .filter_map(|node| Some((node, node.status.as_ref()?)));
+    statuses.filter(|(_, status)| !status.members.is_empty())
+}
+
+/// Whether two nodes have the same id of a cluster, but not the same history.
+fn are_rivals(one: &StatusResponse, other: &StatusResponse) -> bool {
+    let differ = match (&one.history, &other.history) {
+        (Some(one), Some(other)) => one.ids != other.ids,
+        // One has no events yet, or runs an earlier release.
+        _ => one.members.iter().all(|member| {
+            let mut others = other.members.iter();
+            others.all(|other| other.incarnation != member.incarnation)
+        }),
+    };
+    differ && one.cluster_id == other.cluster_id
+}
+
+/// Names both sides if the nodes are two clusters with one id.
+pub fn two_histories(nodes: &[NodeStatus]) -> Option<String> {
+    let rank = |status: &StatusResponse| status.history.as_ref().map_or(0, |history| history.rank);
+    let (_, newer) = members(nodes).max_by_key(|(_, status)| rank(status))?;
+    let (_, older) = members(nodes).find(|(_, status)| are_rivals(newer, status))?;
+    let side = |own: &StatusResponse| {
+        let nodes = members(nodes).filter(|(_, status)| !are_rivals(own, status));
+        let addresses: Vec<_> = nodes.map(|(node, _)| node.client.as_str()).collect();
+        let id = own.history.as_ref().and_then(|history| history.ids.last());
+        format!(
+            "history {} at {}",
+            id.map_or("unknown", |id| id),
+            addresses.join(", ")
+        )
+    };
+    let line =
+        |status: &StatusResponse| status.history.as_ref().map(|history| history.line.clone());
+    let relation = match rank(newer) > rank(older)
+        && line(older).is_none_or(|older| Some(older) == line(newer))
+    {
+        true => "was restored, and has replaced",
+        false => "and",
+    };
+    Some(format!(
+        "two clusters have the id {}: {} {relation} {}",
+        newer.cluster_id,
+        side(newer),
+        side(older)
+    ))
+}
+
+/// What each node lacks besides the log, and whether no responding member has some of it.
+pub fn missing(nodes: &[NodeStatus]) -> Vec<(String, bool)> {
+    let lacks = members(nodes).filter_map(|(node, status)| {
+        let missing = status.missing.filter(|missing| !missing.all().is_empty())?;
+        Some((
+            format!("node {} {}", node.id, missing.describe()),
+            !missing.lost().is_empty(),
+        ))
+    });
+    lacks.collect()
+}
+
+/// Whether the cluster refuses writes because of full disks.
+pub fn are_disks_full(nodes: &[NodeStatus]) -> bool {
+    members(nodes).any(|(_, status)| status.refuses_writes)
+}

@@ -1,0 +1,223 @@
+//! Copies the keys of a node on this machine. They are not in the log, because it must be possible to destroy them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use snakepit_client::{Client, Subject};
+use snakepit_evidence::checkpoint::SigningKey;
+use snakepit_evidence::format::counted;
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_node::keys::{KeyId, KeyStore};
+use snakepit_storage::{History, Identity};
+use tokio::time::{Instant, sleep};
+
+use crate::key_copies::{KeyCopies, Owner};
+use crate::source::Source;
+
+/// The settings file of the packaged service.
+const DEFAULT_CONFIG: &str = "/etc/snakepit/node.toml";
+/// Name of the key that signs checkpoints, among the copies.
+pub(crate) const SIGNING_KEY: &str = "signing.key";
+/// Maximum time until the node has the key of a new subject.
+const KEY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// The settings of the node that has the keys.
+pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
+    let flags = Flags {
+        config: Some(config.unwrap_or(Path::new(DEFAULT_CONFIG)).to_owned()),
+        ..Default::default()
+    };
+    Settings::load(&flags, environment()).map_err(|error| {
+        let hint = "name the settings file of a node on this machine with --config; a local cluster has one in each folder node-N";
+        let error = Error::usage(error);
+        match config {
+            Some(_) => error.hint(hint),
+            None => Error { hint: Some(hint.into()), ..error },
+        }
+    })
+}
+
+/// Copy the keys of all subjects and the signing key, and destroy the copies for erased subjects. Returns the number of
+/// subjects that have a key.
+pub(super) async fn copy(
+    source: &Source,
+    settings: &Settings,
+    folder: &Path,
+    notes: Notes,
+) -> Result<usize> {
+    let (data_dir, cluster_id) = (&settings.node.data_dir, &source.status.cluster_id);
+    let identity = Identity::read(data_dir).map_err(Error::failed)?;
+    if identity.is_none_or(|identity| identity.cluster_id != *cluster_id) {
+        return Err(failed!(
+            "{} is not the data directory of a node of cluster {cluster_id}",
+            data_dir.display()
+        )
+        .hint("name the settings file of such a node with --config"));
+    }
+    let history = source.history();
+    let deadline = Instant::now() + KEY_TIMEOUT;
+    loop {
+        let subjects = source.client.list_subjects().await?;
+        let copies = KeyCopies::create(folder).map_err(Error::file("open", folder))?;
+        let is_foreign = |id| {
+            copies
+                .owner(id)
+                .is_none_or(|owner| owner.line != history.line)
+        };
+        if history.is_copy && copies.ids().any(is_foreign) {
+            let folder = folder.display();
+            return Err(failed!(
+                "this cluster is a copy for tests, and {folder} has keys of another one"
+            )
+            .hint("use a new folder"));
+        }
+        // One subject must not keep the others from being copied or destroyed.
+        let (mut missing, mut failure) = (None, None);
+        for subject in &subjects {
+            match update(&copies, data_dir, subject, &history) {
+                Ok(true) => {}
+                Ok(false) => missing = Some(&subject.name),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        let strangers = erase_namesakes(&copies, &subjects, &history);
+        let strangers = strangers.map_err(Error::file("destroy a key in", folder))?;
+        copies.sync().map_err(Error::file("write to", folder))?;
+        match (failure, missing) {
+            (Some(failure), _) => return Err(failure),
+            (None, None) => {
+                warn_about(&strangers, folder, notes);
+                copy_signing_key(&settings.audit.signing_key, folder)?;
+                return Ok(subjects
+                    .iter()
+                    .filter(|subject| subject.erased_ms == 0)
+                    .count());
+            }
+            (None, Some(name)) if Instant::now() >= deadline => {
+                return Err(failed!("the node has no key of subject {name}").hint(
+                    "see `snakepit cluster status`, and restart the node if it has lost the file; if no node has the key, erase the subject, because its values are lost",
+                ));
+            }
+            (None, Some(_)) => sleep(RETRY_AFTER).await,
+        }
+    }
+}
+
+/// Copy the key of a subject, or destroy the copy if the subject was erased. Returns false if the node does not have the
+/// key.
+fn update(
+    copies: &KeyCopies,
+    data_dir: &Path,
+    subject: &Subject,
+    history: &History,
+) -> Result<bool> {
+    let (id, name): (KeyId, _) = (
+        subject.key_id.parse().map_err(Error::failed)?,
+        &subject.name,
+    );
+    let cannot = |error| failed!("the key of subject {name} cannot be copied: {error}");
+    if subject.erased_ms != 0 {
+        let erased = copies.erase(&id, name, history);
+        erased.map_err(|error| {
+            failed!("the key of the erased subject {name} cannot be destroyed: {error}")
+        })?;
+        return Ok(true);
+    }
+    if let Some(file) = copies.erasure(&id, history) {
+        return Err(
+            failed!("subject {name} was erased, but a restore has brought it back").hint(format!(
+                "erase it again; to keep it instead, delete {}",
+                file.display()
+            )),
+        );
+    }
+    let owner = Owner {
+        subject: name.clone(),
+        founding: history.founding().to_owned(),
+        line: history.line.clone(),
+    };
+    copies.set_owner(&id, &owner).map_err(cannot)?;
+    if !copies.has(&id).map_err(cannot)? {
+        match KeyStore::read_key(data_dir, &id).map_err(cannot)? {
+            Some(key) => copies.put(&key).map_err(cannot)?,
+            None => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// A restore may have left out a subject. If one with its name was created again and erased, destroy the earlier key too.
+/// Returns the other keys that belong to no subject of the cluster, as their names or ids.
+fn erase_namesakes(
+    copies: &KeyCopies,
+    subjects: &[Subject],
+    history: &History,
+) -> io::Result<Vec<String>> {
+    let known: BTreeSet<_> = subjects
+        .iter()
+        .map(|subject| subject.key_id.as_str())
+        .collect();
+    let erased = subjects.iter().filter(|subject| subject.erased_ms != 0);
+    let erased: BTreeSet<_> = erased.map(|subject| &subject.name).collect();
+    let mut strangers = Vec::new();
+    for id in copies.ids().filter(|id| !known.contains(id.as_str())) {
+        match copies
+            .owner(id)
+            .filter(|owner| owner.founding == history.founding())
+        {
+            Some(owner) if erased.contains(&owner.subject) => {
+                copies.erase(id, &owner.subject, history)?
+            }
+            Some(owner) => strangers.push(format!("{id} of subject {:?}", owner.subject)),
+            None => strangers.push(id.to_string()),
+        }
+    }
+    Ok(strangers)
+}
+
+fn warn_about(strangers: &[String], folder: &Path, notes: Notes) {
+    if let Some(first) = strangers.first() {
+        tell!(
+            notes,
+            "warning: {} has {} of no subject of this cluster, such as {first}\n\
+             hint: they open the values of another cluster, or values that a restore has left out; delete them if nobody needs these",
+            folder.display(),
+            counted(strangers.len() as u64, "key")
+        );
+    }
+}
+
+fn copy_signing_key(path: &Path, folder: &Path) -> Result {
+    if path.as_os_str().is_empty() {
+        return Ok(());
+    }
+    let key = SigningKey::load(path);
+    let key = key.map_err(|error| failed!("cannot read {}: {error}", path.display()))?;
+    let copy = folder.join(SIGNING_KEY);
+    if SigningKey::load(&copy).is_ok_and(|copy| copy.verifying() == key.verifying()) {
+        return Ok(());
+    }
+    if copy.exists() {
+        fs::remove_file(&copy).map_err(Error::file("replace", &copy))?;
+    }
+    let saved = key.save(&copy);
+    saved.map_err(|error| failed!("cannot write {}: {error}", copy.display()))
+}
+
+/// Warn if there are sealed sessions, whose values need keys.
+pub(super) async fn warn_without(client: &Client, notes: Notes) -> Result {
+    let subjects = client.list_subjects().await?;
+    let with_key = subjects.iter().filter(|subject| subject.erased_ms == 0);
+    match with_key.count() {
+        0 => {}
+        count => tell!(
+            notes,
+            "warning: this backup has no keys, so the sealed values of {count} subjects cannot be read after a restore; copy the keys with --keys"
+        ),
+    }
+    Ok(())
+}

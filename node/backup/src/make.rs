@@ -1,0 +1,109 @@
+//! Makes a backup: copies the events and the keys of a running cluster, and tells the cluster about it.
+
+use std::path::Path;
+
+use snakepit_client::Client;
+use snakepit_evidence::format::without_hint;
+use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_storage::backup::Folder;
+
+use crate::events::Copied;
+use crate::source::Source;
+use crate::{events, keys};
+
+/// Copy the new events to `dir`, and the keys to `key_dir`. `config` is the settings file of the node that has the keys.
+pub async fn back_up(
+    client: Client,
+    dir: &Path,
+    key_dir: Option<&Path>,
+    config: Option<&Path>,
+    rereads_all: bool,
+    notes: Notes,
+) -> Result<Copied> {
+    let settings = key_dir.map(|_| keys::settings(config)).transpose()?;
+    let folder = Folder::read(dir).map_err(Error::failed)?;
+    let source = Source::open(client).await?;
+    let is_first = folder.latest().is_none();
+    if is_first && source.status.backup_position > 0 {
+        let dir = dir.display();
+        tell!(
+            notes,
+            "warning: {dir} has no backup yet, although the cluster was backed up before\nhint: check that its disk or share is mounted"
+        );
+    }
+    [dir]
+        .into_iter()
+        .chain(key_dir)
+        .for_each(|dir| warn_without_parent(dir, notes));
+    if let Some(keys) = key_dir {
+        warn_about_keys(keys, dir, is_first, notes);
+    }
+    let mut copied = events::Run::new(&source, dir, folder, notes)
+        .copy(rereads_all)
+        .await?;
+    let last = copied.last.position;
+    let keys = match (key_dir, &settings) {
+        (Some(folder), Some(settings)) => {
+            let keys = keys::copy(&source, settings, folder, notes)
+                .await
+                .map_err(|error| Error {
+                    message: format!(
+                        "the events up to {last} were copied, but not all keys: {}",
+                        error.message
+                    ),
+                    ..error
+                });
+            Some(keys?)
+        }
+        _ => {
+            keys::warn_without(&source.client, notes).await?;
+            None
+        }
+    };
+    if let Some(reason) = &source.unconfirmed {
+        return Err(Error::unavailable(format!(
+            "the events up to {last} were copied, but later writes may be missing, because no majority of the nodes responds: {}",
+            without_hint(reason)
+        ))
+        .hint("start the other nodes, and run the command again"));
+    }
+    let logged = source.client.log_backup(last).await;
+    if let Err(error) = &logged {
+        tell!(
+            notes,
+            "warning: the backup is complete, but `snakepit cluster status` does not show it: {}",
+            error.message()
+        );
+    }
+    (copied.keys, copied.is_logged) = (keys, logged.is_ok());
+    Ok(copied)
+}
+
+fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {
+    let absolute = |path| std::path::absolute(path).unwrap_or_default();
+    let shown = keys.display();
+    if absolute(keys).starts_with(absolute(dir)) {
+        tell!(
+            notes,
+            "warning: {shown} is a part of the backup, so each copy of the backup can read sealed values, also erased ones"
+        );
+    }
+    if !is_first && !keys.exists() {
+        tell!(
+            notes,
+            "warning: {shown} does not exist, although there are earlier backups\nhint: check that its disk or share is mounted"
+        );
+    }
+}
+
+/// A missing parent is the usual sign of a share that is not mounted.
+fn warn_without_parent(dir: &Path, notes: Notes) {
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    if let Some(parent) = parent.filter(|parent| !parent.exists()) {
+        let parent = parent.display();
+        tell!(
+            notes,
+            "warning: {parent} does not exist, and is created\nhint: check that its disk or share is mounted"
+        );
+    }
+}

@@ -1,0 +1,247 @@
+//! Begins the data directory of a node with the events of a backup, or of old data directories.
+
+mod keys;
+mod old_cluster;
+mod owner;
+mod rehearsal;
+mod signing_key;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use snakepit_client::Moment;
+use snakepit_evidence::format::{counted, time, without_fraction, without_hint};
+use snakepit_evidence::source::{data_dirs, open_backup, warn_left_out};
+use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_node::keys::KeyStore;
+use snakepit_storage::DataDir;
+use snakepit_storage::backup::is_backup;
+use snakepit_storage::restore::{
+    self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
+};
+
+use self::owner::Owner;
+
+pub use self::rehearsal::rehearse;
+
+/// Maximum number of names in a note. The JSON output has all.
+const NAMES_MAX: usize = 20;
+/// Time between two notes about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Load the settings of a node in the same way as the node.
+pub fn load_settings(path: &Path) -> Result<Settings> {
+    let flags = Flags {
+        config: Some(path.to_owned()),
+        ..Flags::default()
+    };
+    Settings::load(&flags, environment()).map_err(Error::usage)
+}
+
+/// An open source of events.
+pub struct Opened {
+    /// The backup, or the stopped nodes.
+    pub events: Source,
+    /// The moment of a backup.
+    pub moment: Option<String>,
+    /// Folders with the keys of the old nodes.
+    keys: Vec<PathBuf>,
+}
+
+impl Opened {
+    /// Open a backup, or the data directories of stopped nodes. They may be in the directory of a local cluster.
+    pub fn open(paths: &[PathBuf], notes: Notes) -> Result<Self> {
+        if let Some(path) = paths.iter().find(|path| is_backup(path)) {
+            if paths.len() > 1 {
+                return Err(Error::usage(format!(
+                    "{} is a backup, which cannot be combined with other sources; hint: name only this one",
+                    path.display()
+                )));
+            }
+            let backup = open_backup(path)?;
+            warn_left_out(&backup, notes);
+            return Ok(Self {
+                moment: Some(backup.manifest().time.clone()),
+                events: Source::Backup(backup),
+                keys: Vec::new(),
+            });
+        }
+        let dirs = paths.iter().map(|path| data_dirs(path));
+        let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
+        Ok(Self {
+            events: Source::Nodes(StoppedNodes::open(&dirs).map_err(Error::failed)?),
+            moment: None,
+            keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
+        })
+    }
+}
+
+/// What to restore.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The last moment to restore; `None` for all events.
+    pub at: Option<Moment>,
+    /// A folder with copies of keys.
+    pub keys: Option<PathBuf>,
+    /// Whether to remove the pools of the cluster.
+    pub without_pools: bool,
+    /// Whether the restored cluster replaces the old one.
+    pub purpose: Purpose,
+}
+
+impl Plan {
+    /// Restore into the data directory of the node with these settings.
+    pub async fn run(self, source: Opened, settings: Settings, notes: Notes) -> Result<Restored> {
+        let options = RestoreOptions {
+            until: self.at.map(until).transpose()?,
+            without_pools: self.without_pools,
+            purpose: old_cluster::check(&source.events, &settings, self.purpose, notes).await?,
+            erased: keys::erased(self.keys.as_deref(), &source.events)?,
+        };
+        if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
+            && time(time_ms) > *end
+        {
+            let end = without_fraction(end);
+            tell!(
+                notes,
+                "warning: the backup ends at {end}, before the time of --at; later writes are missing"
+            );
+        }
+        let work = tokio::task::spawn_blocking(move || {
+            self.run_blocking(source, &settings, options, notes)
+        });
+        let (restored, missing_keys) = work.await.map_err(Error::failed)??;
+        report(&restored, missing_keys, notes);
+        Ok(restored)
+    }
+
+    /// Also returns the number of subjects whose keys are missing.
+    fn run_blocking(
+        self,
+        source: Opened,
+        settings: &Settings,
+        options: RestoreOptions,
+        notes: Notes,
+    ) -> Result<(Restored, u64)> {
+        let node = FirstNode {
+            dir: settings.node.data_dir.clone(),
+            cluster_id: settings.node.cluster_id.clone(),
+            id: settings.node.id,
+            address: settings.address(""),
+            machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
+        };
+        let owner = Owner::of(&node.dir);
+        let folders: Vec<_> = source.keys.into_iter().chain(self.keys.clone()).collect();
+        let mut missing_keys = 0;
+        let mut progress = Progress::new(source.events.position(), notes);
+        let restored = restore::restore(&source.events, &node, options, &mut |step, state| {
+            match (step, &self.keys) {
+                // This may fail, so it comes before the long part.
+                (Step::Opened, keys) => {
+                    let target = &settings.audit.signing_key;
+                    signing_key::provide(keys.as_deref(), &source.events, target, owner, notes)?;
+                }
+                (Step::Loaded(position), _) => progress.show(position),
+                // Now it is certain which subjects are erased.
+                (Step::Recorded, _) => {
+                    let store = KeyStore::open(&node.dir)?;
+                    missing_keys = keys::find_all(&folders, state, |keys| store.put_all(keys))?;
+                }
+                _ => {}
+            }
+            Ok(())
+        });
+        let restored = restored.map_err(Error::failed)?;
+        if let Some(owner) = owner {
+            owner.give(&node.dir, notes);
+        }
+        Ok((restored, missing_keys))
+    }
+}
+
+/// Say what differs from the restored moment, and what is missing.
+fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
+    if restored.left_out > 0 {
+        tell!(
+            notes,
+            "left out: {}",
+            counted(restored.left_out, "later event")
+        );
+    }
+    if !restored.erased.is_empty() {
+        tell!(
+            notes,
+            "erased again: subjects {}",
+            some_of(&restored.erased)
+        );
+    }
+    if !restored.users.is_empty() {
+        tell!(
+            notes,
+            "as at the end of the source, and not as at the restored moment: users {}",
+            some_of(&restored.users)
+        );
+    }
+    if restored.may_lack_writes {
+        tell!(
+            notes,
+            "warning: the latest writes may be missing, because this is not a majority of the data directories with their logs\nhint: if there are others, name them too"
+        );
+    }
+    for reason in &restored.unread {
+        tell!(
+            notes,
+            "warning: later erasures of subjects and changes of users may be undone, because {}\nhint: check `snakepit subject ls` and `snakepit user ls` before clients connect",
+            without_hint(reason)
+        );
+    }
+    if missing_keys > 0 {
+        tell!(
+            notes,
+            "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: delete the new data directory, and restore again with the folder of `snakepit backup --keys` in --keys"
+        );
+    }
+}
+
+/// The first names of a list.
+fn some_of(names: &[String]) -> String {
+    let shown: Vec<_> = names
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| format!("{name:?}"))
+        .collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+fn until(moment: Moment) -> Result<restore::Moment> {
+    match moment {
+        Moment::Position(position) => Ok(restore::Moment::Position(position)),
+        Moment::TimeMs(time_ms) => Ok(restore::Moment::TimeMs(time_ms)),
+        Moment::Now => Err(Error::usage("--at names no past moment")),
+    }
+}
+
+/// Notes about the progress of a long replay.
+struct Progress {
+    last: u64,
+    shown: Instant,
+    notes: Notes,
+}
+
+impl Progress {
+    fn new(last: u64, notes: Notes) -> Self {
+        let shown = Instant::now();
+        Self { last, shown, notes }
+    }
+
+    fn show(&mut self, position: u64) {
+        if self.shown.elapsed() >= PROGRESS_INTERVAL {
+            self.shown = Instant::now();
+            tell!(self.notes, "replayed {position} of {} events", self.last);
+        }
+    }
+}

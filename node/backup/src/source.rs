@@ -1,0 +1,177 @@
+//! Selects the node from which a backup reads, and the last event that it must copy.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use snakepit_client::{
+    Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse, SessionQuery,
+    StatusResponse, is_member,
+};
+use snakepit_evidence::format::time;
+use snakepit_evidence::{Error, Result, failed};
+use snakepit_storage::History;
+use snakepit_storage::history::Beginning;
+use tokio::time::{Instant, sleep};
+
+/// Time limit for a node to return its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// A cluster, at the moment of a backup.
+pub(crate) struct Source {
+    pub client: Client,
+    pub status: StatusResponse,
+    /// The tree of all events up to this moment.
+    pub end: GetCheckpointResponse,
+    pub time: String,
+    /// The id of the first history of the cluster.
+    pub founding: String,
+    /// Why no majority has confirmed that these are all acknowledged writes.
+    pub unconfirmed: Option<String>,
+}
+
+impl Source {
+    pub async fn open(client: Client) -> Result<Self> {
+        let (client, first) = away_from_leader(client).await?;
+        let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+        let confirming = client.clone().with_consistency(Consistency::Linearizable);
+        let read = confirming
+            .find_sessions(&SessionQuery::default(), 1, "")
+            .await;
+        let (index, unconfirmed) = match read {
+            Ok(read) => (read.index, None),
+            Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => {
+                (0, Some(reason))
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let client = client.with_consistency(match unconfirmed {
+            Some(_) => Consistency::Stale,
+            None => Consistency::Linearizable,
+        });
+        let status = status_after(&client, index).await?;
+        if status
+            .history
+            .as_ref()
+            .zip(first.history.as_ref())
+            .is_some_and(|(own, named)| own != named)
+        {
+            let problem = "nodes of two histories answer, so nothing was copied";
+            return Err(failed!("{problem}").hint("see `snakepit cluster status`"));
+        }
+        if status.position == 0 {
+            return Err(match unconfirmed {
+                Some(reason) => Error::unavailable(reason),
+                None => failed!("the cluster has no events yet"),
+            });
+        }
+        let end = client.checkpoint(status.position).await?;
+        if end.chain_hash != status.chain_head {
+            return Err(
+                failed!("the nodes have different events").hint("see `snakepit cluster status`")
+            );
+        }
+        let founding = match status
+            .history
+            .as_ref()
+            .and_then(|history| history.ids.first())
+        {
+            Some(id) => id.clone(),
+            None => History::id_of(&client.checkpoint(1).await?.chain_hash),
+        };
+        Ok(Self {
+            client,
+            status,
+            end,
+            time: time(now_ms),
+            founding,
+            unconfirmed,
+        })
+    }
+
+    /// The history of the cluster. Nodes of earlier releases do not say whether it was restored, so only its founding is
+    /// known then.
+    pub fn history(&self) -> History {
+        let beginning = |id: &String| Beginning {
+            id: id.clone(),
+            ..Beginning::default()
+        };
+        match &self.status.history {
+            Some(history) => History {
+                beginnings: history.ids.iter().map(beginning).collect(),
+                line: history.line.clone(),
+                rank: history.rank,
+                is_copy: history.is_copy,
+            },
+            None => History {
+                beginnings: vec![beginning(&self.founding)],
+                line: self.founding.clone(),
+                ..History::default()
+            },
+        }
+    }
+}
+
+/// The status of a node that has applied a log index. Behind a proxy, each request may go to another node.
+async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
+    let deadline = Instant::now() + client.options().timeout;
+    loop {
+        let status = client.status().await?;
+        if status.applied_index >= index {
+            return Ok(status);
+        }
+        if Instant::now() >= deadline {
+            let reason = format!("node {} lacks the latest writes", status.node_id);
+            return Err(Error::unavailable(reason).hint("see `snakepit cluster status`"));
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+/// The nodes that answer at these addresses. A connection string without a key allows only its own ones.
+async fn statuses(client: &Client, endpoints: Vec<Endpoint>) -> Vec<(Endpoint, StatusResponse)> {
+    let client = client
+        .clone()
+        .with_timeout(STATUS_TIMEOUT.min(client.options().timeout));
+    let answers = endpoints.into_iter().map(async |endpoint| {
+        let status = client.status_at(&endpoint).await.ok()?;
+        Some((endpoint, status))
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+/// Prefer a member that has all archived events and does not lead, because the leader has the most work. Also returns the
+/// status of the node that has named the members.
+async fn away_from_leader(client: Client) -> Result<(Client, StatusResponse)> {
+    // If old nodes and a restored cluster both run, the client learns here which of them to use.
+    statuses(&client, client.endpoints()).await;
+    let first = client.status().await?;
+    let members = &first.members;
+    let addresses = members
+        .iter()
+        .filter_map(|member| member.client_address.parse().ok());
+    let mut nodes = statuses(&client, addresses.collect()).await;
+    // A node of another history may have the address of a member.
+    nodes.retain(|(_, status)| members.iter().any(|member| is_member(status, member)));
+    nodes.sort_by_key(|(_, status)| {
+        let is_whole = status.missing.is_none_or(|missing| missing.segments == 0);
+        Reverse((
+            status.leader_id != 0,
+            is_whole,
+            status.role == "follower",
+            status.applied_index,
+        ))
+    });
+    if nodes.is_empty() {
+        return Ok((client, first));
+    }
+    // If members answer, the other addresses of the client add nothing, and may belong to old nodes.
+    let endpoints = nodes.into_iter().map(|(endpoint, _)| endpoint);
+    let options = ClientOptions {
+        finds_nodes: false,
+        ..client.options().clone()
+    };
+    Ok((Client::new(endpoints, options)?, first))
+}

@@ -1,0 +1,120 @@
+//! `snakepit backup`: copies the events of a running cluster to a folder, and the keys of its sealed sessions to another.
+
+mod list;
+
+use std::fs;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, setpriority_process};
+use serde_json::json;
+use snakepit_backup::restore;
+use snakepit_evidence::format::{counted, without_fraction};
+
+use crate::input::signals::interrupted;
+use crate::output::print_note;
+use crate::{Context, Result, failed};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Folder with the backups of this cluster. Each run adds the new events
+    dir: PathBuf,
+    /// Folder for copies of the keys of sealed sessions and of the key that signs checkpoints. The keys of erased
+    /// subjects are destroyed there
+    #[arg(long, value_name = "DIR")]
+    keys: Option<PathBuf>,
+    /// Settings file of a node on this machine, which has the keys [default: /etc/snakepit/node.toml]
+    #[arg(long, value_name = "FILE", requires = "keys")]
+    config: Option<PathBuf>,
+    /// Reread all earlier files, and repair damaged ones [default: 1 GiB or a seventh of them, in turn]
+    #[arg(long)]
+    reread_all: bool,
+    /// Only list the backups in the folder
+    #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
+    list: bool,
+    /// Only check that the latest backup can be restored, in a temporary directory. With --keys, all keys must be there
+    #[arg(long, conflicts_with_all = ["config", "reread_all"])]
+    rehearse: bool,
+}
+
+/// As with `nice`, the processor time is for those with a lower number first.
+const PRIORITY: i32 = 15;
+
+pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    if args.list {
+        return list::run(context, &args.dir);
+    }
+    lower_priority();
+    if args.rehearse {
+        return rehearse(context, &args).await;
+    }
+    tokio::select! {
+        result = back_up(context, &args) => result,
+        // The unfinished file is deleted when the run is dropped.
+        () = interrupted() => Err(failed!("the backup was stopped before it was complete").hint("run it again")),
+    }
+}
+
+/// Let nodes on this machine use the processor first.
+fn lower_priority() {
+    // The priority belongs to each thread. New ones inherit it.
+    for thread in fs::read_dir("/proc/self/task")
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let id = thread.file_name().to_string_lossy().parse().ok();
+        if let Some(id) = id.and_then(Pid::from_raw) {
+            let _ = setpriority_process(Some(id), PRIORITY);
+        }
+    }
+}
+
+async fn back_up(context: &Context, args: &Args) -> Result {
+    let (keys, config) = (args.keys.as_deref(), args.config.as_deref());
+    let copied = snakepit_backup::back_up(
+        context.client()?,
+        &args.dir,
+        keys,
+        config,
+        args.reread_all,
+        print_note,
+    )
+    .await?;
+    let (first, last, dir) = (copied.first, copied.last.position, args.dir.display());
+    let sentence = match first > last {
+        true => format!("there are no new events; the backup in {dir} ends with event {last}"),
+        false => format!("events {first} to {last} were copied to {dir}"),
+    };
+    let json = json!({
+        "manifest": args.dir.join(&copied.last.name),
+        "time": copied.last.time,
+        "first": first,
+        "last": last,
+        "bytes": copied.bytes,
+        "keys": copied.keys,
+        "reread": copied.reread,
+        "repaired": copied.repaired,
+        "history": copied.history,
+        "logged": copied.is_logged,
+    });
+    context.done(&sentence, &json)
+}
+
+async fn rehearse(context: &Context, args: &Args) -> Result {
+    let rehearsal = restore::rehearse(&args.dir, args.keys.as_deref(), interrupted(), print_note);
+    let (manifest, restored, missing) = rehearsal.await?;
+    let sentence = format!(
+        "the backup of {} can be restored: {}, {}",
+        without_fraction(&manifest.time),
+        counted(restored.events, "event"),
+        counted(restored.sessions, "session")
+    );
+    let json = json!({
+        "manifest": manifest.name,
+        "time": manifest.time,
+        "events": restored.events,
+        "sessions": restored.sessions,
+        "missing_keys": missing,
+    });
+    context.done(&sentence, &json)
+}

@@ -1,0 +1,156 @@
+//! `snakepit bench`: measures the throughput, latency and failover time of a cluster.
+
+mod client;
+mod failover;
+mod measure;
+mod watch;
+mod workload;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::input::arguments::duration;
+use crate::input::globals::ConsistencyArg;
+use crate::{Context, Error, Result, load_generator};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Operations to measure, in this order
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "set,get",
+        value_name = "OP,…"
+    )]
+    op: Vec<Op>,
+    /// Numbers of concurrent clients; each number is measured separately
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "1,64,256",
+        value_name = "N,…",
+        value_parser = clap::value_parser!(u32).range(1..=10_000)
+    )]
+    clients: Vec<u32>,
+    /// Size of a value in bytes
+    #[arg(long, default_value_t = 256, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    value_bytes: u32,
+    /// Length of each measurement
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    duration: Duration,
+    /// Time that the clients run before each measurement
+    #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
+    warmup: Duration,
+    /// Number of sessions that the clients share [default: one per 8 clients]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
+    sessions: Option<u32>,
+    /// Consistency of reads
+    // The same type as the global option, because clap passes the value of one on to the other.
+    #[arg(long, default_value = "linearizable", value_name = "LEVEL")]
+    consistency: ConsistencyArg,
+    /// Nodes that receive the requests
+    #[arg(long, default_value = "any", value_name = "NODES")]
+    target: Target,
+    /// Total number of gRPC connections [default: one per 32 clients, at least one per node]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
+    connections: Option<u32>,
+    /// Number of threads that generate the load [default: one per processor, at most one per client]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024), value_name = "N")]
+    threads: Option<u32>,
+    /// Tool for `call`; it must have one parameter, named value
+    #[arg(long, default_value = "echo", value_name = "TOOL")]
+    tool: String,
+    /// Number of variables for `batch-set` and `batch-get`
+    #[arg(long, hide = true, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
+    batch: u32,
+    /// Number of watchers for `watch`
+    #[arg(long, hide = true, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000), value_name = "N")]
+    watchers: u32,
+    /// Writes per second for `watch`
+    #[arg(long, hide = true, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000), value_name = "N")]
+    rate: u32,
+    /// Keep the sessions that the benchmark creates
+    #[arg(long)]
+    keep: bool,
+    /// How many times `failover` kills the leader
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1_000), value_name = "N")]
+    rounds: u32,
+    /// Directory of the local cluster for `failover` [default: as in `snakepit cluster`]
+    #[arg(long, env = "SNAKEPIT_CLUSTER_DIR", value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+impl Args {
+    /// Number of threads of the async runtime.
+    pub(crate) fn threads(&self) -> usize {
+        let threads = self.threads.map(|count| count as usize);
+        threads.unwrap_or_else(|| load_generator::threads(self.clients_max()))
+    }
+
+    /// The largest number of clients.
+    fn clients_max(&self) -> usize {
+        self.clients.iter().max().map_or(1, |count| *count as usize)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Op {
+    /// Set a variable
+    Set,
+    /// Read a variable
+    Get,
+    /// Call a tool
+    Call,
+    /// Kill the leader of a local cluster and wait for the next write
+    Failover,
+    /// Set several variables in one request
+    #[value(hide = true)]
+    BatchSet,
+    /// Read several variables in one request
+    #[value(hide = true)]
+    BatchGet,
+    /// List a session with 5,000 variables
+    #[value(hide = true)]
+    List,
+    /// Read the last 100 versions of a variable
+    #[value(hide = true)]
+    History,
+    /// Send the writes of one client to many watchers
+    #[value(hide = true)]
+    Watch,
+}
+
+impl Op {
+    /// Number of variables or versions that the operation reads or writes.
+    fn items(self, args: &Args) -> usize {
+        match self {
+            Self::BatchSet | Self::BatchGet => args.batch as usize,
+            Self::List => 5_000,
+            Self::History => 100,
+            Self::Set | Self::Get | Self::Call | Self::Failover | Self::Watch => 1,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Target {
+    /// All given nodes in turn
+    Any,
+    /// Only the leader
+    Leader,
+    /// Only followers
+    Followers,
+}
+
+pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    if args.op.contains(&Op::Failover) {
+        if args.op.len() > 1 {
+            let message = "failover cannot be combined with other operations";
+            return Err(Error::usage(message).hint("remove the other operations"));
+        }
+        return failover::run(context, &args).await;
+    }
+    measure::run(context, &args).await
+}

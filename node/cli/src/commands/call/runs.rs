@@ -1,0 +1,123 @@
+//! How a call went in the log and in its replay: the fields `then` and `now` of `snakepit call replay`.
+
+use std::collections::BTreeMap;
+
+use futures_util::StreamExt as _;
+use serde_json::{Value as Json, json};
+use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
+use snakepit_evidence::format::time;
+use snakepit_evidence::journal::Journal;
+use snakepit_evidence::source::{decode, online};
+use snakepit_evidence::value_json;
+use snakepit_evidence::writes::{added_items, variable};
+use snakepit_machine::{Payload, stored};
+
+use crate::Result;
+
+/// What all results say about a recorded call, also if it does not run again.
+pub(super) async fn recorded(
+    client: &Client,
+    journal: &Journal,
+    answer: Option<&CallAnswer>,
+) -> Result<Json> {
+    let call = &journal.call;
+    Ok(json!({
+        "session": call.session_id,
+        "tool": call.tool,
+        "time": time(call.started_ms),
+        "time_ms": call.started_ms,
+        "then": run(client, journal, answer).await?,
+    }))
+}
+
+/// One run of a call.
+pub(super) async fn run(
+    client: &Client,
+    journal: &Journal,
+    answer: Option<&CallAnswer>,
+) -> Result<Json> {
+    let call = &journal.call;
+    // The journal has the pool only if the caller has named one.
+    let pool = answer
+        .map(|answer| &answer.pool)
+        .filter(|pool| !pool.is_empty());
+    let mut run = json!({
+        "call": call.call_id,
+        "tool_version": call.tool_version,
+        "pool": pool.unwrap_or(&call.pool),
+        "worker": call.worker,
+        "node": call.node,
+        "outcome": call.outcome,
+        "chunks": journal.chunks,
+        "written": written(client, journal).await?,
+        "duration_us": call.duration_us,
+    });
+    match answer.map(|answer| &answer.outcome) {
+        Some(Ok(result)) => run["result"] = result.clone(),
+        Some(Err(error)) => {
+            run["error"] = json!({ "type": error.r#type, "message": error.message })
+        }
+        None => {}
+    }
+    Ok(run)
+}
+
+/// Add what the answer says to the journal of a call. Its pool may write the journal later, or never.
+pub(super) fn complete(journal: &mut Journal, session: &str, answer: &CallAnswer) {
+    let call = &mut journal.call;
+    if call.outcome.is_empty() {
+        call.outcome = if answer.outcome.is_ok() {
+            "ok"
+        } else {
+            "raised"
+        }
+        .to_owned();
+        call.duration_us = answer.execution_time_ms * 1_000;
+    }
+    (call.call_id, call.session_id) = (answer.call_id.clone(), session.to_owned());
+    (call.worker, call.node) = (answer.worker_id.clone(), answer.node_id);
+}
+
+/// The last values that a call has written to the variables and programs of its session.
+async fn written(client: &Client, journal: &Journal) -> Result<Vec<Json>> {
+    let call = &journal.call;
+    if call.session_id.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut events = online(client.read_events(EventQuery {
+        session: call.session_id.clone(),
+        from: journal.start_position,
+        to: journal.end_position,
+        filter: EventFilter {
+            call_id: call.call_id.clone(),
+            ..Default::default()
+        },
+        ..Default::default()
+    }));
+    let mut written = BTreeMap::<String, Json>::new();
+    while let Some(event) = events.next().await {
+        let payload = decode(&event?)?.payload;
+        let (name, _, value) = variable(&payload);
+        let (what, value) = match &payload {
+            Payload::ProgramPut(stored::ProgramPut {
+                program_id, value, ..
+            }) => (format!("program {program_id}"), value.as_ref()),
+            Payload::ProgramDeleted(program) => (format!("program {}", program.program_id), None),
+            _ if name.is_empty() => continue,
+            _ => (format!("variable {name}"), value),
+        };
+        let entry = match (&payload, value) {
+            (Payload::ListChanged(change), _) => {
+                let earlier = written
+                    .get(&what)
+                    .and_then(|entry| entry["added"].as_array());
+                let added = [earlier.cloned().unwrap_or_default(), added_items(change)].concat();
+                json!({ "what": what, "added": added, "length": change.length })
+            }
+            (_, Some(value)) => json!({ "what": what, "value": value_json(value) }),
+            (_, None) => json!({ "what": what, "deleted": true }),
+        };
+        written.insert(what, entry);
+    }
+    Ok(written.into_values().collect())
+}

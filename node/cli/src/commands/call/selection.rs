@@ -1,0 +1,76 @@
+//! Selects recorded calls to replay.
+
+use std::collections::VecDeque;
+
+use futures_util::StreamExt as _;
+use snakepit_client::{Client, EventFilter, EventQuery};
+use snakepit_evidence::source::{self, decode};
+use snakepit_machine::{Payload, stored};
+
+use crate::input::moment::time_ms;
+use crate::{Result, failed, note};
+
+/// Beginning of the ids of forked sessions.
+pub(super) const FORK_PREFIX: &str = "replay-";
+
+/// Selects the newest calls that match all options.
+#[derive(Debug, clap::Args)]
+pub(super) struct Selection {
+    /// Replay the calls of this session
+    #[arg(short, long, value_name = "ID", conflicts_with = "calls")]
+    session: Option<String>,
+    /// Replay the calls of this tool
+    #[arg(long, value_name = "TOOL", conflicts_with = "calls")]
+    tool: Option<String>,
+    /// Replay the calls that started at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "calls")]
+    since: Option<u64>,
+    /// Maximum number of calls to select, the newest first
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+impl Selection {
+    /// The ids of the calls, in the order of the log. Calls of other replays are left out, and so are calls whose
+    /// arguments are not in the log.
+    pub async fn find(&self, client: &Client) -> Result<Vec<String>> {
+        let query = EventQuery {
+            filter: EventFilter {
+                events: vec!["CallStarted".into()],
+                tool: self.tool.clone().unwrap_or_default(),
+                since_ms: self.since.unwrap_or(0),
+                ..Default::default()
+            },
+            ..Default::default()
+        };
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        let mut events = source::online(client.read_events(query));
+        let (mut calls, mut has_more) = (VecDeque::new(), false);
+        while let Some(stored) = events.next().await {
+            if let Payload::CallStarted(call) = decode(&stored?)?.payload
+                && self.matches(&call)
+            {
+                calls.push_back(call.call_id);
+            }
+            if calls.len() > limit {
+                calls.pop_front();
+                has_more = true;
+            }
+        }
+        if calls.is_empty() {
+            return Err(failed!("the log has no such calls with arguments")
+                .hint("set the journal of the pool to \"full\" to record arguments"));
+        }
+        if has_more {
+            note!("these are the newest {limit} calls, there are more; see --limit");
+        }
+        Ok(calls.into())
+    }
+
+    fn matches(&self, call: &stored::CallStarted) -> bool {
+        let session = &call.of_session;
+        !call.arguments.is_empty()
+            && !session.starts_with(FORK_PREFIX)
+            && self.session.as_ref().is_none_or(|wanted| wanted == session)
+    }
+}

@@ -1,0 +1,103 @@
+//! `snakepit cluster up --from`: begins a local cluster with the data of a backup, or of a stopped cluster.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use snakepit_admin::change;
+use snakepit_backup::restore::{Opened, Plan, load_settings};
+use snakepit_client::{Client, Member};
+use snakepit_local::layout::Layout;
+use snakepit_local::record::{BASE_PORT, NODES, Record};
+use snakepit_local::settings;
+use snakepit_storage::restore::Source;
+use tokio::time::Instant;
+
+use crate::output::errors::warn;
+use crate::output::print_note;
+use crate::{Error, Result, note};
+
+/// The data of the new cluster.
+pub(super) struct OldData {
+    source: Opened,
+    /// The stopped cluster, if it was a local one.
+    cluster: Option<(Layout, Record)>,
+}
+
+impl OldData {
+    pub fn open(path: &Path) -> Result<Self> {
+        let source = Opened::open(&[path.to_owned()], print_note)?;
+        let mut cluster = None;
+        if let Source::Nodes(_) = source.events {
+            let layout = Layout::new(Some(path))?;
+            cluster = Record::find(&layout)?.map(|record| (layout, record));
+        }
+        Ok(Self { source, cluster })
+    }
+
+    /// The record of the new cluster. What the user does not choose is as in the old one. The copy of a backup gets an
+    /// id of its own, because the original may still run.
+    pub fn record(&self, nodes: Option<u16>, base_port: Option<u16>) -> Record {
+        let old = self.cluster.as_ref().map(|(_, record)| record);
+        let old_nodes = old.and_then(|old| u16::try_from(old.nodes.len()).ok());
+        let nodes = nodes.or(old_nodes).unwrap_or(NODES);
+        let old_port = old.map(|old| old.base_port);
+        let mut record = Record::new(nodes, base_port.or(old_port).unwrap_or(BASE_PORT));
+        if let Source::Nodes(nodes) = &self.source.events {
+            nodes.cluster_id().clone_into(&mut record.cluster_id);
+        }
+        if let Some(old) = old {
+            record.pool.clone_from(&old.pool);
+            record.raft.clone_from(&old.raft);
+        }
+        record.restored = true;
+        record
+    }
+
+    /// Restore the data on the first node.
+    pub async fn restore(self, layout: &Layout, record: &Record, plan: Plan) -> Result {
+        if let Some((old, _)) = &self.cluster {
+            // Checkpoints of the old cluster stay valid.
+            for (from, to) in [
+                (old.signing_key(), layout.signing_key()),
+                (old.verifying_key(), layout.verifying_key()),
+            ] {
+                if from.exists() && !to.exists() {
+                    fs::copy(&from, &to).map_err(Error::file("copy", &from))?;
+                }
+            }
+        }
+        settings::write(layout, record)?;
+        let settings = load_settings(&layout.settings(record.nodes[0].id))?;
+        let restored = plan.run(self.source, settings, print_note).await?;
+        note!(
+            "restored {} events and {} sessions",
+            restored.events,
+            restored.sessions
+        );
+        Ok(())
+    }
+}
+
+/// Add the other nodes to the cluster of the first one as soon as they answer, and wait until they have votes. If that
+/// takes too long, the leader continues.
+pub(super) async fn join(client: &Client, record: &Record, time_limit: Duration) -> Result {
+    let deadline = Instant::now() + time_limit;
+    let mut members = Vec::new();
+    for node in &record.nodes[1..] {
+        let endpoint = node.client.parse()?;
+        let member = change::new_member(client, &endpoint, deadline).await?;
+        members.push(Member {
+            voter: true,
+            ..member
+        });
+    }
+    if members.is_empty() {
+        return Ok(());
+    }
+    let ids = client.change_nodes(members, Vec::new()).await?;
+    if let Err(error) = change::wait(client, &ids, &[], deadline).await {
+        warn(&error);
+    }
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! `snakepit cluster`: runs and manages a cluster on this machine. The cluster's directory records the nodes, so that
+//! later commands can manage them.
+
+mod add;
+mod from;
+mod invite;
+mod join;
+mod monitor;
+mod node_key;
+mod pool_args;
+mod reinstate;
+mod remove;
+mod replace;
+mod status;
+mod up;
+mod workers;
+
+use std::time::Duration;
+
+use serde_json::json;
+use snakepit_client::Client;
+use snakepit_local::layout::Layout;
+use snakepit_local::record::Record;
+use snakepit_local::{spawn, stop};
+use tokio::time::{Instant, sleep};
+
+use crate::input::arguments::duration;
+use crate::input::cluster_dir::ClusterDir;
+use crate::output::{Cell, Column, Tone, print_note};
+use crate::{Context, Error, Result, failed};
+
+/// Time limit for a transfer of the leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Start the cluster in the directory, or create one if there is none, and run it until Ctrl-C
+    Up(up::Args),
+    /// Show the status of all nodes
+    Status(status::Args),
+    /// Kill a node, to simulate a crash
+    Kill {
+        /// Number of the node
+        node: u64,
+        #[command(flatten)]
+        cluster: ClusterDir,
+    },
+    /// Start a node that is down
+    Start {
+        /// Number of the node
+        node: u64,
+        /// Maximum time to wait until the node is ready; 0 does not wait
+        #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
+        wait: Duration,
+        #[command(flatten)]
+        cluster: ClusterDir,
+    },
+    /// Stop all nodes
+    Down(ClusterDir),
+    /// Transfer the leadership to another node
+    Transfer {
+        /// Number of the new leader [default: the most up-to-date follower]
+        node: Option<u64>,
+        #[command(flatten)]
+        cluster: ClusterDir,
+    },
+    /// Create a cluster of the nodes in --endpoints; they must run, and their data directories must be empty
+    Init,
+    /// Create a node key, the secret that all nodes of an encrypted cluster share
+    Keygen(node_key::Args),
+    /// Print the root certificate of an encrypted cluster, for programs such as curl and Prometheus
+    Certificate,
+    /// Add nodes; they copy the data first, and then get their votes
+    Add(add::Args),
+    /// Print a command with which other machines can join for a while
+    Invite(invite::Args),
+    /// Start a node on this machine that joins the cluster of an invitation
+    Join(join::Args),
+    /// Remove nodes, which then stop
+    Remove(remove::Args),
+    /// Replace a node with a new one, also if it is lost
+    Replace(replace::Args),
+    /// Let a node use a data directory again that was refused by mistake: as an old copy, or after a restore
+    Reinstate(reinstate::Args),
+}
+
+pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
+    match verb {
+        Verb::Up(args) => up::run(context, args).await,
+        Verb::Status(args) => status::run(context, &args).await,
+        Verb::Kill { node, cluster } => {
+            let pid = stop::kill(&cluster.layout()?, node).await?;
+            let sentence = format!("killed node {node}, process {pid}");
+            context.done(&sentence, &json!({ "node": node, "pid": pid }))
+        }
+        Verb::Start {
+            node,
+            wait,
+            cluster,
+        } => start(context, &cluster.layout()?, node, wait).await,
+        Verb::Down(cluster) => down(context, &cluster.layout()?).await,
+        Verb::Transfer { node, cluster } => {
+            let (client, _) = cluster.connect(context)?;
+            transfer(context, &client, node.unwrap_or(0)).await
+        }
+        Verb::Init => init(context).await,
+        Verb::Keygen(args) => node_key::create(context, &args),
+        Verb::Certificate => node_key::print_certificate(context),
+        Verb::Add(args) => add::run(context, &args).await,
+        Verb::Invite(args) => invite::run(context, &args).await,
+        Verb::Join(args) => join::run(context, &args).await,
+        Verb::Remove(args) => remove::run(context, &args).await,
+        Verb::Replace(args) => replace::run(context, &args).await,
+        Verb::Reinstate(args) => reinstate::run(context, &args),
+    }
+}
+
+async fn start(context: &Context, layout: &Layout, id: u64, wait: Duration) -> Result {
+    let record = Record::load(layout)?;
+    let node = record.node(id)?;
+    if let Some(process) = node.running() {
+        return Err(failed!(
+            "node {id} is running already, process {}",
+            process.pid
+        ));
+    }
+    let mut started = [spawn::start(layout, node, print_note)?];
+    if !wait.is_zero() {
+        spawn::wait_ready(layout, &mut started, wait, print_note).await?;
+    }
+    let (pid, client) = (started[0].pid(), &node.client);
+    context.done(
+        &format!("started node {id} on {client}"),
+        &json!({ "node": id, "pid": pid, "client": client }),
+    )
+}
+
+async fn down(context: &Context, layout: &Layout) -> Result {
+    const COLUMNS: &[Column<(u64, &str)>] = &[
+        ("node", "node", |(id, _)| Cell::number(id)),
+        ("result", "fate", |(_, result)| match *result {
+            stop::KILLED => Cell::toned(*result, Tone::Bad),
+            result => Cell::text(result),
+        }),
+    ];
+    let record = Record::load(layout)?;
+    let results = stop::all(&record, std::future::pending()).await?;
+    context.table(COLUMNS, &results)
+}
+
+/// Transfer the leadership to a node; 0 is the most up-to-date follower.
+async fn transfer(context: &Context, client: &Client, target: u64) -> Result {
+    let before = client.status().await?.leader_id;
+    if target != before {
+        client.transfer_leader(target).await?;
+    }
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    loop {
+        let leader = client.status().await?.leader_id;
+        let is_done = match target {
+            0 => leader != before,
+            target => leader == target,
+        };
+        if leader != 0 && is_done {
+            let sentence = format!("node {leader} is the leader; before, it was node {before}");
+            return context.done(&sentence, &json!({ "leader": leader, "before": before }));
+        }
+        if Instant::now() >= deadline {
+            let s = TRANSFER_TIMEOUT.as_secs();
+            return Err(failed!("after {s} s, the leader is node {leader}")
+                .hint("the node may not have all log entries yet: see `snakepit cluster status`"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn init(context: &Context) -> Result {
+    if !context.names_endpoints() {
+        return Err(Error::usage("--endpoints is missing").hint(
+            "name all nodes of the new cluster with --endpoints; a cluster that `snakepit cluster up` starts does not need this command",
+        ));
+    }
+    let members = context.client()?.initialize_cluster().await?;
+    let ids: Vec<_> = members.iter().map(|member| member.node_id).collect();
+    let sentence = format!("the cluster is running with nodes {ids:?}");
+    context.done(&sentence, &json!({ "nodes": ids }))
+}

@@ -1,0 +1,60 @@
+//! The options for the workers of new nodes.
+
+use snakepit_local::python::{self, folder_of};
+use snakepit_local::record::{ADAPTER, PoolSpec};
+
+use crate::{Result, note};
+
+/// Default number of workers on each node.
+const WORKERS: u32 = 2;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PoolArgs {
+    /// Number of workers on each node [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
+    pub workers: Option<u32>,
+    /// Adapter of the workers [default: snakepit.demo.showcase]
+    #[arg(long, value_name = "PKG.MOD[.CLASS]")]
+    adapter: Option<String>,
+    /// Python interpreter of the workers [default: SNAKEPIT_PYTHON, this program's virtual environment, or python3]
+    #[arg(long, value_name = "PROGRAM")]
+    python: Option<String>,
+}
+
+impl PoolArgs {
+    /// Whether an option configures the workers.
+    pub fn is_given(&self) -> bool {
+        self.workers.is_some() || self.adapter.is_some() || self.python.is_some()
+    }
+
+    /// The workers of each node. Options that are not given keep their old values.
+    pub async fn spec(&self, old: Option<PoolSpec>) -> Result<Option<PoolSpec>> {
+        let old = old.unwrap_or_else(|| PoolSpec {
+            workers: WORKERS,
+            adapter: ADAPTER.to_owned(),
+            python: python::default(),
+            cwd: None,
+        });
+        let cwd = match &self.adapter {
+            Some(adapter) => folder_of(adapter),
+            None => old.cwd,
+        };
+        let spec = PoolSpec {
+            cwd,
+            workers: self.workers.unwrap_or(old.workers),
+            adapter: self.adapter.clone().unwrap_or(old.adapter),
+            python: self.python.clone().unwrap_or(old.python),
+        };
+        if spec.workers == 0 {
+            return Ok(None);
+        }
+        match python::check(&spec.python).await {
+            Ok(()) => Ok(Some(spec)),
+            Err(error) if self.is_given() => Err(error),
+            Err(error) => {
+                note!("starting without workers: {}", error.message);
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! `snakepit cluster status`: shows the status of all nodes.
+
+use std::time::Duration;
+
+use snakepit_admin::status::{NodeStatus, check_service, fetch};
+use snakepit_admin::{problems, wait};
+use snakepit_client::{ClientError, StatusResponse};
+use snakepit_evidence::format::human_ms;
+
+use crate::input::arguments::duration;
+use crate::input::cluster_dir::ClusterDir;
+use crate::output::{Cell, Column, Tone, line};
+use crate::{Context, Error, Result, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Wait until all nodes respond, have caught up and have their workers, at most for this time
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    cluster: ClusterDir,
+}
+
+pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
+    ("node", "node", |n| match n.id {
+        0 => Cell::toned("?", Tone::Number).with_json(0),
+        id => Cell::number(id),
+    }),
+    ("role", "role", |n| match (&n.status, n.pid) {
+        (Some(status), _) => {
+            let tone = match status.role.as_str() {
+                "leader" => Tone::Good,
+                "candidate" => Tone::Bad,
+                _ => Tone::Plain,
+            };
+            Cell::toned(&status.role, tone)
+        }
+        (None, None) if n.is_local => Cell::toned("down", Tone::Bad).with_json(()),
+        (None, None) if n.is_unasked => Cell::toned("not asked", Tone::Plain).with_json(()),
+        // It may be up on another machine, or at an address that this machine does not know.
+        (None, _) => Cell::toned("no answer", Tone::Bad).with_json(()),
+    }),
+    ("behind", "behind", |n| {
+        n.behind.map_or_else(Cell::none, Cell::number)
+    }),
+    ("term", "term", |n| cell(n, |s| Cell::number(s.term))),
+    ("applied", "applied_index", |n| {
+        cell(n, |s| Cell::number(s.applied_index))
+    }),
+    ("events", "position", |n| {
+        cell(n, |s| Cell::number(s.position))
+    }),
+    ("chain head", "chain_head", |n| {
+        cell(n, |s| Cell::hash(&s.chain_head))
+    }),
+    ("version", "version", |n| {
+        cell(n, |s| {
+            let text = format!("{} ({})", s.version, s.machine_version);
+            Cell::text(text).with_json(s.version.as_str())
+        })
+    }),
+    ("sessions", "sessions", |n| {
+        cell(n, |s| Cell::number(s.sessions))
+    }),
+    ("workers", "workers", |n| {
+        cell(n, |s| {
+            Cell::text(format!("{}/{}", s.workers_ready, s.workers)).with_json(s.workers)
+        })
+    }),
+    ("disk free", "disk_free_bytes", |n| {
+        cell(n, |s| match s.disk_free_bytes {
+            // Nodes of earlier releases do not report it.
+            0 => Cell::none(),
+            bytes => Cell::number(format!("{} GiB", bytes >> 30)).with_json(bytes),
+        })
+    }),
+    ("client", "client", |n| Cell::text(&n.client)),
+    ("http", "http", |n| match n.http.as_str() {
+        "" => Cell::text(""),
+        http => Cell::text(format!("http://{http}")).with_json(http),
+    }),
+    ("web", "web", |n| {
+        n.web().map_or_else(Cell::none, |web| {
+            Cell::text(format!("http://{web}")).with_json(web)
+        })
+    }),
+    ("uptime", "uptime_ms", |n| {
+        cell(n, |s| Cell::duration(s.uptime_ms))
+    }),
+    ("history", "history", |n| {
+        let id = n
+            .status
+            .as_ref()
+            .and_then(|s| s.history.as_ref()?.ids.last());
+        id.map_or_else(Cell::none, Cell::text)
+    }),
+    ("missing", "missing", |n| {
+        cell(n, |s| {
+            let missing = s.missing.unwrap_or_default();
+            Cell::toned(missing.all(), Tone::Bad).with_json(serde_json::json!({
+                "keys": missing.keys,
+                "segments": missing.segments,
+                "lost_keys": missing.lost_keys,
+                "lost_segments": missing.lost_segments,
+            }))
+        })
+    }),
+    ("change", "change", |n| Cell::text(&n.change)),
+    ("", "up", |n| Cell::json(n.status.is_some())),
+    ("", "refuses_writes", |n| {
+        cell(n, |s| Cell::json(s.refuses_writes))
+    }),
+    ("", "pid", |n| Cell::json(n.pid)),
+    ("", "cluster_id", |n| cell(n, |s| Cell::text(&s.cluster_id))),
+    ("", "machine_version", |n| {
+        cell(n, |s| Cell::json(s.machine_version))
+    }),
+    ("", "clock_offset_ms", |n| {
+        // A node that has not joined does not know the cluster's time.
+        cell(n, |s| match s.members.is_empty() {
+            true => Cell::none(),
+            false => Cell::json(s.clock_offset_ms),
+        })
+    }),
+    ("", "leader", |n| cell(n, |s| Cell::json(s.leader_id))),
+    ("", "last_log_index", |n| {
+        cell(n, |s| Cell::json(s.last_log_index))
+    }),
+    ("", "committed_index", |n| {
+        cell(n, |s| Cell::json(s.committed_index))
+    }),
+    ("", "snapshot_index", |n| {
+        cell(n, |s| Cell::json(s.snapshot_index))
+    }),
+    ("", "purged_index", |n| {
+        cell(n, |s| Cell::json(s.purged_index))
+    }),
+    ("", "backup_ms", |n| cell(n, |s| Cell::json(s.backup_ms))),
+    ("", "backup_position", |n| {
+        cell(n, |s| Cell::json(s.backup_position))
+    }),
+    ("", "workers_ready", |n| {
+        cell(n, |s| Cell::json(s.workers_ready))
+    }),
+];
+
+/// Titles of the columns that `status` shows without `--wide`.
+const LISTED: [&str; 10] = [
+    "node",
+    "role",
+    "behind",
+    "sessions",
+    "workers",
+    "disk free",
+    "version",
+    "client",
+    "uptime",
+    "change",
+];
+
+pub(super) async fn run(context: &Context, args: &Args) -> Result {
+    let (client, known) = args.cluster.connect(context)?;
+    let are_named = context.names_endpoints();
+    let (nodes, missing) = match args.wait {
+        Some(limit) => wait::until_complete(&client, &known, are_named, limit).await,
+        None => (fetch(&client, &known, are_named).await, None),
+    };
+    if !nodes.iter().any(|node| node.status.is_some()) {
+        let mut refusals = nodes.iter().filter_map(|node| node.refusal.clone());
+        if let Some(denied) = refusals.find(|error| matches!(error, ClientError::Denied(_))) {
+            return Err(denied.into());
+        }
+        context.table_of(&LISTED, COLUMNS, &nodes)?;
+        let error = match nodes.iter().find_map(|node| node.refusal.as_ref()) {
+            Some(other) => Error::unavailable(other.message()),
+            None => Error::unavailable("no node answers"),
+        };
+        return Err(
+            error.hint("start a cluster with `snakepit cluster up`, or set --endpoints or --dir")
+        );
+    }
+    context.table_of(&LISTED, COLUMNS, &nodes)?;
+    print_backup(context, &nodes)?;
+    if let Some(problem) = problems::two_histories(&nodes) {
+        return Err(Error::failed(problem).hint(problems::HISTORIES_HINT));
+    }
+    let lacks = problems::missing(&nodes);
+    for (problem, _) in &lacks {
+        note!("warning: {problem}");
+    }
+    if lacks.iter().any(|(_, is_lost)| *is_lost) {
+        note!("hint: {}", problems::LOST_HINT);
+    }
+    if problems::are_disks_full(&nodes) {
+        note!(
+            "warning: the cluster refuses writes, because the disks of too many voters are full\nhint: free space; deletions still work"
+        );
+    }
+    if let Some(missing) = missing {
+        let message = format!("the cluster is not complete: {missing}");
+        return Err(Error::unavailable(message));
+    }
+    check_service(&client).await
+}
+
+/// Say how old the last backup is, if there is one.
+fn print_backup(context: &Context, nodes: &[NodeStatus]) -> Result {
+    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+    let newest = statuses.max_by_key(|status| status.backup_ms);
+    match newest {
+        Some(status) if status.backup_ms > 0 && !context.is_json() => {
+            let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
+            let age = human_ms(now_ms.saturating_sub(status.backup_ms));
+            let position = status.backup_position;
+            line(&format!(
+                "the last backup is {age} old and ends with event {position}"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A value of the status; a dash if the node does not answer.
+fn cell(node: &NodeStatus, value: fn(&StatusResponse) -> Cell) -> Cell {
+    node.status.as_ref().map_or_else(Cell::none, value)
+}

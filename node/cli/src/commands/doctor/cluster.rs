@@ -1,0 +1,343 @@
+//! Checks a running cluster: its members, its leader, its clocks, its log and its workers.
+
+use std::collections::BTreeSet;
+
+use futures_util::StreamExt as _;
+use snakepit_admin::overlaps::{REMEDY, overlaps};
+use snakepit_admin::pools::{self, PoolStatus};
+use snakepit_admin::problems;
+use snakepit_admin::status::{NodeStatus, check_service, fetch};
+use snakepit_client::{Client, EventQuery, StatusResponse};
+use snakepit_evidence::format::short_hash;
+use snakepit_local::check::{Check, Checks, Verdict};
+use snakepit_raft::CLOCKS_AGREE_MS;
+
+use super::CLUSTER_TIMEOUT;
+use crate::input::cluster_dir::ClusterDir;
+use crate::{Context, Error, Result, failed};
+
+pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Vec<Check>> {
+    let mut checks = Checks::new("cluster");
+    let (client, known) = cluster.connect(context)?;
+    let client = client.with_timeout(CLUSTER_TIMEOUT.min(context.globals.timeout));
+    let nodes = fetch(&client, &known, context.names_endpoints()).await;
+    let live: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| node.status.as_ref())
+        .collect();
+    if live.is_empty() {
+        let refusal = nodes.iter().find_map(|node| node.refusal.clone());
+        if let Some(refusal) = refusal.filter(|_| context.names_endpoints()) {
+            let error = Error::from(refusal);
+            checks.fail("reachable", error.message, error.hint.unwrap_or_default());
+            return Ok(checks.checks);
+        }
+        let (verdict, remedy) = match known.is_empty() {
+            _ if context.names_endpoints() => (
+                Verdict::Fail,
+                "check that the nodes run, and that --endpoints is correct",
+            ),
+            false => (
+                Verdict::Warn,
+                "start the cluster with `snakepit cluster up`",
+            ),
+            true => (Verdict::Ok, ""),
+        };
+        checks.add("reachable", verdict, "no node answers", remedy);
+        return Ok(checks.checks);
+    }
+    versions(&mut checks, &live);
+    if let Some(problem) = problems::two_histories(&nodes) {
+        checks.fail("leader", problem, problems::HISTORIES_HINT);
+        return Ok(checks.checks);
+    }
+    match check_service(&client).await {
+        Ok(()) => leader(&mut checks, &live),
+        Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
+    }
+    members(&mut checks, &nodes);
+    completeness(&mut checks, &nodes);
+    clocks(&mut checks, &live);
+    chain(&mut checks, &client, &nodes).await;
+    match pools::fetch(&client).await {
+        Ok((pools, _)) if pools.is_empty() => {
+            let remedy = "to call tools, add a pool with `snakepit pool add`";
+            checks.warn("pools", "there are no pools", remedy);
+        }
+        Ok((pools, _)) => {
+            pools.iter().for_each(|pool| check_pool(&mut checks, pool));
+            for overlap in overlaps(&pools, None) {
+                checks.warn("tools", overlap, REMEDY);
+            }
+            super::tools::check(&mut checks, &client).await;
+        }
+        Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
+    }
+    Ok(checks.checks)
+}
+
+fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
+    let lacks = problems::missing(nodes);
+    if lacks.is_empty() {
+        checks.ok("complete", "no node lacks keys or archived events");
+    }
+    for (problem, is_lost) in lacks {
+        match is_lost {
+            true => checks.fail("complete", problem, problems::LOST_HINT),
+            false => checks.warn("complete", problem, "wait: the node copies them"),
+        }
+    }
+    if problems::are_disks_full(nodes) {
+        let problem = "the cluster refuses writes, because the disks of too many voters are full";
+        checks.fail("writes", problem, "free space; deletions still work");
+    }
+}
+
+fn versions(checks: &mut Checks, live: &[&StatusResponse]) {
+    let own = env!("CARGO_PKG_VERSION");
+    let others: Vec<_> = live
+        .iter()
+        .filter(|status| status.version != own)
+        .map(|status| format!("node {} has {}", status.node_id, status.version))
+        .collect();
+    if others.is_empty() {
+        return checks.ok("versions", format!("all nodes have {own}"));
+    }
+    let found = format!("this command has {own}, {}", others.join(", "));
+    let remedy = "use the same release for all nodes and this command";
+    checks.warn("versions", found, remedy);
+}
+
+fn leader(checks: &mut Checks, live: &[&StatusResponse]) {
+    let term = live.iter().map(|status| status.term).max().unwrap_or(0);
+    let newest = live.iter().filter(|status| status.term == term);
+    let leaders: BTreeSet<_> = newest.map(|status| status.leader_id).collect();
+    let leaders: Vec<_> = leaders.into_iter().filter(|id| *id != 0).collect();
+    match leaders[..] {
+        [leader] => checks.ok("leader", format!("node {leader}, in term {term}")),
+        [] => checks.fail(
+            "leader",
+            "there is no leader: nothing can be written",
+            "start nodes until a majority is up, and check that they can reach each other",
+        ),
+        _ => checks.fail(
+            "leader",
+            format!("nodes name different leaders in term {term}: {leaders:?}"),
+            "stop the cluster and keep its directories: this must not happen",
+        ),
+    }
+}
+
+fn members(checks: &mut Checks, nodes: &[NodeStatus]) {
+    let missing = nodes.iter().filter(|node| node.status.is_none());
+    let missing: Vec<_> = missing.map(|node| node.client.as_str()).collect();
+    let outside = nodes.iter().filter(|node| node.is_outside());
+    let outside: Vec<_> = outside.map(|node| node.id.to_string()).collect();
+    // Without half of the nodes, there is no majority.
+    let verdict = match (missing.len() + outside.len()) * 2 >= nodes.len() {
+        true => Verdict::Fail,
+        false => Verdict::Warn,
+    };
+    if !missing.is_empty() {
+        let found = format!("no answer from {}", missing.join(", "));
+        let remedy = "start them with `snakepit cluster start`, or repair the network";
+        checks.add("members", verdict, found, remedy);
+    }
+    if !outside.is_empty() {
+        let found = format!("without data and vote: node {}", outside.join(", node "));
+        let remedy = "create a new cluster with `snakepit cluster init`, or replace a node that has lost its data with `snakepit cluster replace`";
+        checks.add("members", verdict, found, remedy);
+    }
+    if missing.is_empty() && outside.is_empty() {
+        checks.ok("members", format!("all {} nodes answer", nodes.len()));
+    }
+}
+
+/// Check whether the clocks of the nodes agree with the cluster's time.
+fn clocks(checks: &mut Checks, live: &[&StatusResponse]) {
+    let wrong = live.iter().filter(|status| {
+        // A node that has not joined does not know the cluster's time.
+        let offset_ms = status.clock_offset_ms.unsigned_abs();
+        !status.members.is_empty() && offset_ms > CLOCKS_AGREE_MS
+    });
+    let wrong = wrong.map(|status| {
+        let offset_s = status.clock_offset_ms as f64 / 1_000.0;
+        format!("node {} is off by {offset_s:+.1} s", status.node_id)
+    });
+    let wrong: Vec<_> = wrong.collect();
+    if wrong.is_empty() {
+        return checks.ok("clocks", "all clocks agree with the cluster's time");
+    }
+    checks.warn(
+        "clocks",
+        wrong.join(", "),
+        "run a time service (NTP) on these machines; the cluster's time does not follow a single wrong clock",
+    );
+}
+
+/// Compare the hashes of the event log at the last position that all nodes have.
+async fn chain(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
+    let name = "chain heads";
+    let nodes = || nodes.iter().filter(|node| !node.is_outside());
+    let live = nodes().filter_map(|node| node.status.as_ref());
+    let Some(slowest) = live.min_by_key(|status| status.position) else {
+        return;
+    };
+    let (position, head) = (slowest.position, &slowest.chain_head);
+    if position == 0 {
+        return checks.ok(name, "there are no events yet");
+    }
+    let (mut different, mut errors) = (Vec::new(), Vec::new());
+    for node in nodes().filter(|node| node.status.is_some()) {
+        match hash_at(client, node, position).await {
+            Ok(hash) if hash == *head => {}
+            Ok(_) => different.push(node.id.to_string()),
+            Err(error) => errors.push(format!("node {}: {}", node.id, error.message)),
+        }
+    }
+    let hash = format!("{} at position {position}", short_hash(head));
+    if !different.is_empty() {
+        let found = format!(
+            "node {} has {hash}, but these nodes have a different hash: {}",
+            slowest.node_id,
+            different.join(", ")
+        );
+        let remedy = "stop all writes, and find the wrong node with `snakepit log verify`";
+        checks.fail(name, found, remedy);
+    } else if errors.is_empty() {
+        checks.ok(name, format!("all nodes have {hash}"));
+    } else {
+        let remedy = "repeat the check when all nodes are up";
+        checks.warn(name, errors.join(", "), remedy);
+    }
+}
+
+/// The hash of a node's event log at a position.
+async fn hash_at(client: &Client, node: &NodeStatus, position: u64) -> Result<Vec<u8>> {
+    let query = EventQuery {
+        from: position,
+        limit: 1,
+        ..EventQuery::default()
+    };
+    let mut events = client.at(&node.client.parse()?)?.read_events(query);
+    match events.next().await {
+        Some(event) => Ok(event?.hash.to_vec()),
+        None => Err(failed!("there is no event {position}")),
+    }
+}
+
+/// Check whether the workers of a pool are ready.
+fn check_pool(checks: &mut Checks, pool: &PoolStatus) {
+    let (ready, desired) = (pool.sum(|node| node.ready), pool.sum(|node| node.desired));
+    let mut found = format!("{ready} of {desired} workers are ready");
+    let mut has_problem = false;
+    for node in &pool.nodes {
+        let circuits = node.circuits.iter();
+        let circuits =
+            circuits.map(|c| format!("the circuit breaker of {} is {}", c.tool, c.state));
+        let problem = Some(node.problem.clone()).filter(|problem| !problem.is_empty());
+        for problem in problem.into_iter().chain(circuits) {
+            found += &format!("; node {}: {problem}", node.node_id);
+            has_problem = true;
+        }
+    }
+    let verdict = match ready {
+        0 if desired > 0 => Verdict::Fail,
+        _ if ready < desired || has_problem => Verdict::Warn,
+        _ => Verdict::Ok,
+    };
+    let name = &pool.name;
+    let remedy = format!("check `snakepit pool show {name}` and `snakepit worker ls --wide`");
+    checks.add(&format!("pool {name}"), verdict, found, remedy);
+}
+
+#[cfg(test)]
+mod tests {
+    use Verdict::{Fail, Ok, Warn};
+    use snakepit_client::Pool;
+
+    use super::*;
+
+    fn status(id: u64, term: u64, leader_id: u64, version: &str) -> StatusResponse {
+        StatusResponse {
+            node_id: id,
+            term,
+            leader_id,
+            version: version.into(),
+            ..Default::default()
+        }
+    }
+
+    fn verdicts(checks: &Checks) -> Vec<Verdict> {
+        checks.checks.iter().map(|check| check.verdict).collect()
+    }
+
+    #[test]
+    fn missing_nodes_missing_leaders_and_other_versions_are_reported() {
+        let own = env!("CARGO_PKG_VERSION");
+        let (first, second) = (status(1, 2, 1, own), status(2, 1, 2, "0.0.1"));
+        let mut checks = Checks::new("cluster");
+        versions(&mut checks, &[&first, &second]);
+        leader(&mut checks, &[&first, &second]);
+        leader(&mut checks, &[&second]);
+        leader(&mut checks, &[&status(1, 2, 0, own)]);
+        assert_eq!(verdicts(&checks), [Warn, Ok, Ok, Fail]);
+        let with_members = |mut status: StatusResponse| {
+            status.members = vec![Default::default()];
+            Some(status)
+        };
+        let outside = Some(status(3, 0, 0, own));
+        let nodes = [with_members(first), with_members(second), None, outside];
+        let nodes = nodes.map(|status| NodeStatus {
+            status,
+            ..Default::default()
+        });
+        let mut checks = Checks::new("cluster");
+        members(&mut checks, &nodes[..3]);
+        members(&mut checks, &nodes[1..3]);
+        members(&mut checks, &nodes[..2]);
+        assert_eq!(verdicts(&checks), [Warn, Fail, Ok]);
+        members(&mut checks, &nodes);
+        assert_eq!(verdicts(&checks)[3..], [Fail, Fail]);
+    }
+
+    #[test]
+    fn wrong_clocks_are_reported() {
+        let mut checks = Checks::new("cluster");
+        for offset_ms in [-1_500, 7_200_000] {
+            let mut second = status(2, 1, 1, "");
+            second.clock_offset_ms = offset_ms;
+            second.members = vec![Default::default()];
+            clocks(&mut checks, &[&status(1, 1, 1, ""), &second]);
+        }
+        assert_eq!(verdicts(&checks), [Ok, Warn]);
+        assert_eq!(checks.checks[1].found, "node 2 is off by +7200.0 s");
+    }
+
+    #[test]
+    fn pools_are_checked_by_their_workers_and_problems() {
+        let node = |ready, problem: &str| Pool {
+            desired: 2,
+            ready,
+            node_id: 1,
+            problem: problem.into(),
+            ..Default::default()
+        };
+        let mut checks = Checks::new("cluster");
+        for nodes in [
+            vec![node(2, ""), node(2, "")],
+            vec![node(2, ""), node(1, "")],
+            vec![node(2, "no module named x")],
+            vec![node(0, "")],
+        ] {
+            let pool = PoolStatus {
+                nodes,
+                ..Default::default()
+            };
+            check_pool(&mut checks, &pool);
+        }
+        assert_eq!(verdicts(&checks), [Ok, Warn, Warn, Fail]);
+        let found = &checks.checks[2].found;
+        assert!(found.ends_with("node 1: no module named x"), "{found}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Checks what MCP clients get to know about the tools of a cluster.
+
+use serde_json::Value as Json;
+use snakepit_client::Client;
+use snakepit_local::check::Checks;
+use snakepit_node::web::unchecked_parts;
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::tools::ANY_TOOL;
+
+/// Maximum number of parameters to name.
+const NAMES_MAX: usize = 5;
+/// A schema with none of these keywords allows all values.
+const TYPE_KEYWORDS: [&str; 6] = ["type", "enum", "const", "anyOf", "oneOf", "$ref"];
+
+pub(super) async fn check(checks: &mut Checks, client: &Client) {
+    // Other checks report a cluster that does not answer.
+    if let Ok(tools) = client.list_tools().await {
+        let specs = tools.value.into_iter().map(|tool| tool.spec);
+        check_specs(checks, specs.filter(|spec| spec.name != ANY_TOOL));
+    }
+}
+
+fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
+    let (mut count, mut untyped) = (0, Vec::new());
+    for spec in specs {
+        if let Some(problem) = spec.mcp_problem() {
+            let found = format!("MCP clients do not get tool {}: {problem}", spec.name);
+            checks.warn("schemas", found, "change the tool if they need it");
+            continue;
+        }
+        count += 1;
+        let (_, schema) = spec.input_schema();
+        warn_about(checks, &spec.name, &schema);
+        for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+            if TYPE_KEYWORDS.iter().all(|key| property.get(key).is_none()) {
+                untyped.push(format!("{}({name})", spec.name));
+            }
+        }
+    }
+    let more = if untyped.len() > NAMES_MAX {
+        ", …"
+    } else {
+        ""
+    };
+    untyped.truncate(NAMES_MAX);
+    let found = format!("MCP clients get {count} of the tools");
+    match untyped.is_empty() {
+        true if count == 0 => {}
+        true => checks.ok("schemas", found),
+        false => {
+            let names = untyped.join(", ");
+            checks.ok(
+                "schemas",
+                format!("{found}; these parameters have no type: {names}{more}"),
+            );
+        }
+    }
+}
+
+/// Names what some clients refuse, usually together with all other tools, and what nodes do not check.
+fn warn_about(checks: &mut Checks, tool: &str, schema: &Json) {
+    if tool.contains(['.', '/']) {
+        let found = format!("some MCP clients refuse the name of tool {tool}");
+        checks.warn("schemas", found, "use only letters, digits, _ and -");
+    }
+    if lacks_items(schema) {
+        let found =
+            format!("some MCP clients refuse tool {tool}: an array in its schema has no items");
+        checks.warn(
+            "schemas",
+            found,
+            "add `\"items\": {}` to it, or upgrade the package of its workers",
+        );
+    }
+    let unchecked = unchecked_parts(schema).join(", ");
+    if !unchecked.is_empty() {
+        let found =
+            format!("nodes do not check these parts of the schema of tool {tool}: {unchecked}");
+        checks.warn(
+            "schemas",
+            found,
+            "correct or simplify them, or check them in the tool",
+        );
+    }
+}
+
+fn lacks_items(schema: &Json) -> bool {
+    match schema {
+        Json::Array(schemas) => schemas.iter().any(lacks_items),
+        Json::Object(map) => {
+            let is_schema = |key: &str| !["default", "const", "enum", "examples"].contains(&key);
+            (schema["type"] == "array" && !map.contains_key("items"))
+                || map
+                    .iter()
+                    .any(|(key, inner)| is_schema(key) && lacks_items(inner))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusable_names_and_missing_types_are_reported() {
+        let spec = |name: &str| ToolSpec {
+            name: name.into(),
+            input_schema_json: r#"{"type":"object","properties":{"a":{},"b":{"type":"null"}}}"#
+                .into(),
+            ..ToolSpec::default()
+        };
+        let mut checks = Checks::new("cluster");
+        check_specs(&mut checks, [spec("größe"), spec("step")].into_iter());
+        let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
+        assert!(found[0].starts_with("MCP clients do not get tool größe"));
+        let expected = "MCP clients get 1 of the tools; these parameters have no type: step(a)";
+        assert_eq!(found[1..], [expected]);
+    }
+
+    #[test]
+    fn what_clients_refuse_or_nodes_ignore_is_reported() {
+        let schema = r#"{"type":"object","properties":{"a":{"type":"array"},"b":{"type":"string","pattern":"("}}}"#;
+        let spec = ToolSpec {
+            name: "notes.read".into(),
+            input_schema_json: schema.into(),
+            ..ToolSpec::default()
+        };
+        let mut checks = Checks::new("cluster");
+        check_specs(&mut checks, [spec].into_iter());
+        let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
+        let expected = [
+            "some MCP clients refuse the name of tool notes.read",
+            "some MCP clients refuse tool notes.read: an array in its schema has no items",
+            "nodes do not check these parts of the schema of tool notes.read: pattern (",
+            "MCP clients get 1 of the tools",
+        ];
+        assert_eq!(found, expected);
+    }
+}

@@ -1,0 +1,192 @@
+//! `snakepit gen adapter`: generates a Python adapter that runs without changes, and its tests.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+use serde_json::json;
+
+use crate::{Context, Error, Result, failed, note};
+
+/// Reserved words of Python.
+const KEYWORDS: &[&str] = &[
+    "and", "as", "assert", "async", "await", "break", "class", "continue", "def", "del", "elif",
+    "else", "except", "finally", "for", "from", "global", "if", "import", "in", "is", "lambda",
+    "nonlocal", "not", "or", "pass", "raise", "return", "try", "while", "with", "yield",
+];
+/// Modules that the generated module imports. A module with the same name would hide them.
+const IMPORTED_MODULES: &[&str] = &[
+    "asyncio",
+    "collections",
+    "pytest",
+    "snakepit",
+    "snakepit_bridge",
+    "time",
+    "typing",
+];
+
+/// Form of an adapter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Kind {
+    /// Plain functions
+    Tools,
+    /// A class, with an instance for each request
+    Class,
+    /// A class in the style of Snakepit for Elixir
+    Bridge,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Name of the module
+    #[arg(value_parser = module_name)]
+    name: String,
+    /// Directory for the files; created if it does not exist
+    #[arg(long, default_value = ".", value_name = "DIR")]
+    dir: PathBuf,
+    /// Form of the adapter
+    #[arg(long, value_enum, default_value = "tools", value_name = "KIND")]
+    kind: Kind,
+}
+
+pub(super) fn run(context: &Context, args: &Args) -> Result {
+    let (module, tests) = match args.kind {
+        Kind::Tools => (
+            include_str!("templates/tools.py"),
+            include_str!("templates/test_tools.py"),
+        ),
+        Kind::Class => (
+            include_str!("templates/class.py"),
+            include_str!("templates/test_class.py"),
+        ),
+        Kind::Bridge => (
+            include_str!("templates/bridge.py"),
+            include_str!("templates/test_bridge.py"),
+        ),
+    };
+    let adapter = adapter_path(&args.name, args.kind);
+    let fill = |template: &str| {
+        template
+            .replace("{{name}}", &args.name)
+            .replace("{{class}}", &class_name(&args.name))
+            .replace("{{adapter}}", &adapter)
+    };
+    let files = [
+        (args.dir.join(format!("{}.py", args.name)), fill(module)),
+        (args.dir.join(format!("test_{}.py", args.name)), fill(tests)),
+    ];
+    fs::create_dir_all(&args.dir).map_err(Error::file("create directory", &args.dir))?;
+    // Check all files before any is written.
+    if let Some((path, _)) = files
+        .iter()
+        .find(|(path, _)| path.symlink_metadata().is_ok())
+    {
+        return Err(failed!("{} already exists", path.display())
+            .hint("use a different name or a different --dir"));
+    }
+    for (path, text) in &files {
+        let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(Error::file("write", path))?;
+    }
+    let paths: Vec<_> = files
+        .iter()
+        .map(|(path, _)| path.display().to_string())
+        .collect();
+    let json = json!({ "adapter": adapter, "files": paths });
+    context.done(&format!("wrote {}", paths.join(" and ")), &json)?;
+    note!("to run it in that directory: snakepit cluster up --adapter {adapter}");
+    Ok(())
+}
+
+/// Parse the name of a module.
+fn module_name(name: &str) -> Result<String, String> {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    if !is_valid || !name.bytes().all(is_word) || KEYWORDS.contains(&name) {
+        return Err(
+            "a module name has letters, digits and `_`, begins with a letter, and is not a reserved word"
+                .into(),
+        );
+    }
+    if IMPORTED_MODULES.contains(&name) {
+        return Err(format!(
+            "the adapter imports a module with this name; use my_{name}"
+        ));
+    }
+    Ok(name.to_owned())
+}
+
+/// The value for `--adapter`.
+fn adapter_path(name: &str, kind: Kind) -> String {
+    match kind {
+        Kind::Tools => name.to_owned(),
+        Kind::Class | Kind::Bridge => format!("{name}.{}", class_name(name)),
+    }
+}
+
+/// Convert `word_count` to `WordCount`.
+fn class_name(name: &str) -> String {
+    let words = name.split('_').filter(|word| !word.is_empty());
+    words
+        .flat_map(|word| {
+            let (first, rest) = word.split_at(1);
+            [first.to_ascii_uppercase(), rest.to_owned()]
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::Format;
+
+    fn context() -> Context {
+        Context::new(crate::input::globals::Globals {
+            endpoints: None,
+            node_key: None,
+            principal: None,
+            timeout: std::time::Duration::from_secs(1),
+            is_timeout_given: true,
+            consistency: crate::input::globals::ConsistencyArg::Linearizable,
+            output: Format::Json,
+            wide: false,
+        })
+    }
+
+    #[test]
+    fn templates_are_filled_in_and_files_are_never_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, kind) in [
+            ("plain", Kind::Tools),
+            ("word_count", Kind::Class),
+            ("old", Kind::Bridge),
+        ] {
+            let args = Args {
+                name: name.into(),
+                dir: dir.path().join("made"),
+                kind,
+            };
+            run(&context(), &args).unwrap();
+            for file in [format!("{name}.py"), format!("test_{name}.py")] {
+                let text = fs::read_to_string(args.dir.join(file)).unwrap();
+                assert!(text.contains(&adapter_path(name, kind)) && !text.contains("{{"));
+            }
+            let error = run(&context(), &args).unwrap_err();
+            assert!(error.message.ends_with("already exists"), "{error}");
+        }
+    }
+
+    #[test]
+    fn names_must_be_valid_module_names() {
+        assert!(module_name("my_tools2").is_ok());
+        for bad in ["", "a-b", "2a", "a.b", "class", "time", "_"] {
+            assert!(module_name(bad).is_err(), "{bad}");
+        }
+        assert_eq!(class_name("word_count"), "WordCount");
+        assert_eq!(
+            adapter_path("word_count", Kind::Bridge),
+            "word_count.WordCount"
+        );
+    }
+}

@@ -1,0 +1,51 @@
+//! `snakepit log archive` and `snakepit log segments`.
+
+use serde_json::json;
+use snakepit_client::Segment;
+use snakepit_evidence::format::hex;
+
+use crate::input::moment::MomentArg;
+use crate::output::{Cell, Column, Tone, objects};
+use crate::{Context, Result};
+
+const COLUMNS: &[Column<Segment>] = &[
+    ("first", "first", |s| Cell::number(s.first)),
+    ("last", "last", |s| Cell::number(s.last)),
+    ("", "root", |s| Cell::json(hex(&s.root))),
+    ("", "hash", |s| Cell::json(hex(&s.hash))),
+    ("archived", "archived", |s| Cell::time(s.archived_ms)),
+    ("", "archived_ms", |s| Cell::json(s.archived_ms)),
+    ("standing", "standing", |s| {
+        let tone = match s.standing.as_str() {
+            "moved" => Tone::Good,
+            "missing" => Tone::Bad,
+            _ => Tone::Plain,
+        };
+        Cell::toned(&s.standing, tone)
+    }),
+    ("bytes", "bytes", |s| Cell::number(s.bytes)),
+    ("file", "file", |s| Cell::text(&s.file)),
+];
+
+pub(super) async fn archive(context: &Context, through: MomentArg) -> Result {
+    let segments = context.client()?.archive_events(through.0).await?;
+    let lines = match (segments.first(), segments.last()) {
+        (Some(first), Some(last)) => vec![
+            format!(
+                "events {} to {} are archived; each node now moves them out of its store",
+                first.first, last.last,
+            ),
+            first.file.clone(),
+        ],
+        _ => vec![format!("events up to {through} were already archived")],
+    };
+    context.done_in_lines(lines, &objects(COLUMNS, &segments))
+}
+
+pub(super) async fn list(context: &Context) -> Result {
+    let (node_id, segments) = context.client()?.segments().await?;
+    if !context.is_json() {
+        return context.table(COLUMNS, &segments);
+    }
+    context.json(&json!({ "node_id": node_id, "segments": objects(COLUMNS, &segments) }))
+}

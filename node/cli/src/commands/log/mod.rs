@@ -1,0 +1,188 @@
+//! `snakepit log`: the event log of a running cluster, of the data directory of a stopped node, or of a backup.
+
+mod archive;
+mod export;
+mod long_values;
+mod printing;
+mod selection;
+mod state;
+mod tail;
+mod tree;
+mod verify;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::StreamExt as _;
+use snakepit_client::EventQuery;
+use snakepit_evidence::event::{self, EventJson};
+use snakepit_evidence::format::{cut_middle, without_fraction};
+use snakepit_evidence::source::{Events, Source, decode};
+
+use self::long_values::{Compared, LongValues};
+use self::selection::Selection;
+use crate::input::arguments::Options;
+use crate::input::moment::MomentArg;
+use crate::output::blame;
+use crate::{Context, Result, note};
+
+/// Maximum length of a change in a long value.
+const CHANGE_CHARS: usize = 60;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Print events: who changed what, through which tool call, on which worker
+    Replay(Selection),
+    /// Replay the log of each node, and compare the result with the node's current state
+    Verify(verify::Args),
+    /// Write events as JSON lines
+    Export(export::Args),
+    /// Print the latest events, then new events as they arrive
+    Tail(tail::Args),
+    /// Print the contents of sessions at a past moment
+    State {
+        /// Position in the log, or a time such as 2026-11-26T12:00:00Z
+        #[arg(long, value_name = "POSITION|TIME")]
+        at: MomentArg,
+        #[command(flatten)]
+        scope: state::Scope,
+    },
+    /// Print what changed between two moments
+    Diff {
+        /// First moment: a position in the log, or a time
+        #[arg(value_name = "POSITION|TIME")]
+        from: MomentArg,
+        /// Second moment
+        #[arg(value_name = "POSITION|TIME")]
+        to: MomentArg,
+        #[command(flatten)]
+        scope: state::Scope,
+    },
+    /// Print who wrote the current value of each variable, and through which tool call
+    Blame {
+        /// Session id
+        session: String,
+        /// Print all writes of this variable, as `var blame` does
+        #[arg(long, hide = true, value_name = "NAME")]
+        variable: Option<String>,
+        /// Only this version of the variable
+        #[arg(long, hide = true, value_name = "N", requires = "variable")]
+        at_version: Option<u64>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Print a signed checkpoint: the size of the log, and the root of its Merkle tree
+    Checkpoint(tree::Checkpoint),
+    /// Print a proof that the log contains an event, or that nothing has changed in an earlier part of the log
+    Prove(tree::Prove),
+    /// Move old events from the databases of all nodes into segment files
+    Archive {
+        /// Last event to archive: a position in the log, or a time
+        #[arg(long, value_name = "POSITION|TIME")]
+        through: MomentArg,
+    },
+    /// List the segment files of archived events
+    Segments,
+    /// Create a key that signs checkpoints
+    Keygen(tree::Keygen),
+}
+
+pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
+    let mut context = context.clone();
+    if matches!(verb, Verb::Replay(_) | Verb::Export(_) | Verb::Tail(_)) {
+        // Here, --principal is a filter, and does not name the caller.
+        context.globals.principal = None;
+    }
+    let context = &context;
+    match verb {
+        Verb::Replay(selection) => replay(context, selection).await,
+        Verb::Verify(args) => verify::run(context, &args).await,
+        Verb::Export(args) => export::run(context, args).await,
+        Verb::Tail(args) => tail::run(context, args).await,
+        Verb::State { at, scope } => state::state(context, &scope, at).await,
+        Verb::Diff { from, to, scope } => state::diff(context, &scope, from, to).await,
+        Verb::Blame {
+            session,
+            variable,
+            at_version,
+            options,
+        } => blame::blame(context, &session, variable.as_deref(), at_version, &options).await,
+        Verb::Checkpoint(args) => tree::checkpoint(context, &args).await,
+        Verb::Prove(args) => tree::prove(context, &args).await,
+        Verb::Archive { through } => archive::archive(context, through).await,
+        Verb::Segments => archive::list(context).await,
+        Verb::Keygen(args) => tree::keygen(context, &args),
+    }
+}
+
+async fn replay(context: &Context, selection: Selection) -> Result {
+    let source = context.events_in(selection.dir.as_deref())?;
+    let session = selection.session.clone();
+    let has_events = Arc::new(AtomicBool::new(false));
+    let events = source.events(selection.query()?)?;
+    let found = has_events.clone();
+    let events = Box::pin(events.inspect(move |_| found.store(true, Ordering::Relaxed)));
+    print_events(context, events).await?;
+    if let Some(session) = session
+        && !has_events.load(Ordering::Relaxed)
+    {
+        explain_missing(&source, session).await?;
+    }
+    Ok(())
+}
+
+/// Say why a session has no events: the filters exclude them all, or the session has never existed.
+async fn explain_missing(source: &Source, session: String) -> Result {
+    let mut events = source.events(EventQuery {
+        session: session.clone(),
+        limit: 1,
+        ..Default::default()
+    })?;
+    match events.next().await {
+        None => note!("there never was a session {session}"),
+        Some(event) => {
+            event?;
+            note!("session {session} has no such events");
+        }
+    }
+    Ok(())
+}
+
+async fn print_events(context: &Context, events: Events) -> Result {
+    if context.is_json() {
+        return printing::json_lines(events, |stored, lines| {
+            let event = &decode(stored)?;
+            let hash = &stored.hash;
+            lines.push(&EventJson { event, hash })
+        })
+        .await;
+    }
+    let is_wide = context.globals.wide;
+    let mut values = LongValues::default();
+    let events = events.map(move |stored| values.compare(&stored?));
+    let row = move |compared: &_| Ok(row(compared, is_wide));
+    printing::table(event::HEADERS, flexible(is_wide), events, row).await
+}
+
+/// The cells of an event. Without --wide, the time has no milliseconds, and the cause is only the tool.
+fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
+    let event = &compared.event;
+    let [position, time, session, kind, change, who, cause] = match compared.change() {
+        Some(change) => event::row_with(event, cut_middle(&change, CHANGE_CHARS)),
+        None => event::row(event),
+    };
+    let (time, cause) = match is_wide {
+        true => (time, cause),
+        false if event.cause.tool.is_empty() => (without_fraction(&time), "-".to_owned()),
+        false => (
+            without_fraction(&time),
+            format!("tool {}", event.cause.tool),
+        ),
+    };
+    [position, time, session, kind, change, who, cause]
+}
+
+/// The column that is shortened if the table is too wide.
+fn flexible(is_wide: bool) -> Option<&'static str> {
+    (!is_wide).then_some("change")
+}

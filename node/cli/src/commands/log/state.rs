@@ -1,0 +1,78 @@
+//! `snakepit log state` and `snakepit log diff`: the contents of sessions at past moments.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use serde_json::Value as Json;
+use snakepit_evidence::state::{Key, State, changes, state_at};
+
+use crate::input::moment::MomentArg;
+use crate::output::changes::{CHANGES, variable_name};
+use crate::output::{Cell, Column};
+use crate::{Context, Result, failed, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Scope {
+    /// Only this session
+    #[arg(short, long, value_name = "ID")]
+    session: Option<String>,
+    /// Data directory of a stopped node, or a backup, instead of a running cluster
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+impl Scope {
+    async fn at(&self, context: &Context, moment: MomentArg) -> Result<State> {
+        let source = context.events_in(self.dir.as_deref())?;
+        state_at(&source, self.session.as_deref(), moment.0).await
+    }
+}
+
+const ITEMS: &[Column<(Key, Json)>] = &[
+    ("session", "session", |(key, _)| Cell::text(&key.0)),
+    ("variable", "variable", |(key, _)| variable_name(key)),
+    ("type", "type", |(_, item)| {
+        let type_name = item.get("type").and_then(Json::as_str);
+        type_name.map_or_else(Cell::none, Cell::text)
+    }),
+    ("value", "value", |(_, item)| {
+        item.get("value").map_or_else(Cell::none, Cell::value)
+    }),
+    ("version", "version", |(_, item)| {
+        item.get("version").map_or_else(Cell::none, Cell::number)
+    }),
+];
+
+pub(super) async fn state(context: &Context, scope: &Scope, at: MomentArg) -> Result {
+    let state = scope.at(context, at).await?;
+    if let Some(session) = &scope.session
+        && state.is_empty()
+    {
+        return Err(failed!("there was no session {session} at {at}")
+            .hint("find the session with `snakepit log replay --event SessionCreated`"));
+    }
+    // A session has a row of its own only if it has no variables.
+    let with_variables: BTreeSet<_> = state
+        .keys()
+        .filter_map(|(session, variable)| variable.as_ref().map(|_| session.clone()))
+        .collect();
+    let mut items: Vec<_> = state.into_iter().collect();
+    items
+        .retain(|((session, variable), _)| variable.is_some() || !with_variables.contains(session));
+    context.table(ITEMS, &items)
+}
+
+pub(super) async fn diff(
+    context: &Context,
+    scope: &Scope,
+    from: MomentArg,
+    to: MomentArg,
+) -> Result {
+    let before = scope.at(context, from).await?;
+    let changes = changes(&before, &scope.at(context, to).await?);
+    if changes.is_empty() && !context.is_json() {
+        note!("no differences between {from} and {to}");
+        return Ok(());
+    }
+    context.table(CHANGES, &changes)
+}

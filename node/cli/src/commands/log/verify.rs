@@ -1,0 +1,117 @@
+//! `snakepit log verify`: verifies the logs of nodes, or an export.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use snakepit_evidence::verify::{Node, read_checkpoint, running_nodes, stopped_nodes, verify_all};
+use snakepit_evidence::{Kind, export};
+use snakepit_local::python;
+
+use crate::output::errors::FAILED;
+use crate::output::{Cell, Column, Tone, print_note};
+use crate::{Context, Error, Result, failed, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// File that `log export --out` wrote, with its manifest in the same folder [default: the logs of the nodes]. This
+    /// runs `python -m snakepit.verify`
+    #[arg(conflicts_with = "dir")]
+    export: Option<PathBuf>,
+    /// Data directory of a stopped node, the directory of a stopped local cluster, or a backup; may be repeated
+    #[arg(long, value_name = "DIR")]
+    dir: Vec<PathBuf>,
+    /// Signed checkpoint that the log must match
+    #[arg(long, value_name = "FILE", requires = "key")]
+    checkpoint: Option<PathBuf>,
+    /// Public key that verifies the checkpoint or the export: its text, or a file that contains it
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+}
+
+const COLUMNS: &[Column<Node>] = &[
+    ("node", "node", |n| Cell::text(&n.name)),
+    ("events", "events", |n| Cell::number(n.state.position)),
+    ("chain head", "chain_head", |n| {
+        Cell::hash(&n.state.chain_head)
+    }),
+    ("root", "root", |n| Cell::hash(&n.state.root)),
+    ("rows", "rows", |n| Cell::number(n.state.rows)),
+    ("rows digest", "rows_digest", |n| {
+        Cell::hash(&n.state.rows_digest)
+    }),
+    ("verdict", "fault", |n| match &n.fault {
+        None => Cell::toned("ok", Tone::Good).with_json(()),
+        Some(fault) => Cell::toned(&fault.message, Tone::Bad),
+    }),
+    ("", "ok", |n| Cell::json(n.fault.is_none())),
+];
+
+pub(super) async fn run(context: &Context, args: &Args) -> Result {
+    if let Some(export) = &args.export {
+        return verify_export(context, export, args);
+    }
+    if args.key.is_some() && args.checkpoint.is_none() {
+        return Err(Error::usage("--key verifies a checkpoint or an export")
+            .hint("add --checkpoint FILE, or the file of the export"));
+    }
+    let checkpoint = match (&args.checkpoint, &args.key) {
+        (Some(path), Some(key)) => Some(read_checkpoint(path, key)?),
+        _ => None,
+    };
+    let mut nodes = match args.dir.is_empty() {
+        true => {
+            let (client, are_named) = (context.client()?, context.names_endpoints());
+            running_nodes(&client, are_named, checkpoint.is_some(), print_note).await?
+        }
+        false => stopped_nodes(&args.dir, print_note)?,
+    };
+    verify_all(&mut nodes, checkpoint.as_ref()).await;
+    context.table(COLUMNS, &nodes)?;
+    let faults = nodes.iter().filter_map(|node| node.fault.as_ref());
+    let (unreachable, faulty): (Vec<_>, Vec<_>) =
+        faults.partition(|fault| fault.kind == Kind::Unavailable);
+    if !faulty.is_empty() {
+        if !context.is_json() {
+            note!("error: {} of {} logs are faulty", faulty.len(), nodes.len());
+        }
+        return Err(Error::silent(FAILED));
+    }
+    if unreachable.is_empty() {
+        return Ok(());
+    }
+    Err(Error::unavailable("some nodes did not respond")
+        .hint("verify them when they run again, or verify their directories with --dir"))
+}
+
+/// Run the verifier of exports, which shares no code with the nodes.
+fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
+    // The verifier reads lines. Keep the folder until it has ended.
+    let folder = export::unpacked(export)?;
+    let lines = folder
+        .as_ref()
+        .map(|folder| folder.path().join(export::UNPACKED));
+    let export = lines.as_deref().unwrap_or(export);
+    let python = python::default();
+    let mut command = Command::new(&python);
+    command.args(["-m", "snakepit.verify"]).arg(export);
+    if let Some(path) = &args.checkpoint {
+        command.arg("--checkpoint").arg(path);
+    }
+    if let Some(key) = &args.key {
+        command.arg("--key").arg(key);
+    }
+    if context.is_json() {
+        command.arg("--json");
+    }
+    let status = command.status().map_err(|error| {
+        failed!("cannot run {python}: {error}")
+            .hint("set SNAKEPIT_PYTHON to a Python that has the package snakepit-cluster")
+    })?;
+    match status.code() {
+        Some(0) => Ok(()),
+        code => Err(Error::silent(
+            code.and_then(|code| u8::try_from(code).ok())
+                .unwrap_or(FAILED),
+        )),
+    }
+}

@@ -1,0 +1,61 @@
+//! `snakepit node`: run one node.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use snakepit_node::config::Flags;
+
+use crate::{Error, Result};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Settings file
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Directory for the log, the state and the snapshots (node.data_dir)
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// Address for clients (listen.client)
+    #[arg(long, value_name = "IP:PORT")]
+    listen_client: Option<SocketAddr>,
+    /// Address for other nodes (listen.peer)
+    #[arg(long, value_name = "IP:PORT")]
+    listen_peer: Option<SocketAddr>,
+    /// Address for health checks and metrics (listen.http)
+    #[arg(long, value_name = "IP:PORT")]
+    listen_http: Option<SocketAddr>,
+    /// Set one setting, for example raft.snapshot_entries=50000; may be repeated
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+    /// Serve everybody who can connect, also in plain text from other machines (node.insecure)
+    #[arg(long)]
+    insecure: bool,
+    /// Number of threads that serve requests; the default is one for each processor
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_024))]
+    pub(crate) threads: Option<u16>,
+    /// Print all settings with their sources, and exit; the output may contain secrets of pools
+    #[arg(long)]
+    print_config: bool,
+}
+
+impl From<Args> for Flags {
+    fn from(args: Args) -> Self {
+        Self {
+            config: args.config,
+            data_dir: args.data_dir,
+            listen_client: args.listen_client,
+            listen_peer: args.listen_peer,
+            listen_http: args.listen_http,
+            insecure: args.insecure,
+            print_config: args.print_config,
+            set: args.set,
+        }
+    }
+}
+
+/// Run a node until it is stopped.
+pub(crate) async fn run(args: Args) -> Result {
+    snakepit_node::run::node(args.into())
+        .await
+        .map_err(|error| Error::failed(format!("{error:#}")))
+}

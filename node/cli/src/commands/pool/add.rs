@@ -1,0 +1,184 @@
+//! `snakepit pool add`: adds a pool to the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Map, Value as Json, json};
+use snakepit_admin::overlaps::{REMEDY, overlaps};
+use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
+
+use super::settings::{Assignment, apply, assignment};
+use super::{folder, secrets};
+use crate::input::arguments::{duration, pair};
+use crate::output::errors::warn;
+use crate::{Context, Error, Result, note};
+
+/// Default time to wait for workers.
+const WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Name of the pool: letters, digits, `-` and `_`
+    name: String,
+    /// Adapter of the workers: pkg.mod or pkg.mod.Class
+    #[arg(long, value_name = "PATH")]
+    adapter: Option<String>,
+    /// Number of workers on each node [default: number of its cores]
+    #[arg(long, value_name = "N")]
+    size: Option<u32>,
+    /// Environment variable of the workers; may be repeated
+    #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
+    env: Vec<(String, String)>,
+    /// Python interpreter: a path on the nodes, or a name in their PATH
+    #[arg(long, value_name = "PYTHON")]
+    python: Option<String>,
+    /// Number of calls that a worker runs at the same time (slots)
+    #[arg(long, hide = true, value_name = "N")]
+    slots: Option<u32>,
+    /// How a worker runs several calls (concurrency)
+    #[arg(long, hide = true, value_name = "MODE")]
+    concurrency: Option<String>,
+    /// Virtual environment on the nodes (venv)
+    #[arg(long, hide = true, value_name = "DIR")]
+    venv: Option<String>,
+    /// Working directory on the nodes (cwd)
+    #[arg(long, hide = true, value_name = "DIR")]
+    cwd: Option<String>,
+    /// Label that a node must have (placement); may be repeated
+    #[arg(long, hide = true, value_parser = pair, value_name = "LABEL=VALUE")]
+    place: Vec<(String, String)>,
+    /// Any other setting, as in TOML (see docs/settings.md); may be repeated
+    #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
+    set: Vec<Assignment>,
+    /// Maximum time to wait until each node has a worker, or a worker fails; 0 does not wait. If this is given, the
+    /// command fails if a worker fails [default: 10s]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Duration>,
+    /// Send secrets in the environment without a warning
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub(super) async fn run(context: &Context, args: Args) -> Result {
+    let (name, must_work) = (args.name.clone(), args.wait.is_some());
+    let wait = args.wait.unwrap_or(WAIT);
+    let sends_secrets = args.yes;
+    let mut settings = definition(args)?;
+    let client = context.client()?;
+    folder::remember(&client, &mut settings);
+    secrets::warn(None, &settings, sends_secrets);
+    let definition = Json::Object(settings).to_string();
+    let version = client.put_pool(&name, &definition, 0, true).await?.value;
+    let mut pool = None;
+    if !wait.is_zero() {
+        let fetch_pool = || async {
+            let (mut pools, _) = fetch(&client).await?;
+            pools.retain(|pool| pool.name == name);
+            Ok(pools)
+        };
+        let pools = wait_for_workers(fetch_pool, Some(wait), |_| {}).await?;
+        pool = pools.into_iter().next();
+    }
+    if pool.is_some() {
+        let (pools, _) = fetch(&client).await?;
+        for overlap in overlaps(&pools, Some(&name)) {
+            note!("warning: {overlap}\nhint: {REMEDY}");
+        }
+    }
+    let workers = pool.as_ref().map(PoolStatus::readiness_json);
+    let json = json!({ "name": name, "version": version, "workers": workers });
+    context.done(&format!("added {name}"), &json)?;
+    match pool.map(|pool| pool.readiness()) {
+        Some(Readiness::Broken(reason)) => {
+            let remedy = format!(
+                "change its settings with `snakepit pool set {name} …`, or remove it with `snakepit pool rm {name}`"
+            );
+            let error = broken_pool(&name, &reason, &remedy);
+            if must_work {
+                return Err(error);
+            }
+            // The pool was added. Its workers may start later, for example after its adapter was installed.
+            warn(&error);
+        }
+        Some(Readiness::Starting(time)) => {
+            note!(
+                "its workers are still starting ({time} so far); check them with `snakepit pool ls`"
+            );
+        }
+        Some(Readiness::NotPlaced) => {
+            note!("the pool does not run: no node has the required labels");
+        }
+        Some(Readiness::Ready) | None => {}
+    }
+    Ok(())
+}
+
+/// The settings that were given. Nodes use their defaults for the others.
+fn definition(args: Args) -> Result<Map<String, Json>> {
+    let table = |pairs: Vec<(String, String)>| match pairs.is_empty() {
+        true => Json::Null,
+        false => json!(pairs.into_iter().collect::<BTreeMap<_, _>>()),
+    };
+    let settings = [
+        ("adapter", json!(args.adapter)),
+        ("size", json!(args.size)),
+        ("python", json!(args.python)),
+        ("slots", json!(args.slots)),
+        ("concurrency", json!(args.concurrency)),
+        ("venv", json!(args.venv)),
+        ("cwd", json!(args.cwd)),
+        ("env", table(args.env)),
+        ("placement", table(args.place)),
+    ];
+    let settings = settings.into_iter().filter(|(_, value)| !value.is_null());
+    let mut settings = settings
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
+    apply(&mut settings, args.set)?;
+    match settings.contains_key("adapter") {
+        true => Ok(settings),
+        false => Err(Error::usage("a pool needs an adapter").hint("set it with --adapter pkg.mod")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use snakepit_evidence::Kind;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn parse(line: &str) -> Result<Json, Error> {
+        let line = Line::try_parse_from(line.split(' ')).unwrap();
+        definition(line.args).map(Json::Object)
+    }
+
+    #[test]
+    fn flags_become_settings() {
+        let settings = parse(
+            "add gpu --adapter a.b --size 2 --env A=1 --set journal=full --set env.B=2 --set size=8",
+        );
+        let expected = json!({
+            "adapter": "a.b", "size": 8, "env": {"A": "1", "B": "2"}, "journal": "full",
+        });
+        assert_eq!(settings.unwrap(), expected);
+        let old =
+            "add x --adapter a --slots 4 --concurrency thread --venv v --cwd /c --place gpu=yes";
+        let expected = json!({
+            "adapter": "a", "slots": 4, "concurrency": "thread", "venv": "v", "cwd": "/c",
+            "placement": {"gpu": "yes"},
+        });
+        assert_eq!(parse(old).unwrap(), expected);
+        assert_eq!(
+            parse("add x --set adapter=a.b").unwrap(),
+            json!({"adapter": "a.b"})
+        );
+        assert_eq!(parse("add x").unwrap_err().kind, Kind::Usage);
+    }
+}

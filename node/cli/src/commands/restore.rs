@@ -1,0 +1,91 @@
+//! `snakepit restore`: begins a cluster with the events of a backup, or of old data directories.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use snakepit_backup::restore::{Opened, Plan};
+use snakepit_evidence::format::{time, without_fraction};
+use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_storage::restore::Purpose;
+
+use crate::input::moment::MomentArg;
+use crate::output::print_note;
+use crate::{Context, Error, Result, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Folder with backups, or the manifest of one; or data directories of stopped nodes. A majority of the nodes has all
+    /// acknowledged writes
+    #[arg(required = true, value_name = "SOURCE")]
+    sources: Vec<PathBuf>,
+    /// Settings file of the first node of the restored cluster. Its data directory must be empty [default: only the
+    /// variables SNAKEPIT_*]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Make a copy for tests. It does not replace the old cluster, whose nodes and clients are not affected
+    #[arg(long)]
+    copy: bool,
+    /// Leave out everything after this moment: a position in the log, or a time such as 2026-11-26T12:00:00Z
+    #[arg(long, value_name = "POSITION|TIME")]
+    at: Option<MomentArg>,
+    /// Folder with the copies of keys that `snakepit backup --keys` has made
+    #[arg(long, value_name = "DIR")]
+    keys: Option<PathBuf>,
+    /// 0 removes the pools of the cluster, so that none of their workers starts [default: keep the pools]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=0), value_name = "0")]
+    workers: Option<u32>,
+}
+
+pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    let flags = Flags {
+        config: args.config,
+        ..Flags::default()
+    };
+    let settings = Settings::load(&flags, environment()).map_err(Error::usage)?;
+    let source = Opened::open(&args.sources, print_note)?;
+    let cluster_id = settings.node.cluster_id.clone();
+    let moment = source.moment.clone().filter(|_| args.at.is_none());
+    let plan = Plan {
+        at: args.at.map(|at| at.0),
+        keys: args.keys,
+        without_pools: args.workers.is_some(),
+        purpose: if args.copy {
+            Purpose::Copy
+        } else {
+            Purpose::Replace
+        },
+    };
+    let restored = plan.run(source, settings, print_note).await?;
+    let moment = moment.unwrap_or_else(|| time(restored.time_ms));
+    let sentence = format!(
+        "restored cluster {cluster_id} as it was at {}: {} events, {} sessions",
+        without_fraction(&moment),
+        restored.events,
+        restored.sessions
+    );
+    context.done(
+        &sentence,
+        &json!({
+            "cluster_id": cluster_id,
+            "time": moment,
+            "events": restored.events,
+            "sessions": restored.sessions,
+            "left_out": restored.left_out,
+            "may_lack_writes": restored.may_lack_writes,
+            "replaces": restored.replaces,
+            "erased": restored.erased,
+            "users": restored.users,
+        }),
+    )?;
+    if restored.replaces {
+        note!(
+            "the nodes of the old cluster must never start again: move their data directories away"
+        );
+    } else {
+        note!("this is a copy: it does not replace the old cluster, and stops none of its nodes");
+    }
+    note!(
+        "hint: start this node; start the others with empty data directories, and add them with `snakepit cluster add`"
+    );
+    Ok(())
+}

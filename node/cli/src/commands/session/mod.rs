@@ -1,0 +1,266 @@
+//! `snakepit session`: create, list, show, copy, roll back and delete sessions.
+
+mod rollback;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+use snakepit_client::{NewSession, Session, SessionQuery, export_from_json, export_to_json};
+use snakepit_evidence::file;
+use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_machine::SEALED_PREFIX;
+
+use crate::bulk::{DELETIONS_MAX, Targets};
+use crate::input::arguments::{duration, millis, pair};
+use crate::input::files;
+use crate::input::moment::MomentArg;
+use crate::output::{Cell, Column, lines};
+use crate::{Context, Result, bulk, failed, note};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Create a session and print its id; if the session exists, it is not changed
+    Create(Create),
+    /// List sessions
+    Ls(List),
+    /// Print the details of a session
+    Show {
+        /// Session id
+        id: String,
+    },
+    /// Delete sessions and their contents
+    Rm {
+        #[command(flatten)]
+        targets: Targets,
+        /// Delete sessions even if an optimization has locked one of their variables
+        #[arg(long)]
+        force: bool,
+    },
+    /// Write a consistent copy of a session as JSON
+    Export {
+        /// Session id
+        id: String,
+        /// Output file; an existing one is replaced when the new one is complete [default: standard output]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+    /// Create a copy of a session as it was at a past moment
+    Fork {
+        /// Id of the session to copy; the session may have been deleted since
+        id: String,
+        /// Position in the log, or a time such as 2026-11-26T12:00:00Z
+        #[arg(long, value_name = "POSITION|TIME")]
+        at: MomentArg,
+        /// Id of the new session
+        #[arg(long = "as", value_name = "ID")]
+        new: String,
+    },
+    /// Bring the variables of a session back to their state at a past moment
+    ///
+    /// Variables that were deleted since then come back, and new ones are deleted. All changes are made in one step, or
+    /// none of them. Access rules, programs and tools stay as they are.
+    Rollback(rollback::Args),
+    /// Create a session from a file that `export` wrote
+    Import {
+        /// File that `export` wrote; - for standard input
+        file: PathBuf,
+        /// Id of the new session [default: the id of the exported session]
+        #[arg(long = "as", value_name = "ID")]
+        id: Option<String>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Create {
+    /// Session id [default: a new UUID]
+    id: Option<String>,
+    /// Lifetime of the session after its last use [default: set by the node]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    ttl: Option<Duration>,
+    /// Metadata; may be repeated
+    #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
+    meta: Vec<(String, String)>,
+    /// Allow nodes to answer reads from their own data if it is at most this old [default without TIME: 5s]
+    #[arg(
+        long,
+        value_parser = duration,
+        value_name = "TIME",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "0"
+    )]
+    cache: Option<Duration>,
+    /// Encrypt the values with the key of this subject, so that they can be erased; the id must start with `sealed:`
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
+    /// Write one line to the nodes' log files for each request of the session
+    #[arg(long)]
+    telemetry: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct List {
+    /// Pattern for ids, with the wildcards * and ?
+    #[arg(default_value = "", hide_default_value = true)]
+    pattern: String,
+    /// Only sessions with this metadata; may be repeated
+    #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
+    meta: Vec<(String, String)>,
+    /// Only sessions that were not used for this long; accurate to about a tenth of their TTL
+    #[arg(long, value_parser = duration, value_name = "TIME", default_value = "0")]
+    idle: Duration,
+    /// Maximum number of sessions to list; 0 for all
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    limit: usize,
+}
+
+const COLUMNS: &[Column<Session>] = &[
+    ("session", "id", |s| Cell::text(&s.id)),
+    ("created", "created", |s| Cell::time(s.created_ms)),
+    ("expires", "expires", |s| Cell::time(s.expires_ms)),
+    ("ttl", "ttl_s", |s| {
+        Cell::duration(s.ttl_s.saturating_mul(1_000)).with_json(s.ttl_s)
+    }),
+    ("variables", "variables", |s| Cell::number(s.variables)),
+    ("locked", "locks", |s| Cell::number(s.locks)),
+    ("programs", "programs", |s| Cell::number(s.programs)),
+    ("tools", "tools", |s| Cell::number(s.tools)),
+    ("values set", "updates", |s| Cell::number(s.updates)),
+    ("revision", "revision", |s| Cell::number(s.revision)),
+    ("cache", "cache_s", |s| match s.cache {
+        Some(age) => Cell::duration(millis(age)).with_json(age.as_secs()),
+        None => Cell::none(),
+    }),
+    ("subject", "subject", |s| Cell::text(&s.subject)),
+    ("telemetry", "telemetry", |s| {
+        Cell::text(if s.telemetry { "on" } else { "off" }).with_json(s.telemetry)
+    }),
+    ("metadata", "metadata", |s| Cell::pairs(&s.metadata)),
+];
+
+/// Titles of the columns that `ls` shows without `--wide`.
+const LISTED: [&str; 5] = ["session", "created", "expires", "variables", "metadata"];
+
+pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
+    match verb {
+        Verb::Create(args) => create(context, args).await,
+        Verb::Ls(args) => list(context, args).await,
+        Verb::Show { id } => {
+            let session = context.client()?.get_session(&id).await?.value;
+            context.record(COLUMNS, &session)
+        }
+        Verb::Rm { targets, force } => {
+            let client = context.client()?;
+            let fetch = async |pattern: &str, size, token: &str| {
+                let query = SessionQuery {
+                    pattern: pattern.to_owned(),
+                    ..Default::default()
+                };
+                client.find_sessions(&query, size, token).await
+            };
+            let ids = targets.resolve(fetch, |session| session.id).await?;
+            bulk::delete(context, "session", &ids, DELETIONS_MAX, async |id| {
+                Ok(client.end_session(id, force).await?.value > 0)
+            })
+            .await
+        }
+        Verb::Export { id, out } => export(context, &id, out.as_deref()).await,
+        Verb::Fork { id, at, new } => fork(context, &id, at, &new).await,
+        Verb::Rollback(args) => rollback::run(context, &args).await,
+        Verb::Import { file, id } => import(context, &file, &id.unwrap_or_default()).await,
+    }
+}
+
+async fn create(context: &Context, args: Create) -> Result {
+    let id = args.id.unwrap_or_else(|| {
+        let prefix = args.subject.as_ref().map_or("", |_| SEALED_PREFIX);
+        format!("{prefix}{}", uuid::Uuid::now_v7())
+    });
+    let session = NewSession {
+        ttl: args.ttl,
+        metadata: args.meta.into_iter().collect(),
+        cache: args.cache,
+        telemetry: args.telemetry,
+        subject: args.subject.unwrap_or_default(),
+    };
+    let client = context.client()?;
+    let created = client.open_session(&id, session).await?.value;
+    if !created {
+        note!("session {id} already exists and was not changed");
+    }
+    context.done(&id, &json!({ "id": id, "created": created }))
+}
+
+async fn list(context: &Context, args: List) -> Result {
+    let query = SessionQuery {
+        pattern: args.pattern,
+        metadata: args.meta.into_iter().collect(),
+        idle: args.idle,
+    };
+    let client = context.client()?;
+    let sessions = bulk::list(args.limit, async |size, token| {
+        client.find_sessions(&query, size, token).await
+    });
+    context.table_of(&LISTED, COLUMNS, &sessions.await?)
+}
+
+async fn export(context: &Context, id: &str, out: Option<&Path>) -> Result {
+    let export = context.client()?.export_session(id).await?.value;
+    let text = export_to_json(&export)?;
+    let Some(path) = out.filter(|path| !files::is_standard(path)) else {
+        return lines(&text);
+    };
+    file::write(path, (text + "\n").as_bytes())?;
+    let (variables, programs) = (export.variables.len(), export.programs.len());
+    let sentence = format!(
+        "{id} was written to {}: {variables} variables, {programs} programs",
+        path.display()
+    );
+    let json = json!({
+        "id": id,
+        "file": path,
+        "variables": variables,
+        "programs": programs,
+        "revision": export.revision,
+    });
+    context.done(&sentence, &json)
+}
+
+async fn fork(context: &Context, id: &str, at: MomentArg, new: &str) -> Result {
+    let client = context.client()?;
+    let export = client.export_session_at(id, at.0).await?.value;
+    let position = export.position;
+    let created = client.import_session(new, export).await?.value;
+    let sentence = format!(
+        "created {} from {id} as it was after event {position}: {} variables, {} programs",
+        created.session_id, created.variables, created.programs
+    );
+    let json = json!({
+        "id": created.session_id,
+        "origin": id,
+        "position": position,
+        "variables": created.variables,
+        "programs": created.programs,
+    });
+    context.done(&sentence, &json)
+}
+
+/// Import a session. An empty id stands for that of the exported session.
+async fn import(context: &Context, path: &Path, id: &str) -> Result {
+    let text = String::from_utf8(files::read(path)?)
+        .map_err(|_| failed!("{} is not an export: it is not UTF-8", path.display()))?;
+    let export = export_from_json(without_byte_order_mark(&text))?;
+    let client = context.client()?;
+    let imported = client.import_session(id, export).await?.value;
+    let sentence = format!(
+        "created {}: {} variables, {} programs",
+        imported.session_id, imported.variables, imported.programs
+    );
+    let json = json!({
+        "id": imported.session_id,
+        "variables": imported.variables,
+        "programs": imported.programs,
+    });
+    context.done(&sentence, &json)
+}

@@ -1,0 +1,261 @@
+//! `snakepit user`: let people and services use the cluster, and take their access back.
+
+use serde_json::json;
+use snakepit_admin::tokens::new_access;
+use snakepit_client::{PutUserRequest, User};
+use snakepit_evidence::format::time;
+
+use crate::bulk::DELETIONS_MAX;
+use crate::input::arguments::{duration, millis};
+use crate::output::{Cell, Column, line};
+use crate::{Context, Error, Result, bulk, failed, note};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Add a user, and print the connection string with its token
+    Add {
+        /// Name, with 1 to 64 of a-z 0-9 . -
+        name: String,
+        #[command(flatten)]
+        rights: Rights,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// List users, with the ends of their tokens
+    Ls,
+    /// Print a connection string with a new token; the previous token works for one more day
+    Renew {
+        /// Name of the user
+        name: String,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Change the roles or the session patterns of a user, at once and without a new token; what is not given stays
+    Set {
+        /// Name of the user
+        name: String,
+        #[command(flatten)]
+        rights: Rights,
+    },
+    /// Remove users; their requests and streams end within about two seconds
+    Rm {
+        /// Names of the users
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+}
+
+/// What a user may do.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Rights {
+    /// What the user may do: use sessions and tools, read the event log, offer tools, or everything; repeat for more
+    /// [default: client]
+    // Without a value from clap, `set` knows whether the option was given.
+    #[arg(
+        long = "role",
+        value_name = "ROLE",
+        value_parser = ["client", "auditor", "worker", "admin"]
+    )]
+    roles: Vec<String>,
+    /// Allow only sessions whose ids match this pattern, with the wildcards * and ?; repeat for more, or write * for all
+    #[arg(long, value_name = "PATTERN")]
+    sessions: Vec<String>,
+}
+
+/// How long a token works.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Lifetime {
+    /// How long the token works, or never for a token without an end
+    #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = lifetime_ms)]
+    ms: u64,
+}
+
+/// A time in milliseconds; 0 for `never`.
+fn lifetime_ms(text: &str) -> Result<u64, String> {
+    if text == "never" {
+        return Ok(0);
+    }
+    match millis(duration(text)?) {
+        0 => Err("a token must work for some time; write never for a token without an end".into()),
+        ms => Ok(ms),
+    }
+}
+
+const COLUMNS: &[Column<User>] = &[
+    ("name", "name", |user| Cell::text(&user.name)),
+    ("roles", "roles", |user| {
+        Cell::text(user.roles.join(", ")).with_json(user.roles.clone())
+    }),
+    ("sessions", "sessions", |user| {
+        Cell::text(sessions_text(&user.sessions)).with_json(user.sessions.clone())
+    }),
+    ("token ends", "tokens_expire_ms", |user| {
+        let newest = user.tokens_expire_ms.first().copied();
+        Cell::text(end_text(newest.unwrap_or_default())).with_json(user.tokens_expire_ms.clone())
+    }),
+];
+
+pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
+    match verb {
+        Verb::Add {
+            name,
+            rights,
+            lifetime,
+        } => {
+            let request = rights.request(name);
+            print_connection_string(context, request, &lifetime).await
+        }
+        Verb::Ls => context.table(COLUMNS, &context.client()?.list_users().await?.users),
+        Verb::Renew { name, lifetime } => {
+            let request = PutUserRequest {
+                name,
+                ..Default::default()
+            };
+            print_connection_string(context, request, &lifetime).await
+        }
+        Verb::Set { name, rights } => {
+            if rights.roles.is_empty() && rights.sessions.is_empty() {
+                return Err(
+                    Error::usage("there is nothing to change").hint("use --role or --sessions")
+                );
+            }
+            let client = context.client()?;
+            let users = client.list_users().await?.users;
+            let user = users.into_iter().find(|user| user.name == name);
+            let user = user.ok_or_else(|| failed!("there is no user {name}"))?;
+            let request = rights.or_those_of(user).request(name.clone());
+            let (roles, sessions) = (request.roles.join(", "), sessions_text(&request.sessions));
+            client.put_user(request).await?;
+            let sentence = format!("user {name} has changed; roles: {roles}; sessions: {sessions}");
+            context.done(&sentence, &json!({ "name": name }))
+        }
+        Verb::Rm { names } => {
+            let client = context.client()?;
+            bulk::delete(context, "user", &names, DELETIONS_MAX, async |name| {
+                Ok(client.remove_user(name).await?.value)
+            })
+            .await
+        }
+    }
+}
+
+impl Rights {
+    /// These rights. What the options do not give stays as the user has it.
+    fn or_those_of(self, user: User) -> Self {
+        let or = |new: Vec<String>, old| if new.is_empty() { old } else { new };
+        Self {
+            roles: or(self.roles, user.roles),
+            sessions: or(self.sessions, user.sessions),
+        }
+    }
+
+    fn request(self, name: String) -> PutUserRequest {
+        // Users with patterns can only be clients, so this one must not count as a pattern.
+        let sessions = match self.sessions.iter().any(|pattern| pattern == "*") {
+            true => Vec::new(),
+            false => self.sessions,
+        };
+        let roles = match self.roles.is_empty() {
+            true => vec!["client".to_owned()],
+            false => self.roles,
+        };
+        PutUserRequest {
+            name,
+            roles,
+            sessions,
+            ..Default::default()
+        }
+    }
+}
+
+/// Give a user a new token, and print the connection string.
+async fn print_connection_string(
+    context: &Context,
+    request: PutUserRequest,
+    lifetime: &Lifetime,
+) -> Result {
+    let name = request.name.clone();
+    let client = context.client()?;
+    let (connection_string, expires_ms) = new_access(&client, request, lifetime.ms).await?;
+    if context.is_json() {
+        return context.json(&json!({
+            "name": name,
+            "connection_string": connection_string,
+            "expires_ms": expires_ms,
+        }));
+    }
+    let end = match expires_ms {
+        0 => "does not end".to_owned(),
+        ms => format!("ends on {}", end_text(ms)),
+    };
+    note!(
+        "send this line to {name} over a private channel; it is shown only once, and its token {end}:"
+    );
+    line(&connection_string)
+}
+
+/// The patterns of a user's sessions.
+fn sessions_text(patterns: &[String]) -> String {
+    match patterns {
+        [] => "all".to_owned(),
+        patterns => patterns.join(", "),
+    }
+}
+
+/// The day on which a token ends.
+fn end_text(expires_ms: u64) -> String {
+    match expires_ms {
+        0 => "never".to_owned(),
+        ms => time(ms).chars().take("2027-03-22".len()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_are_clients_by_default() {
+        let roles = |roles: &[&str]| {
+            let rights = Rights {
+                roles: roles.iter().map(|&role| role.into()).collect(),
+                sessions: Vec::new(),
+            };
+            rights.request("ann".into()).roles
+        };
+        assert_eq!(roles(&[]), ["client"]);
+        assert_eq!(roles(&["auditor"]), ["auditor"]);
+    }
+
+    #[test]
+    fn a_change_keeps_the_rights_that_it_does_not_name() {
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+        for (roles, sessions, expected) in [
+            ("auditor", "", ("auditor", "a/*")),
+            ("", "b/*", ("client", "b/*")),
+            ("admin", "*", ("admin", "")),
+        ] {
+            let user = User {
+                roles: words("client"),
+                sessions: words("a/*"),
+                ..User::default()
+            };
+            let rights = Rights {
+                roles: words(roles),
+                sessions: words(sessions),
+            };
+            let request = rights.or_those_of(user).request("ann".into());
+            let changed = (request.roles.join(" "), request.sessions.join(" "));
+            assert_eq!(changed, (expected.0.to_owned(), expected.1.to_owned()));
+        }
+    }
+
+    #[test]
+    fn lifetimes_are_parsed() {
+        assert_eq!(lifetime_ms("never"), Ok(0));
+        assert_eq!(lifetime_ms("90d"), Ok(7_776_000_000));
+        assert!(lifetime_ms("0").is_err() && lifetime_ms("x").is_err());
+        assert_eq!(end_text(1_700_000_000_000), "2023-11-14");
+        assert_eq!(end_text(0), "never");
+    }
+}

@@ -1,0 +1,184 @@
+//! `snakepit var set`, `register` and `rollback`: write a new version of a variable.
+
+use serde_json::json;
+use snakepit_client::{ANY, Assignment, Client, ClientError, Commit, Registration, type_name_of};
+use snakepit_evidence::format::time;
+
+use super::{COLUMNS, LockArg, Named, SessionArg};
+use crate::input::arguments::pair;
+use crate::input::files::ValueArg;
+use crate::output::object;
+use crate::{Context, Error, Result, failed};
+
+/// The options that `set` and `register` have in common.
+#[derive(Debug, clap::Args)]
+struct NewValue {
+    /// Name of the variable; `var set` also accepts its id
+    name: String,
+    #[command(flatten)]
+    value: ValueArg,
+    /// Type of a new variable: float, integer, string, boolean, choice, module, embedding, tensor, map, list, bytes,
+    /// null, or any for all of them [default: any; for `var register`, detected from the value]
+    #[arg(short, long = "type", value_name = "TYPE")]
+    type_name: Option<String>,
+    /// Metadata; may be repeated
+    #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
+    meta: Vec<(String, String)>,
+    #[command(flatten)]
+    lock: LockArg,
+    #[command(flatten)]
+    session: SessionArg,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Set {
+    #[command(flatten)]
+    new: NewValue,
+    /// Fail if the current version is not VERSION
+    #[arg(long, alias = "expect", value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    if_version: Option<u64>,
+    /// Fail if the variable exists
+    #[arg(long = "new", conflicts_with_all = ["type_name", "meta", "if_version"])]
+    must_be_new: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Register {
+    #[command(flatten)]
+    new: NewValue,
+    /// Constraints for its values, such as '{"min": 0}'
+    #[arg(long, value_name = "JSON")]
+    constraints: Option<String>,
+    /// Access rules, such as '{"write": {"principals": ["alice"]}}'
+    #[arg(long, value_name = "JSON")]
+    access: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Rollback {
+    #[command(flatten)]
+    variable: Named,
+    /// Version whose value is restored
+    #[arg(value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    target: u64,
+    /// Fail if the current version is not VERSION
+    #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    if_version: Option<u64>,
+    /// Metadata to add to the variable; may be repeated
+    #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
+    meta: Vec<(String, String)>,
+    #[command(flatten)]
+    lock: LockArg,
+}
+
+impl NewValue {
+    fn registration(&self) -> Result<Registration> {
+        let type_name = self.type_name.as_deref();
+        let value = self.value.read(type_name)?;
+        Ok(Registration {
+            name: self.name.clone(),
+            type_name: type_name.unwrap_or_else(|| type_name_of(&value)).into(),
+            value,
+            metadata: self.meta.iter().cloned().collect(),
+            ..Default::default()
+        })
+    }
+}
+
+pub(super) async fn set(context: &Context, args: Set) -> Result {
+    let (session, name) = (&args.new.session.id, &args.new.name);
+    let client = args.new.lock.client(context)?;
+    let mut registration = args.new.registration()?;
+    if args.must_be_new {
+        return create(context, &client, session, &registration).await;
+    }
+    if args.new.type_name.is_none() {
+        ANY.clone_into(&mut registration.type_name);
+    }
+    let assignment = Assignment {
+        value: registration.value.clone(),
+        expected_version: args.if_version,
+        metadata: registration.metadata.clone(),
+    };
+    let version = match client.assign_variable(session, name, assignment).await {
+        // If the session does not exist, the registration fails with that error.
+        Err(ClientError::NotFound(_)) if args.if_version.is_none() => {
+            client.register_variable(session, registration).await?.value
+        }
+        Err(error) => return Err(refusal(&client, session, name, error).await),
+        Ok(version) => version.value,
+    };
+    print_version(context, name, version)
+}
+
+/// Create a variable, or fail if it exists.
+async fn create(context: &Context, client: &Client, session: &str, new: &Registration) -> Result {
+    let name = new.name.as_str();
+    let commit = Commit::default().set_new(name, &new.value);
+    match client.commit(session, commit).await {
+        Ok(changed) => print_version(context, name, changed[name].version),
+        Err(ClientError::Conflict(_)) => {
+            Err(failed!("variable {name} exists")
+                .hint("without --new, the command replaces its value"))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn register(context: &Context, args: Register) -> Result {
+    let registration = Registration {
+        constraints_json: args.constraints.unwrap_or_default(),
+        access_json: args.access.unwrap_or_default(),
+        ..args.new.registration()?
+    };
+    let client = args.new.lock.client(context)?;
+    let (session, name) = (&args.new.session.id, &args.new.name);
+    match client.register_variable(session, registration).await {
+        Ok(version) => print_version(context, name, version.value),
+        Err(error) => Err(refusal(&client, session, name, error).await),
+    }
+}
+
+/// The error of a refused write. If a lock is the reason, the message says when it ends.
+pub(super) async fn refusal(
+    client: &Client,
+    session: &str,
+    name: &str,
+    error: ClientError,
+) -> Error {
+    let is_refused = matches!(error, ClientError::Refused(_));
+    let mut error = Error::from(error);
+    if is_refused
+        && let Ok(variable) = client.get_variable(session, name).await
+        && let Some(lock) = &variable.lock
+    {
+        let expires = time(lock.expires_ms);
+        error.message += &format!("; the lock ends at {expires}, unless its owner renews it");
+    }
+    error
+}
+
+pub(super) async fn rollback(context: &Context, args: Rollback) -> Result {
+    let rollback = snakepit_client::Rollback {
+        target_version: args.target,
+        expected_version: args.if_version,
+        metadata: args.meta.into_iter().collect(),
+    };
+    let Named { name, session } = args.variable;
+    let client = args.lock.client(context)?;
+    let request = client.rollback_variable(&session.id, &name, rollback);
+    let variable = match request.await {
+        Ok(variable) => variable.value,
+        Err(error) => return Err(refusal(&client, &session.id, &name, error).await),
+    };
+    let sentence = format!(
+        "{name} is at version {}, with the value of version {}: {}",
+        variable.version, args.target, variable.value
+    );
+    context.done(&sentence, &object(COLUMNS, &variable))
+}
+
+fn print_version(context: &Context, name: &str, version: u64) -> Result {
+    let sentence = format!("{name} is at version {version}");
+    context.done(&sentence, &json!({ "name": name, "version": version }))
+}

@@ -1,0 +1,147 @@
+//! The context of a command: where it connects, and as whom.
+
+use std::path::Path;
+use std::sync::Once;
+
+use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
+use snakepit_evidence::source::Source;
+use snakepit_evidence::terminal::{Stream, is_control};
+use snakepit_local::record::{self, Record};
+use snakepit_node::user;
+use snakepit_proto::transport::{NodeKeys, PublicKey};
+
+use crate::input::globals::Globals;
+use crate::input::login;
+use crate::{Error, Result, note};
+
+/// Nodes that `snakepit cluster up` starts by default.
+const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,7002,7003";
+
+/// The options of all commands, with the functions that use them: those here send requests, those in `output` print
+/// results.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    pub globals: Globals,
+    /// Whether tables have colours.
+    pub is_styled: bool,
+}
+
+impl Context {
+    /// Use colours if standard output is a terminal and NO_COLOR is not set.
+    pub fn new(globals: Globals) -> Self {
+        let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Self {
+            globals,
+            is_styled: Stream::Output.is_terminal() && !is_plain,
+        }
+    }
+
+    /// Whether the user has set --endpoints or `SNAKEPIT_ENDPOINTS`.
+    pub fn names_endpoints(&self) -> bool {
+        self.globals.endpoints.is_some()
+    }
+
+    /// Where the user wants to connect: to the nodes of --endpoints, of the login, or of a cluster on this machine.
+    fn connection_string(&self) -> Result<ConnectionString> {
+        let login = match self.names_endpoints() {
+            true => None,
+            false => login::read()?,
+        };
+        let text = self.globals.endpoints.as_deref().or(login.as_deref());
+        ConnectionString::load(text.unwrap_or(DEFAULT_ENDPOINTS)).map_err(Error::usage)
+    }
+
+    /// The keys in the file of --node-key, or in this one.
+    fn node_keys(&self, file: Option<&Path>) -> Result<Option<NodeKeys>> {
+        let path = self.globals.node_key.as_deref().or(file);
+        path.map(NodeKeys::load).transpose().map_err(Error::failed)
+    }
+
+    /// The public key of the cluster that the user wants to connect to, if it is known.
+    pub fn public_key(&self) -> Result<Option<PublicKey>> {
+        match self.node_keys(None)? {
+            Some(keys) => Ok(keys.public_keys().first().copied()),
+            None => Ok(self.connection_string()?.key()),
+        }
+    }
+
+    /// A client for the endpoints that the user has set, or for the default ones.
+    pub fn client(&self) -> Result<Client> {
+        let string = self.connection_string()?;
+        let access = match self.node_keys(None)? {
+            Some(keys) => Access::node(keys),
+            None => string.access()?,
+        };
+        let mut options = self.options(access);
+        // A script with its own endpoints may start together with its cluster.
+        let has_endpoints = self.names_endpoints() || login::read()?.is_some();
+        if has_endpoints && !Stream::Error.is_terminal() && options.is_starting.is_some() {
+            options.is_starting = Some(keep_waiting);
+        }
+        Ok(Client::new(string.endpoints, options)?)
+    }
+
+    /// The events in the directory of a stopped node or a backup, or those of the running cluster.
+    pub fn events_in(&self, dir: Option<&Path>) -> Result<Source> {
+        dir.map_or_else(|| Ok(Source::Cluster(self.client()?)), Source::open)
+    }
+
+    /// A client for all nodes of a local cluster.
+    pub fn client_of(&self, record: &Record) -> Result<Client> {
+        let endpoints = record.nodes.iter().map(|node| node.client.parse());
+        self.client_at(record, endpoints.collect::<Result<_, _>>()?)
+    }
+
+    /// A client for some nodes of a local cluster. They know the user, unless the cluster has a node key.
+    pub fn client_at(&self, record: &Record, endpoints: Vec<Endpoint>) -> Result<Client> {
+        let keys = self.node_keys(record.node_key.as_deref())?;
+        self.client_with(endpoints, keys.map_or_else(Access::default, Access::node))
+    }
+
+    pub fn client_with(&self, endpoints: Vec<Endpoint>, access: Access) -> Result<Client> {
+        Ok(Client::new(endpoints, self.options(access))?)
+    }
+
+    fn options(&self, access: Access) -> ClientOptions {
+        let variable = || {
+            Some(
+                std::env::var_os("SNAKEPIT_PRINCIPAL")?
+                    .to_string_lossy()
+                    .into(),
+            )
+        };
+        let principal = self.globals.principal.clone().or_else(variable);
+        if principal
+            .as_ref()
+            .is_some_and(|name| name.contains(is_control))
+        {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| {
+                note!("warning: the principal has control characters, which the event log keeps\nhint: check --principal and SNAKEPIT_PRINCIPAL");
+            });
+        }
+        // The token names the user already.
+        let default = || match access.has_token() {
+            true => String::new(),
+            false => user::name(),
+        };
+        ClientOptions {
+            principal: principal.unwrap_or_else(default),
+            access,
+            timeout: self.globals.timeout,
+            consistency: self.globals.consistency.into(),
+            finds_nodes: true,
+            is_starting: (!self.globals.is_timeout_given).then_some(record::is_starting),
+            ..ClientOptions::default()
+        }
+    }
+}
+
+/// Say once that nothing listens at the endpoints, and wait for a cluster all the same.
+fn keep_waiting() -> bool {
+    static SAID: Once = Once::new();
+    SAID.call_once(|| {
+        note!("no cluster runs here yet, so this command waits for one\nhint: start one with `snakepit cluster up`");
+    });
+    true
+}

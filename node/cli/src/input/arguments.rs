@@ -1,0 +1,121 @@
+//! Parsers for arguments: durations, `key=value` pairs and values.
+
+use std::time::Duration;
+
+use clap::Command;
+use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
+use jiff::{Span, SpanRelativeTo};
+use serde_json::Value as Json;
+use snakepit_client::bytes_to_json;
+use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_machine::json;
+use snakepit_node::config::expand_home;
+
+/// Parse a duration: `500ms`, `30s`, `1h30m`, `2d`. A number without a unit is in seconds.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    if let Ok(seconds) = text.parse::<u64>() {
+        return Ok(Duration::from_secs(seconds));
+    }
+    let span = text.parse::<Span>();
+    let duration = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    duration
+        .and_then(Duration::try_from)
+        .map_err(|_| format!("{text:?} is not a duration such as 500ms, 30s, 1h30m or 2d"))
+}
+
+/// Replace `~` and `$HOME` at the beginning of all paths. A shell does this for `--out ~/x`, but not for `--out=~/x`, and
+/// not in most environment variables.
+pub(crate) fn with_home(command: Command) -> Command {
+    let path = ValueParser::path_buf().type_id();
+    command
+        .mut_args(|argument| match argument.get_value_parser().type_id() {
+            kind if kind == path => {
+                argument.value_parser(PathBufValueParser::new().map(expand_home))
+            }
+            _ => argument,
+        })
+        .mut_subcommands(with_home)
+}
+
+/// A duration in milliseconds.
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Parse `key=value`.
+pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(format!("{text:?} is not of the form key=value")),
+    }
+}
+
+/// Parse JSON. Text that is not valid JSON is a string.
+pub(crate) fn json_or_text(text: &str) -> Json {
+    json::read(text).unwrap_or_else(|_| Json::String(text.to_owned()))
+}
+
+/// Parse the value of a variable or program. For the types `string`, `choice` and `module`, it is the text itself. For
+/// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
+/// else bytes. A byte order mark is skipped only before JSON.
+pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        return bytes_to_json(bytes);
+    };
+    let unmarked = without_byte_order_mark(text);
+    let json_or_text = |text: &str| json::read(unmarked).unwrap_or_else(|_| text.into());
+    match type_name {
+        Some("string" | "choice" | "module") => Json::String(text.to_owned()),
+        Some("bytes") => match json_or_text(text) {
+            Json::Object(encoded) => Json::Object(encoded),
+            _ => bytes_to_json(bytes),
+        },
+        _ => json_or_text(text),
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Leave out versions that have the same value as the version before them
+    #[arg(long)]
+    pub changes: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn durations_are_parsed() {
+        let ms = |text: &str| duration(text).map(|time| time.as_millis()).ok();
+        assert_eq!(ms("500ms"), Some(500));
+        assert_eq!(ms("30"), Some(30_000));
+        assert_eq!(ms("1h30m"), Some(5_400_000));
+        assert_eq!(ms("1.5s"), Some(1_500));
+        assert_eq!(ms("2d 1h"), Some(176_400_000));
+        for bad in ["", "x", "5x", "s", "-1s", "1h-5m", "1..5s"] {
+            assert_eq!(ms(bad), None, "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn values_are_json_or_strings() {
+        assert_eq!(pair("a=b=c").unwrap(), ("a".into(), "b=c".into()));
+        assert!(pair("=1").is_err() && pair("a").is_err());
+        assert_eq!(value(b"1.5", None), json!(1.5));
+        assert_eq!(value(b"[1]", None), json!([1]));
+        let marked = "\u{feff}[1]".as_bytes();
+        assert_eq!(value(marked, None), json!([1]));
+        assert_eq!(value(marked, Some("bytes")), bytes_to_json(marked));
+        assert_eq!(value(b"[1]", Some("string")), json!("[1]"));
+        assert_eq!(value(b"1", Some("choice")), json!("1"));
+        assert_eq!(value(b"\"x\"", None), json!("x"));
+        assert_eq!(value(b"null", Some("null")), json!(null));
+        assert_eq!(value(&[255], None), json!({"__snakepit_bytes__": "/w=="}));
+        let bytes = json!({"__snakepit_bytes__": "aGk="});
+        assert_eq!(value(b"hi", Some("bytes")), bytes);
+        assert_eq!(value(bytes.to_string().as_bytes(), Some("bytes")), bytes);
+    }
+}

@@ -1,0 +1,157 @@
+//! Prints who wrote a value, when, through which tool call, and what that call read: for `log blame` and `var blame`.
+
+use prost::Message as _;
+use serde_json::{Map, Value as Json, json};
+use snakepit_evidence::journal::{arguments, arguments_text, journal};
+use snakepit_evidence::writes::{added_items, latest, variable, versions};
+use snakepit_machine::{CallRecord, Event, Payload, Value};
+use snakepit_proto::bridge::ExecuteToolRequest;
+
+use super::{Cell, Column, Tone, reads};
+use crate::input::arguments::Options;
+use crate::{Context, Result, failed, note};
+
+/// An event that wrote a variable.
+struct Write {
+    event: Event,
+    /// Journal data of the call that wrote it. Empty if the call was not journaled.
+    call: CallRecord,
+    /// The arguments of the call, if the log has them.
+    arguments: Option<Map<String, Json>>,
+    /// What the call read. Empty unless the output is JSON.
+    reads: Vec<Json>,
+}
+
+const COLUMNS: &[Column<Write>] = &[
+    ("variable", "variable", |w| Cell::text(w.variable().0)),
+    ("version", "version", |w| Cell::number(w.variable().1)),
+    ("value", "value", |w| match w.variable().2 {
+        Some(value) => Cell::value(&snakepit_evidence::value_json(value)),
+        None => match &w.event.payload {
+            // As in the history of the variable, the value has only the new items.
+            Payload::ListChanged(change) => {
+                let items = Json::from(added_items(change));
+                Cell::toned(
+                    snakepit_evidence::list_change_text(change, &items.to_string()),
+                    Tone::Value,
+                )
+                .with_json(items)
+            }
+            _ => Cell::text("(deleted)").with_json(Json::Null),
+        },
+    }),
+    ("", "event", |w| Cell::json(w.event.payload.name())),
+    ("", "list_step", |w| match &w.event.payload {
+        Payload::ListChanged(step) => Cell::json(
+            json!({ "removed": step.removed, "dropped": step.dropped, "length": step.length }),
+        ),
+        _ => Cell::json(Json::Null),
+    }),
+    ("", "position", |w| Cell::json(w.event.position)),
+    ("who", "principal", |w| {
+        let principal = &w.event.principal;
+        let (name, verified) = (&principal.name, principal.verified);
+        let json = json!({ "name": name, "verified": verified });
+        Cell::who(name, verified).with_json(json)
+    }),
+    ("time", "time", |w| Cell::time(w.event.time_ms)),
+    ("", "time_ms", |w| Cell::json(w.event.time_ms)),
+    ("tool", "tool", |w| {
+        let tool = &w.event.cause.tool;
+        let text = format!("{tool} {}", w.call.tool_version);
+        Cell::text(text.trim()).with_json(tool.as_str())
+    }),
+    ("", "tool_version", |w| Cell::text(&w.call.tool_version)),
+    ("worker", "worker", |w| Cell::text(&w.event.cause.worker)),
+    ("", "worker_node", |w| Cell::json(w.call.node)),
+    ("node", "node", |w| Cell::number(w.event.cause.node)),
+    ("", "request", |w| Cell::text(&w.event.cause.request_id)),
+    ("call", "call", |w| Cell::text(&w.event.cause.call_id)),
+    ("", "pool", |w| Cell::text(&w.call.pool)),
+    ("arguments", "arguments", |w| match &w.arguments {
+        Some(all) => Cell::toned(arguments_text(all), Tone::Long).with_json(all.clone()),
+        None => Cell::hash(&w.call.arguments_digest).with_json(Json::Null),
+    }),
+    ("", "arguments_digest", |w| {
+        Cell::hash(&w.call.arguments_digest)
+    }),
+    ("read", "reads", |w| {
+        let summary = reads::summary(&w.call, &w.event.session_id);
+        Cell::toned(summary, Tone::Long).with_json(w.reads.clone())
+    }),
+    ("", "reads_left_out", |w| Cell::json(w.call.reads_left_out)),
+];
+
+/// Titles of the columns that are shown without `--wide`.
+const LISTED: [&str; 7] = [
+    "variable", "version", "value", "who", "time", "tool", "node",
+];
+
+/// The same if the log has arguments.
+const LISTED_WITH_ARGUMENTS: [&str; 7] = [
+    "variable",
+    "version",
+    "value",
+    "who",
+    "time",
+    "tool",
+    "arguments",
+];
+
+impl Write {
+    fn variable(&self) -> (&str, u64, Option<&Value>) {
+        variable(&self.event.payload)
+    }
+}
+
+/// Print all writes of a variable, newest first, or only the given version. Without a variable, print the last write of
+/// each variable that exists.
+pub(crate) async fn blame(
+    context: &Context,
+    session: &str,
+    variable: Option<&str>,
+    version: Option<u64>,
+    options: &Options,
+) -> Result {
+    let client = context.client()?;
+    let events = match variable {
+        Some(variable) => versions(&client, session, variable, version, options.changes).await?,
+        None => latest(&client, session, options.changes).await?,
+    };
+    if events.is_empty() {
+        let variable = variable.unwrap_or("any variable");
+        let version = version.map_or(String::new(), |version| format!(" at version {version}"));
+        return Err(failed!(
+            "the log has no write of {variable}{version} in session {session}"
+        ));
+    }
+    let mut writes = Vec::new();
+    for event in events {
+        let journal = journal(&client, &event.cause.call_id).await?;
+        let request = journal
+            .request()
+            .and_then(|bytes| ExecuteToolRequest::decode(bytes).ok());
+        let (call, journaled) = (journal.call, journal.end_position);
+        let reads = match context.is_json() {
+            true => reads::with_values(&client, &call, event.position, journaled).await?,
+            false => Vec::new(),
+        };
+        writes.push(Write {
+            event,
+            call,
+            arguments: request.as_ref().map(arguments),
+            reads,
+        });
+    }
+    if writes.iter().any(|write| write.arguments.is_some()) {
+        return context.table_of(&LISTED_WITH_ARGUMENTS, COLUMNS, &writes);
+    }
+    context.table_of(&LISTED, COLUMNS, &writes)?;
+    let has_calls = writes.iter().any(|write| !write.call.call_id.is_empty());
+    if has_calls && (options.changes || context.globals.wide) && !context.is_json() {
+        note!(
+            "the log has arguments of calls only after `snakepit pool set POOL journal=full`, and not in sealed sessions"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! A table that is printed while its rows arrive. The first rows set the column widths, and wider cells in later rows
+//! increase them.
+
+use std::iter::repeat_n;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _};
+use snakepit_evidence::format::cut_middle;
+use snakepit_evidence::terminal::{Keep, escape};
+use tokio::time::timeout;
+
+use super::table::{LONG_MIN, WIDTH, is_marked};
+use super::{VERIFIED, print};
+use crate::{Result, note};
+
+/// Space between two columns.
+const GAP: usize = 2;
+
+/// Number of rows that set the initial column widths.
+const FIRST_ROWS: usize = 200;
+/// [`follow`] prints buffered rows if no row arrives for this long.
+const FLUSH_AFTER: Duration = Duration::from_millis(100);
+
+/// Several rows. One string contains the text of all cells.
+#[derive(Debug, Default)]
+pub(crate) struct Rows {
+    text: String,
+    /// For each cell: its end in `text`, and its width in characters.
+    cells: Vec<(usize, usize)>,
+}
+
+impl Rows {
+    /// Add a row.
+    pub fn push(&mut self, row: impl IntoIterator<Item = String>) {
+        for cell in row {
+            let cell = escape(&cell, Keep::Nothing);
+            self.text += &cell;
+            self.cells.push((self.text.len(), cell.chars().count()));
+        }
+    }
+}
+
+/// The table.
+#[derive(Debug)]
+pub(crate) struct Columns {
+    titles: Vec<&'static str>,
+    widths: Vec<usize>,
+    buffered: Vec<Rows>,
+    /// Whether the titles are printed. After that, rows are no longer buffered.
+    has_begun: bool,
+    /// The column whose texts are shortened so that the table is not wider than [`WIDTH`].
+    flexible: Option<usize>,
+    /// Whether a name has the mark of verified callers.
+    has_mark: bool,
+}
+
+impl Columns {
+    pub fn new(titles: Vec<&'static str>, flexible: Option<&str>) -> Self {
+        Self {
+            flexible: titles.iter().position(|title| Some(*title) == flexible),
+            has_mark: false,
+            widths: titles.iter().map(|title| title.len()).collect(),
+            titles,
+            buffered: Vec::new(),
+            has_begun: false,
+        }
+    }
+
+    /// Add rows. The first rows are buffered, later rows are printed immediately.
+    pub fn add(&mut self, rows: Rows) -> Result {
+        self.buffered.push(rows);
+        let cells: usize = self.buffered.iter().map(|rows| rows.cells.len()).sum();
+        if !self.has_begun && cells < FIRST_ROWS * self.titles.len() {
+            return Ok(());
+        }
+        self.flush()
+    }
+
+    /// Print the buffered rows, and stop buffering.
+    pub fn flush(&mut self) -> Result {
+        print(&self.render())
+    }
+
+    /// Print the buffered rows, and explain the mark of verified callers if there is one.
+    pub fn end(&mut self) -> Result {
+        self.flush()?;
+        if self.has_mark {
+            note!("{VERIFIED}");
+        }
+        Ok(())
+    }
+
+    fn render(&mut self) -> String {
+        let mut buffered = std::mem::take(&mut self.buffered);
+        if !self.has_begun {
+            self.has_begun = true;
+            let mut titles = Rows::default();
+            titles.push(self.titles.iter().map(|title| title.to_uppercase()));
+            buffered.insert(0, titles);
+        }
+        let columns = self.titles.len();
+        for row in buffered.iter().flat_map(|rows| rows.cells.chunks(columns)) {
+            for (widest, (_, width)) in self.widths.iter_mut().zip(row) {
+                *widest = (*width).max(*widest);
+            }
+        }
+        if let Some(flexible) = self.flexible {
+            let others: usize = self.widths.iter().map(|width| width + GAP).sum();
+            let others = others - GAP - self.widths[flexible];
+            let width = WIDTH.saturating_sub(others).max(LONG_MIN);
+            self.widths[flexible] = self.widths[flexible].min(width);
+        }
+        let mut text = String::new();
+        for rows in &buffered {
+            let mut start = 0;
+            for (index, (end, width)) in rows.cells.iter().enumerate() {
+                let (cell, column) = (&rows.text[start..*end], index % columns);
+                start = *end;
+                self.has_mark |= is_marked(cell);
+                let (cell, width) = match self.widths[column] {
+                    widest if *width > widest => (&*cut_middle(cell, widest), widest),
+                    _ => (cell, *width),
+                };
+                let blanks = repeat_n(' ', self.widths[column] - width);
+                // The first column contains numbers and is right-aligned.
+                if column == 0 {
+                    text.extend(blanks);
+                    text.push_str(cell);
+                } else {
+                    text.push_str("  ");
+                    text.push_str(cell);
+                    text.extend(blanks);
+                }
+                if column + 1 == columns {
+                    text.truncate(text.trim_end_matches(' ').len());
+                    text.push('\n');
+                }
+            }
+        }
+        text
+    }
+}
+
+/// Print a table whose rows arrive one by one. `flexible` is the title of the column that is shortened if the table is too
+/// wide.
+pub(crate) async fn follow<R: IntoIterator<Item = String>>(
+    titles: Vec<&'static str>,
+    flexible: Option<&str>,
+    rows: impl Stream<Item = Result<R>>,
+) -> Result {
+    let mut rows = pin!(rows);
+    let mut columns = Columns::new(titles, flexible);
+    loop {
+        let row = match timeout(FLUSH_AFTER, rows.next()).await {
+            Ok(row) => row,
+            Err(_) => {
+                columns.flush()?;
+                rows.next().await
+            }
+        };
+        let mut new = Rows::default();
+        match row {
+            Some(Ok(row)) => new.push(row),
+            Some(Err(error)) => {
+                columns.flush()?;
+                return Err(error);
+            }
+            None => return columns.end(),
+        }
+        columns.add(new)?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_can_become_wider() {
+        let mut columns = Columns::new(vec!["n", "name", "z"], None);
+        let mut rows = Rows::default();
+        rows.push(["1", "a", "x"].map(String::from));
+        rows.push(["10", "äbcdef", ""].map(String::from));
+        columns.buffered.push(rows);
+        assert_eq!(
+            columns.render(),
+            " N  NAME    Z\n 1  a       x\n10  äbcdef\n"
+        );
+        let mut rows = Rows::default();
+        rows.push(["1000", "b", "y"].map(String::from));
+        columns.buffered.push(rows);
+        assert_eq!(columns.render(), "1000  b       y\n");
+    }
+}

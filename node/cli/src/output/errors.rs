@@ -1,0 +1,43 @@
+//! Prints errors as `error: …` and `hint: …`, and gives them their exit codes.
+
+use std::process::ExitCode;
+
+use snakepit_evidence::Kind;
+
+use super::print_note;
+use crate::Error;
+
+/// Exit code: the request was refused or failed.
+pub(crate) const FAILED: u8 = 1;
+/// Exit code: the command line is invalid.
+pub(crate) const USAGE: u8 = 2;
+/// Exit code: no node could serve the request.
+pub(crate) const UNAVAILABLE: u8 = 3;
+
+/// Print an error. Others can choose parts of it, so its further lines are indented. Then they cannot pass for
+/// lines of this command.
+fn print(label: &str, error: &Error) {
+    let indented = |text: &str| text.replace('\n', "\n  ");
+    print_note(&format!("{label}: {}", indented(&error.message)));
+    if let Some(hint) = &error.hint {
+        print_note(&format!("hint: {}", indented(hint)));
+    }
+}
+
+/// Print an error as a warning.
+pub(crate) fn warn(error: &Error) {
+    print("warning", error);
+}
+
+/// Print an error and return its exit code.
+pub(crate) fn report(error: &Error) -> ExitCode {
+    if !error.message.is_empty() {
+        print("error", error);
+    }
+    ExitCode::from(match error.kind {
+        Kind::Failed => FAILED,
+        Kind::Usage => USAGE,
+        Kind::Unavailable => UNAVAILABLE,
+        Kind::Silent(code) => code,
+    })
+}

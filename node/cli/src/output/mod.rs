@@ -1,0 +1,238 @@
+//! Output of commands: tables and JSON go to standard output, all other text to standard error.
+
+pub(crate) mod blame;
+pub(crate) mod changes;
+pub(crate) mod columns;
+pub(crate) mod difference;
+pub(crate) mod errors;
+mod reads;
+mod results;
+mod table;
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+use serde::Serialize;
+use serde_json::{Value as Json, json};
+use snakepit_evidence::event;
+use snakepit_evidence::format::{hex, human_ms, short_hash, time, without_fraction};
+use snakepit_evidence::terminal::{Keep, Stream, escape};
+
+use crate::{Error, Result};
+
+/// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
+macro_rules! note {
+    ($format:literal $($arguments:tt)*) => {
+        snakepit_evidence::tell!($crate::output::print_note, $format $($arguments)*)
+    };
+}
+pub(crate) use note;
+
+/// Explains the mark in the columns with the names of callers.
+pub(crate) const VERIFIED: &str = "✓ after a name: the node has verified who it is";
+
+/// Output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Readable table
+    Table,
+    /// JSON for programs
+    Json,
+}
+
+/// Meaning of a cell, which decides its colour, alignment and length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tone {
+    Plain,
+    /// Right-aligned.
+    Number,
+    Good,
+    Bad,
+    Dim,
+    /// May have several lines. Tables with several objects show only the beginning.
+    Long,
+    /// A JSON value. Tables with several objects show its beginning and its end, because most lists grow at the end.
+    Value,
+}
+
+/// A value, as text for tables and as JSON.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Cell {
+    pub text: String,
+    /// A shorter text for tables that are not wide.
+    pub short: Option<String>,
+    pub tone: Tone,
+    json: Json,
+}
+
+/// A column of a table, and a field of JSON objects: its title, its name in JSON, and its value. A column without a title
+/// is only in JSON. One without a name is only in tables.
+pub(crate) type Column<T> = (&'static str, &'static str, fn(&T) -> Cell);
+
+impl Cell {
+    /// Text; a dash if it is empty.
+    pub fn text(text: impl Into<String>) -> Self {
+        Self::toned(text, Tone::Plain)
+    }
+
+    /// Text with a tone. Control characters are escaped.
+    pub fn toned(text: impl Into<String>, tone: Tone) -> Self {
+        let text = text.into();
+        let json = Json::String(text.clone());
+        if text.is_empty() {
+            return Self::none().with_json(json);
+        }
+        let keep = match tone {
+            Tone::Long => Keep::Lines,
+            _ => Keep::Nothing,
+        };
+        Self {
+            // A tab would move the next columns.
+            text: escape(&text, keep).replace('\t', "\\t"),
+            short: None,
+            tone,
+            json,
+        }
+    }
+
+    /// The name of a caller, with a mark if a node has verified it.
+    pub fn who(name: &str, is_verified: bool) -> Self {
+        match name {
+            "" => Self::text(name),
+            name => Self::text(event::who(name, is_verified)).with_json(name),
+        }
+    }
+
+    pub fn number(number: impl ToString + Serialize) -> Self {
+        Self::toned(number.to_string(), Tone::Number).with_json(json!(number))
+    }
+
+    /// A dash, for an unknown or missing value.
+    pub fn none() -> Self {
+        Self {
+            text: "-".into(),
+            short: None,
+            tone: Tone::Dim,
+            json: Json::Null,
+        }
+    }
+
+    /// A moment in milliseconds since 1970.
+    pub fn time(ms: u64) -> Self {
+        let text = time(ms);
+        let short = without_fraction(&text);
+        Self::text(text).with_short(short)
+    }
+
+    /// A duration in milliseconds.
+    pub fn duration(ms: u64) -> Self {
+        Self::text(human_ms(ms)).with_json(ms)
+    }
+
+    /// A hash. People compare hashes by their first bytes.
+    pub fn hash(hash: &[u8]) -> Self {
+        Self::text(short_hash(hash)).with_json(hex(hash))
+    }
+
+    /// A JSON value of any size.
+    pub fn value(value: &Json) -> Self {
+        Self::toned(value.to_string(), Tone::Value).with_json(value.clone())
+    }
+
+    /// A map as `key=value` pairs, separated by spaces.
+    pub fn pairs(map: &BTreeMap<String, String>) -> Self {
+        let pairs = map.iter().map(|(key, value)| format!("{key}={value}"));
+        Self::toned(pairs.collect::<Vec<_>>().join(" "), Tone::Long).with_json(json!(map))
+    }
+
+    /// A value that has no text.
+    pub fn json(json: impl Into<Json>) -> Self {
+        Self::none().with_json(json)
+    }
+
+    /// Use a shorter text in tables that are not wide.
+    pub fn with_short(self, text: String) -> Self {
+        let short = Some(escape(&text, Keep::Nothing).into_owned()).filter(|text| !text.is_empty());
+        Self { short, ..self }
+    }
+
+    /// Change the JSON value.
+    pub fn with_json(self, json: impl Into<Json>) -> Self {
+        Self {
+            json: json.into(),
+            ..self
+        }
+    }
+}
+
+/// The titles and values of an item.
+pub(crate) fn titled<T>(
+    columns: &[Column<T>],
+    item: &T,
+) -> impl Iterator<Item = (&'static str, Cell)> {
+    let columns = columns.iter().filter(|(title, ..)| !title.is_empty());
+    columns.map(|(title, _, value)| (*title, value(item)))
+}
+
+/// An item as a JSON object.
+pub(crate) fn object<T>(columns: &[Column<T>], item: &T) -> Json {
+    let named = columns.iter().filter(|(_, name, _)| !name.is_empty());
+    let fields = named.map(|(_, name, value)| ((*name).to_owned(), value(item).json));
+    Json::Object(fields.collect())
+}
+
+/// Items as JSON objects.
+pub(crate) fn objects<'a, T: 'a>(
+    columns: &[Column<T>],
+    items: impl IntoIterator<Item = &'a T>,
+) -> Vec<Json> {
+    let items = items.into_iter();
+    items.map(|item| object(columns, item)).collect()
+}
+
+/// Print text as one line to standard output.
+pub(crate) fn line(text: &str) -> Result {
+    lines(&escape(text, Keep::Nothing))
+}
+
+/// Print text with its line breaks, and a newline, to standard output.
+pub(crate) fn lines(text: &str) -> Result {
+    print(&format!("{text}\n"))
+}
+
+/// Print text with its line breaks to standard output.
+pub(crate) fn print(text: &str) -> Result {
+    write(text, Keep::Lines)
+}
+
+/// Print a message with its line breaks to standard error.
+pub(crate) fn print_note(text: &str) {
+    let _ = Stream::Error.write(&format!("{text}\n"), Keep::Lines);
+}
+
+/// Write to standard output. A closed pipe is no failure: its reader, such as `head`, needs no more output.
+fn write(text: &str, keep: Keep) -> Result {
+    Stream::Output
+        .write(text, keep)
+        .map_err(|error| match error.kind() {
+            std::io::ErrorKind::BrokenPipe => Error::silent(0),
+            _ => Error::failed(error),
+        })
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn objects_have_the_columns_with_a_name() {
+        let columns: &[Column<u64>] = &[
+            ("age", "age_ms", |ms| Cell::duration(*ms)),
+            ("square", "", |ms| Cell::number(ms * ms)),
+            ("", "is_zero", |ms| Cell::json(*ms == 0)),
+        ];
+        let expected = json!({ "age_ms": 2_500, "is_zero": false });
+        assert_eq!(object(columns, &2_500), expected);
+    }
+}

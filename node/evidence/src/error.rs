@@ -1,0 +1,173 @@
+//! The error of an operation: what went wrong, how to correct it, and its kind.
+
+use std::path::Path;
+use std::{fmt, io};
+
+use snakepit_client::ClientError;
+
+/// The result of an operation.
+pub type Result<T = (), E = Error> = std::result::Result<T, E>;
+
+/// Create an [`Error`] of the kind [`Kind::Failed`]. The arguments are those of `format!`.
+#[macro_export]
+macro_rules! failed {
+    ($($message:tt)*) => {
+        $crate::Error::failed(format!($($message)*))
+    };
+}
+
+/// Why an operation has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// It was refused, or has failed.
+    Failed,
+    /// Its arguments are invalid.
+    Usage,
+    /// No node could serve it.
+    Unavailable,
+    /// There is nothing more to say. The process ends with this exit code.
+    Silent(u8),
+}
+
+/// An error that ends an operation.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Error {
+    /// What went wrong.
+    pub message: String,
+    /// How to correct it.
+    pub hint: Option<String>,
+    /// Its kind, from which a command takes its exit code.
+    pub kind: Kind,
+}
+
+impl Error {
+    /// A failure. Text after `; hint: ` in the message becomes the hint.
+    pub fn failed(message: impl fmt::Display) -> Self {
+        Self::new(Kind::Failed, message)
+    }
+
+    /// Invalid arguments.
+    pub fn usage(message: impl fmt::Display) -> Self {
+        Self::new(Kind::Usage, message)
+    }
+
+    /// The cluster or a node is unavailable.
+    pub fn unavailable(message: impl fmt::Display) -> Self {
+        Self::new(Kind::Unavailable, message)
+    }
+
+    /// An exit code without a message, for errors that were already printed.
+    pub fn silent(code: u8) -> Self {
+        Self::new(Kind::Silent(code), "")
+    }
+
+    fn new(kind: Kind, message: impl fmt::Display) -> Self {
+        let message = message.to_string();
+        let (message, hint) = match message.rsplit_once("; hint: ") {
+            Some((message, hint)) => (message, Some(hint.to_owned())),
+            None => (message.as_str(), None),
+        };
+        Self {
+            message: lower_first(message),
+            hint,
+            kind,
+        }
+    }
+
+    /// A failed file operation. The message is "cannot {action} {path}" and the error.
+    pub fn file(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| failed!("cannot {action} {}: {error}", path.display())
+    }
+
+    /// Add a hint, unless the error has one.
+    #[must_use]
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint.get_or_insert(hint.into());
+        self
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "error: {}", self.message)?;
+        match &self.hint {
+            Some(hint) => write!(f, "\nhint: {hint}"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        // The messages of nodes name headers and requests. People of the command line need the options.
+        let message = error.message();
+        let message = message.replace(
+            "set x-snakepit-consistency: stale",
+            "use --consistency stale",
+        );
+        let failed = Self::failed(message.replace(
+            "send the request to the leader",
+            "name the leader's address with --endpoints",
+        ));
+        match error {
+            ClientError::Unavailable(_) => Self { kind: Kind::Unavailable, ..failed }.hint(
+                "check the nodes with `snakepit cluster status`, or name other nodes with --endpoints",
+            ),
+            ClientError::Unknown(_) => {
+                failed.hint("it may have taken effect: check before you repeat it")
+            }
+            // The message is the text of a tool's exception, which is printed unchanged.
+            ClientError::Raised(message) => Self {
+                message,
+                ..Self::failed("")
+            },
+            ClientError::Conflict(_) => failed.hint("read again and retry"),
+            ClientError::Exhausted(_) => failed.hint("wait a little and retry"),
+            _ => failed,
+        }
+    }
+}
+
+/// Change the first letter to lower case, unless the message begins with an acronym such as `TLS`.
+fn lower_first(text: &str) -> String {
+    let mut letters = text.chars();
+    match (letters.next(), letters.next()) {
+        (Some(first), Some(second)) if first.is_uppercase() && !second.is_uppercase() => {
+            first.to_lowercase().chain(text.chars().skip(1)).collect()
+        }
+        _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_are_separated_from_messages() {
+        let error = Error::failed("Unknown type: x; hint: use one of float");
+        assert_eq!(
+            error.to_string(),
+            "error: unknown type: x\nhint: use one of float"
+        );
+        assert_eq!(Error::failed("TLS is off").to_string(), "error: TLS is off");
+    }
+
+    #[test]
+    fn hints_name_options_and_not_headers() {
+        let message = "no leader; hint: retry, or set x-snakepit-consistency: stale";
+        let error = Error::from(ClientError::Unavailable(message.into()));
+        assert_eq!(error.hint.unwrap(), "retry, or use --consistency stale");
+    }
+
+    #[test]
+    fn client_errors_have_kinds() {
+        let kind = |error: ClientError| Error::from(error).kind;
+        assert_eq!(
+            kind(ClientError::Unavailable("x".into())),
+            Kind::Unavailable
+        );
+        assert_eq!(kind(ClientError::Conflict("x".into())), Kind::Failed);
+        assert_eq!(kind(ClientError::Unknown("x".into())), Kind::Failed);
+    }
+}

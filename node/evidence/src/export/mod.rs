@@ -1,0 +1,155 @@
+//! Exports of events, and their manifests. docs/evidence-format.md describes the format.
+
+mod form;
+mod format;
+mod parquet;
+mod raw;
+mod writer;
+
+use std::path::{Path, PathBuf};
+
+use futures_util::StreamExt as _;
+use serde_json::{Value as Json, json};
+use snakepit_client::{EventQuery, GetCheckpointResponse};
+use snakepit_storage::file_digest;
+use tempfile::TempDir;
+
+use self::writer::ExportWriter;
+use crate::format::hex;
+use crate::source::Source;
+use crate::{Error, Result, failed, file};
+
+pub use self::form::{Form, Line};
+pub use self::raw::write_raw;
+pub use self::writer::decode_whole;
+
+/// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file
+/// has, and that it will have. Returns the path and the content of the manifest.
+pub async fn write_file(
+    source: &Source,
+    query: EventQuery,
+    form: Form,
+    path: &Path,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<(PathBuf, Json)> {
+    if !query.session.is_empty() || query.filter != Default::default() {
+        return Err(Error::usage(
+            "an export to a file contains all events of a range; hint: omit the filters, or omit --out",
+        ));
+    }
+    let first = query.from;
+    let newest = source.tree_head(0).await?;
+    let mut end = newest.size;
+    if query.to > 0 {
+        end = end.min(query.to);
+    }
+    if query.limit > 0 {
+        end = end.min(first.saturating_add(query.limit - 1));
+    }
+    if first > end {
+        return Err(Error::usage(format!(
+            "the range begins at {first} and ends at {end}; hint: use positions that exist in the log"
+        )));
+    }
+    let before = match first {
+        1 => GetCheckpointResponse {
+            chain_hash: vec![0; 32].into(),
+            ..Default::default()
+        },
+        _ => source.tree_head(first - 1).await?,
+    };
+    // A table is written as a whole, when all events are there.
+    let lines = match form {
+        Form::Parquet => {
+            let spool = with_suffix(path, ".spool");
+            let is_export = spool.exists() || with_suffix(path, ".manifest.json").exists();
+            if path.exists() && !is_export {
+                let message = format!("{} is not an export", path.display());
+                return Err(Error::usage(message).hint("use a different file, or remove this one"));
+            }
+            spool
+        }
+        Form::Jsonl | Form::Cloudevents => path.to_owned(),
+    };
+    let mut writer = ExportWriter::open(&lines, form, &newest.origin, first, &before)?;
+    let last = writer.last();
+    if last > end {
+        return Err(Error::usage(format!(
+            "{} has events up to {last}, but the range ends at {end}; hint: use a different file",
+            lines.display()
+        )));
+    }
+    let count = end + 1 - first;
+    if last < end {
+        let mut events = source.events(EventQuery {
+            from: last + 1,
+            to: end,
+            ..Default::default()
+        })?;
+        while let Some(stored) = events.next().await {
+            writer.append(&stored?)?;
+            progress(writer.last() + 1 - first, count);
+        }
+    }
+    let head = source.tree_head(end).await?;
+    let format = writer.format();
+    let (mut bytes, mut sha256) = writer.finish(&head)?;
+    if form == Form::Parquet {
+        parquet::pack(&lines, path)?;
+        (bytes, sha256) = file_digest(path).map_err(Error::file("read", path))?;
+        std::fs::remove_file(&lines).map_err(Error::file("delete", &lines))?;
+    }
+
+    let mut manifest = json!({
+        "format": format.name(),
+        "form": form.name(),
+        "origin": head.origin,
+        "first": first,
+        "last": end,
+        "count": count,
+        "previous_hash": hex(&before.chain_hash),
+        "last_hash": hex(&head.chain_hash),
+        "frontier": before.peaks.iter().map(|peak| hex(peak)).collect::<Vec<_>>(),
+        "root": hex(&head.root),
+        "bytes": bytes,
+        "sha256": hex(&sha256),
+    });
+    if !head.note.is_empty() {
+        manifest["checkpoint"] = json!(head.note);
+    }
+    let manifest_path = with_suffix(path, ".manifest.json");
+    file::write(&manifest_path, format!("{manifest:#}\n").as_bytes())?;
+    Ok((manifest_path, manifest))
+}
+
+/// Name of the lines of a table in their temporary folder.
+pub const UNPACKED: &str = "events.jsonl";
+
+/// If an export is a table, convert it to lines with a manifest, in a temporary folder. `None` if it is not a table.
+///
+/// # Errors
+///
+/// If the table does not match its manifest, or cannot be converted.
+pub fn unpacked(export: &Path) -> Result<Option<TempDir>> {
+    let path = with_suffix(export, ".manifest.json");
+    let manifest = std::fs::read(&path).unwrap_or_default();
+    let fields: Json = serde_json::from_slice(&manifest).unwrap_or_default();
+    if fields["form"] != Form::Parquet.name() {
+        return Ok(None);
+    }
+    let (bytes, sha256) = file_digest(export).map_err(Error::file("read", export))?;
+    if fields["bytes"] != bytes || fields["sha256"] != hex(&sha256) {
+        return Err(failed!("{} was changed or is damaged", export.display()));
+    }
+    let folder = tempfile::tempdir().map_err(Error::failed)?;
+    let lines = folder.path().join(UNPACKED);
+    parquet::unpack(export, &lines)?;
+    file::write(&with_suffix(&lines, ".manifest.json"), &manifest)?;
+    Ok(Some(folder))
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    PathBuf::from(path)
+}

@@ -1,0 +1,168 @@
+//! The file of an export: appended to event by event, and continued after an interruption.
+
+use std::fs::{File, OpenOptions};
+use std::io::{BufRead as _, BufReader, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest as _, Sha256};
+use snakepit_client::{GetCheckpointResponse, StoredEvent};
+use snakepit_machine::Event;
+use snakepit_proto::events;
+use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
+
+use super::form::{Form, Line};
+use super::format::Format;
+use crate::format::hex;
+use crate::source::decode;
+use crate::{Error, Result, failed};
+
+/// Decode an event that must be shown in full.
+///
+/// # Errors
+///
+/// If the event has fields that this release does not know, because a newer release wrote it.
+pub fn decode_whole(stored: &StoredEvent) -> Result<Event> {
+    events::check_whole(&stored.event)
+        .map_err(|error| failed!("event {}: {error}", stored.position))?;
+    decode(stored)
+}
+
+/// Appends events to a file, and computes what its manifest says about them.
+pub(crate) struct ExportWriter {
+    path: PathBuf,
+    form: Form,
+    format: Format,
+    /// Origin of the log.
+    origin: String,
+    out: BufWriter<File>,
+    sha256: Sha256,
+    bytes: u64,
+    /// Position of the last event in the file; one less than the first position if there is none.
+    last: u64,
+    chain_hash: Vec<u8>,
+    tree: Frontier,
+}
+
+impl ExportWriter {
+    /// Create the file, or continue an interrupted export after its last complete line. `before` is the head of the
+    /// tree of the events before `first`.
+    ///
+    /// # Errors
+    ///
+    /// If the file contains anything except an export that starts at `first`, or cannot be read or written.
+    pub(super) fn open(
+        path: &Path,
+        form: Form,
+        origin: &str,
+        first: u64,
+        before: &GetCheckpointResponse,
+    ) -> Result<Self> {
+        let cannot = |action: &'static str| Error::file(action, path);
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false);
+        let file = options.open(path).map_err(cannot("open"))?;
+        let size = file.metadata().map_err(cannot("read"))?.len();
+        let mut existing = BufReader::new(file.try_clone().map_err(cannot("read"))?);
+        let peaks = before.peaks.iter();
+        let peaks = peaks.filter_map(|peak| peak.as_ref().try_into().ok());
+        let tree = Frontier::of(first - 1, peaks.collect());
+        let mut writer = Self {
+            path: path.to_owned(),
+            form,
+            format: Format::of(form),
+            origin: origin.to_owned(),
+            out: BufWriter::new(file),
+            sha256: Sha256::new(),
+            bytes: 0,
+            last: first - 1,
+            chain_hash: before.chain_hash.to_vec(),
+            tree: tree.ok_or_else(|| {
+                failed!("the tree head is invalid: its frontier does not match its size")
+            })?,
+        };
+        loop {
+            let mut line = Vec::new();
+            let read = existing.read_until(b'\n', &mut line);
+            read.map_err(cannot("read"))?;
+            match form.parse(&line) {
+                Some(stored) if stored.position == writer.last + 1 => writer.count(&line, &stored),
+                _ => break,
+            }
+        }
+        if writer.last < first && size > 0 {
+            return Err(Error::usage(format!(
+                "{} is not an export that starts at event {first}; hint: use a different file, or remove this one",
+                path.display()
+            )));
+        }
+        let file = writer.out.get_mut();
+        file.set_len(writer.bytes).map_err(cannot("truncate"))?;
+        file.seek(SeekFrom::End(0)).map_err(cannot("write"))?;
+        Ok(writer)
+    }
+
+    /// Position of the last event in the file; one less than the first position if there is none.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// The oldest format whose verifiers accept all events in the file.
+    pub(super) fn format(&self) -> Format {
+        self.format
+    }
+
+    /// Append the next event.
+    ///
+    /// # Errors
+    ///
+    /// If it is not the next one, cannot be shown in full by this release, or cannot be written.
+    pub(super) fn append(&mut self, stored: &StoredEvent) -> Result {
+        let (next, position) = (self.last + 1, stored.position);
+        if position != next {
+            return Err(failed!("event {next} is missing: the node sent {position}"));
+        }
+        let line = Line {
+            form: self.form,
+            origin: &self.origin,
+            event: &decode_whole(stored)?,
+            stored,
+        };
+        let mut line = serde_json::to_vec(&line).map_err(Error::failed)?;
+        line.push(b'\n');
+        let written = self.out.write_all(&line);
+        written.map_err(Error::file("write", &self.path))?;
+        self.count(&line, stored);
+        Ok(())
+    }
+
+    /// Add a line of the file to the properties for its manifest.
+    fn count(&mut self, line: &[u8], stored: &StoredEvent) {
+        self.sha256.update(line);
+        self.bytes += line.len() as u64;
+        self.last = stored.position;
+        self.format = self.format.with(&stored.event);
+        self.chain_hash = stored.hash.to_vec();
+        self.tree.push(leaf_hash(&stored.event), |_, _| {});
+    }
+
+    /// Sync the file to disk. Returns its size in bytes and its SHA-256.
+    ///
+    /// # Errors
+    ///
+    /// If its events do not give the root and the hash of `head`, or the file cannot be written.
+    pub(super) fn finish(self, head: &GetCheckpointResponse) -> Result<(u64, Hash)> {
+        let file = self.out.into_inner().map_err(|error| error.into_error());
+        file.and_then(|file| file.sync_all())
+            .map_err(Error::file("write", &self.path))?;
+        let root = self.tree.root();
+        if self.last != head.size || root[..] != head.root[..] || self.chain_hash != head.chain_hash
+        {
+            let (size, root) = (head.size, hex(&root));
+            return Err(failed!(
+                "the exported events do not match the tree of {size} events; their root is {root}"
+            )
+            .hint("the node is damaged, or the file was changed; run `snakepit log verify`"));
+        }
+        Ok((self.bytes, self.sha256.finalize().into()))
+    }
+}

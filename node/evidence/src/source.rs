@@ -1,0 +1,228 @@
+//! Sources of events: a running cluster, the data directory of a stopped node, or a backup.
+
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use snakepit_client::{Client, EventQuery, EventStream, GetCheckpointResponse, StoredEvent};
+use snakepit_machine::Event;
+use snakepit_storage::backup::is_backup;
+use snakepit_storage::{Backup, DataDir, Identity, StateStore};
+use tokio::task::JoinHandle;
+
+use crate::checkpoint::origin;
+use crate::log::EventLog;
+use crate::{Error, Notes, Result, failed, selection, tell};
+
+/// Events in the order of their positions.
+pub type Events = Pin<Box<dyn Stream<Item = Result<StoredEvent>> + Send>>;
+
+/// A source of events.
+pub enum Source {
+    /// A running cluster.
+    Cluster(Client),
+    /// A stopped node, and its data directory.
+    Node(StateStore, PathBuf),
+    /// A backup.
+    Backup(Backup),
+}
+
+impl Source {
+    /// Open the directory of a stopped node, or a backup.
+    pub fn open(dir: &Path) -> Result<Self> {
+        if is_backup(dir) {
+            return Ok(Self::Backup(open_backup(dir)?));
+        }
+        let dir = data_dirs(dir)?.swap_remove(0);
+        Ok(Self::Node(open(&dir)?, dir))
+    }
+
+    /// The events that a query selects.
+    pub fn events(&self, query: EventQuery) -> Result<Events> {
+        match self {
+            Self::Cluster(client) => Ok(online(client.read_events(query))),
+            Self::Node(state, _) => offline(state.clone(), query),
+            Self::Backup(backup) => offline(backup.clone(), query),
+        }
+    }
+
+    /// The head of the log's Merkle tree of the first `size` events; 0 for all events.
+    pub async fn tree_head(&self, size: u64) -> Result<GetCheckpointResponse> {
+        let (cluster_id, head) = match self {
+            Self::Cluster(client) => return Ok(client.checkpoint(size).await?),
+            Self::Node(state, dir) => {
+                let identity = Identity::read(dir).map_err(Error::failed)?;
+                let identity = identity
+                    .ok_or_else(|| failed!("{} does not belong to a cluster", dir.display()))?;
+                (identity.cluster_id, state.log_head(size))
+            }
+            Self::Backup(backup) => (backup.manifest().cluster_id.clone(), backup.log_head(size)),
+        };
+        let head = head.map_err(Error::failed)?;
+        Ok(GetCheckpointResponse {
+            origin: origin(&cluster_id),
+            size: head.size,
+            root: head.root.to_vec().into(),
+            peaks: head.peaks.iter().map(|hash| hash.to_vec().into()).collect(),
+            chain_hash: head.chain_hash.to_vec().into(),
+            ..Default::default()
+        })
+    }
+}
+
+/// Events of a running cluster.
+pub fn online(events: EventStream) -> Events {
+    Box::pin(events.map(|event| event.map_err(Error::from)))
+}
+
+/// Events of a stopped node or a backup. Another thread reads the next batch while the caller handles this one.
+///
+/// # Errors
+///
+/// If the filter is invalid.
+pub(crate) fn offline(log: impl EventLog + Send + 'static, query: EventQuery) -> Result<Events> {
+    let selection = selection::Selection::new(query.into()).map_err(Error::usage)?;
+    // Reading begins only when the caller asks for the first event.
+    let batches = stream::once(async move {
+        stream::unfold(Some(read_batch(log, selection)), |reading| async move {
+            let (log, selection, batch) = reading?
+                .await
+                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            Some(match batch.transpose()? {
+                Ok(events) => {
+                    let next = read_batch(log, selection);
+                    let events = events.into_iter().map(|event| Ok(stored(event)));
+                    (events.collect(), Some(next))
+                }
+                Err(error) => (vec![Err(Error::failed(error))], None),
+            })
+        })
+    });
+    Ok(Box::pin(batches.flatten().flat_map(stream::iter)))
+}
+
+/// The next events; `None` at the end.
+type Batch = std::io::Result<Option<Vec<snakepit_storage::StoredEvent>>>;
+
+fn read_batch<L: EventLog + Send + 'static>(
+    log: L,
+    mut selection: selection::Selection,
+) -> JoinHandle<(L, selection::Selection, Batch)> {
+    tokio::task::spawn_blocking(move || {
+        let batch = selection.read(&log);
+        (log, selection, batch)
+    })
+}
+
+fn stored(event: snakepit_storage::StoredEvent) -> StoredEvent {
+    StoredEvent {
+        position: event.position,
+        event: event.bytes.into(),
+        hash: event.hash.to_vec().into(),
+    }
+}
+
+/// Decode an event. Fields that this release does not know are ignored.
+pub fn decode(stored: &StoredEvent) -> Result<Event> {
+    let event = snakepit_proto::events::decode(&stored.event);
+    event.map_err(|error| failed!("event {}: {error}", stored.position))
+}
+
+/// Convert an event for a replay.
+pub fn for_replay(event: StoredEvent) -> Result<snakepit_storage::StoredEvent> {
+    let (position, hash) = (event.position, event.hash.as_ref().try_into());
+    Ok(snakepit_storage::StoredEvent {
+        position,
+        hash: hash.map_err(|_| failed!("event {position} has an incomplete hash"))?,
+        bytes: event.event.into(),
+    })
+}
+
+/// Open the state of a stopped node.
+pub(crate) fn open(dir: &Path) -> Result<StateStore> {
+    StateStore::open_read_only(dir).map_err(|error| {
+        let failure = failed!("cannot open {}: {error}", dir.display());
+        match error.kind() {
+            std::io::ErrorKind::ResourceBusy => {
+                failure.hint("omit --dir to read from the running node, or stop the node first")
+            }
+            std::io::ErrorKind::NotFound => {
+                failure.hint("pass the data directory of a node, for example DIR/node-1/data")
+            }
+            _ => failure,
+        }
+    })
+}
+
+/// Open the latest backup in a folder, or the one with this manifest.
+pub fn open_backup(path: &Path) -> Result<Backup> {
+    Backup::open(path).map_err(Error::failed)
+}
+
+/// Find the data directories of a node or of a local cluster. If `path` contains none, the result is `path` itself.
+pub fn data_dirs(path: &Path) -> Result<Vec<PathBuf>> {
+    let is_data_dir = |dir: &PathBuf| DataDir::new(dir).identity().exists();
+    let itself = path.to_owned();
+    if is_data_dir(&itself) || !path.exists() {
+        return Ok(vec![itself]);
+    }
+    let inner = path.join("data");
+    if is_data_dir(&inner) {
+        return Ok(vec![inner]);
+    }
+    let entries = std::fs::read_dir(path).map_err(Error::file("read", path))?;
+    let nodes = entries.filter_map(|entry| Some(entry.ok()?.path().join("data")));
+    let mut nodes: Vec<_> = nodes.filter(is_data_dir).collect();
+    nodes.sort();
+    if nodes.is_empty() {
+        nodes.push(itself);
+    }
+    Ok(nodes)
+}
+
+/// Say what a folder holds beyond a backup.
+pub fn warn_left_out(backup: &Backup, notes: Notes) {
+    let left_out = backup.left_out();
+    if !left_out.is_empty() {
+        let name = &backup.manifest().name;
+        tell!(
+            notes,
+            "warning: this is the backup {name}, and its folder has events that it leaves out:"
+        );
+        for text in left_out {
+            tell!(notes, "  {text}");
+        }
+        tell!(
+            notes,
+            "hint: `snakepit backup --list` shows all backups; name a manifest to use another one"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Kind;
+
+    #[test]
+    fn data_directories_of_local_clusters_are_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let join = |path: &str| dir.path().join(path);
+        for node in ["node-2", "node-1"] {
+            std::fs::create_dir_all(join(node).join("data")).unwrap();
+            std::fs::write(join(node).join("data/identity.json"), "{}").unwrap();
+        }
+        let both = vec![join("node-1/data"), join("node-2/data")];
+        assert_eq!(data_dirs(dir.path()).unwrap(), both);
+        assert_eq!(data_dirs(&join("node-1")).unwrap(), [join("node-1/data")]);
+        assert_eq!(
+            data_dirs(&join("node-1/data")).unwrap(),
+            [join("node-1/data")]
+        );
+        assert_eq!(data_dirs(&join("missing")).unwrap(), [join("missing")]);
+        assert_eq!(
+            open(&join("missing")).err().map(|error| error.kind),
+            Some(Kind::Failed)
+        );
+    }
+}

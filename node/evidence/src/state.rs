@@ -1,0 +1,290 @@
+//! The contents of sessions at past moments, and the differences between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::StreamExt as _;
+use serde_json::{Value as Json, json};
+use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
+use snakepit_machine::{ListItems, ListKey, ListSpan, MemoryRows, Row, RowKey, Value, VariableRow};
+use snakepit_proto::values;
+use snakepit_storage::state_store::ListCursor;
+use snakepit_storage::{Replay, StateStore};
+
+use crate::source::{Source, decode, for_replay};
+use crate::{Error, Result};
+
+/// The id of a session, and the name of one of its variables. A session itself has no name, and sorts before its
+/// variables.
+pub type Key = (String, Option<String>);
+/// The sessions and variables at one moment. A variable is an object with its type, value and version. A session is an
+/// empty object.
+pub type State = BTreeMap<Key, Json>;
+
+/// A difference between two states. A value is `None` if the item did not exist.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// The item.
+    pub key: Key,
+    /// Its content in the first state.
+    pub before: Option<Json>,
+    /// Its content in the second state.
+    pub after: Option<Json>,
+}
+
+impl Change {
+    /// The name of the variable; `None` if the session itself has changed.
+    pub fn variable(&self) -> Option<&str> {
+        self.key.1.as_deref()
+    }
+}
+
+/// The variables that have different values in two exports of a session, ordered by name.
+pub fn differences(before: &SessionExport, after: &SessionExport) -> Result<Vec<Change>> {
+    let mut changes = changes(&exported(before)?, &exported(after)?);
+    changes
+        .retain(|change| typed_value(change.before.as_ref()) != typed_value(change.after.as_ref()));
+    Ok(changes)
+}
+
+fn typed_value(variable: Option<&Json>) -> Option<[&Json; 2]> {
+    variable.map(|variable| [&variable["type"], &variable["value"]])
+}
+
+/// The differences between two states, ordered by key.
+pub fn changes(before: &State, after: &State) -> Vec<Change> {
+    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    let changes = keys.into_iter().map(|key| Change {
+        key: key.clone(),
+        before: before.get(key).cloned(),
+        after: after.get(key).cloned(),
+    });
+    changes
+        .filter(|change| change.before != change.after)
+        .collect()
+}
+
+/// The state at a moment. Only the state of all sessions, and that of a backup, require a replay of the whole log.
+pub async fn state_at(source: &Source, session: Option<&str>, at: Moment) -> Result<State> {
+    match (session, source) {
+        (None, _) => replay_until(source, at).await,
+        (Some(session), Source::Node(state, _)) => {
+            stored_session(state, session, at).map_err(Error::failed)
+        }
+        (Some(session), Source::Backup(_)) => {
+            let mut state = replay_until(source, at).await?;
+            state.retain(|(owner, _), _| owner == session);
+            Ok(state)
+        }
+        (Some(session), Source::Cluster(client)) => exported_session(client, session, at).await,
+    }
+}
+
+async fn replay_until(source: &Source, moment: Moment) -> Result<State> {
+    let mut events = source.events(EventQuery::default())?;
+    let mut replay = Replay::new();
+    while let Some(stored) = events.next().await {
+        let stored = stored?;
+        let is_later = match moment {
+            Moment::Now => false,
+            Moment::Position(position) => stored.position > position,
+            Moment::TimeMs(time_ms) => decode(&stored)?.time_ms > time_ms,
+        };
+        if is_later {
+            break;
+        }
+        replay.feed(&for_replay(stored)?).map_err(Error::failed)?;
+    }
+    state_from_rows(&replay.rows().without_answers()).map_err(Error::failed)
+}
+
+/// A session of a stopped node; empty if it did not exist.
+fn stored_session(store: &StateStore, session: &str, moment: Moment) -> std::io::Result<State> {
+    let position = match moment {
+        Moment::TimeMs(time_ms) => store.position_at(time_ms)?,
+        Moment::Position(position) => position,
+        Moment::Now => u64::MAX,
+    };
+    state_with_items(
+        &store.session_at(session, position)?.rows,
+        |_, row, span| {
+            let end = ListCursor::at_end(row.position(), span.length());
+            Ok(store.list_items(end, u64::MAX)?.unwrap_or_default())
+        },
+    )
+}
+
+/// A session of a running cluster; empty if it did not exist.
+async fn exported_session(client: &Client, session: &str, moment: Moment) -> Result<State> {
+    match client.export_session_at(session, moment).await {
+        Err(ClientError::NotFound(_)) => Ok(State::new()),
+        export => exported(&export?.value),
+    }
+}
+
+/// The state of an exported session.
+fn exported(export: &SessionExport) -> Result<State> {
+    let session = &export.session_id;
+    let mut state = State::from([((session.clone(), None), json!({}))]);
+    for variable in &export.variables {
+        let value = variable.value.clone().unwrap_or_default();
+        let value =
+            values::decode_exported(&value, &variable.binary_value).map_err(Error::failed)?;
+        let version = u64::try_from(variable.version).unwrap_or(0);
+        let item = variable_item(&variable.r#type, version, &value);
+        state.insert((session.clone(), Some(variable.name.clone())), item);
+    }
+    Ok(state)
+}
+
+/// The state in rows that include the items of lists.
+fn state_from_rows(rows: &MemoryRows) -> std::io::Result<State> {
+    state_with_items(rows, |session_id, row, span| {
+        let key = ListKey {
+            session_id,
+            name: &row.name,
+        };
+        key.items(rows, span, 0, u64::MAX, u64::MAX)
+            .map_err(std::io::Error::other)
+    })
+}
+
+fn state_with_items(
+    rows: &MemoryRows,
+    read_items: impl Fn(&str, &VariableRow, ListSpan) -> std::io::Result<ListItems>,
+) -> std::io::Result<State> {
+    let mut state = State::new();
+    for (key, row) in rows.iter() {
+        match (key, row) {
+            (_, Row::Session(session)) => drop(state.insert((session.id.clone(), None), json!({}))),
+            (RowKey::Variable(session, name), Row::Variable(row)) => {
+                let items = row
+                    .value
+                    .list_span()
+                    .map(|span| read_items(session, row, span))
+                    .transpose()?;
+                // Of an encrypted list, only the length is known.
+                let items = items.filter(|items| items.sealed.is_empty());
+                let list = items.map(|items| Value::List(format!("[{}]", items.json.join(","))));
+                let item = variable_item(
+                    &row.type_name,
+                    row.version,
+                    list.as_ref().unwrap_or(&row.value),
+                );
+                state.insert((session.clone(), Some(name.clone())), item);
+            }
+            _ => {}
+        }
+    }
+    Ok(state)
+}
+
+fn variable_item(type_name: &str, version: u64, value: &Value) -> Json {
+    let value = crate::value_json(value);
+    json!({ "type": type_name, "value": value, "version": version })
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::{Event, Payload, replay, stored};
+
+    use super::*;
+
+    fn created() -> Payload {
+        Payload::SessionCreated(stored::SessionCreated {
+            ttl_ms: 1_000,
+            ..Default::default()
+        })
+    }
+
+    fn registered(name: &str) -> Payload {
+        Payload::VariableRegistered(stored::VariableRegistered {
+            id: format!("var_{name}_1"),
+            name: name.into(),
+            r#type: "integer".into(),
+            value: Some(Value::Integer(1.into())),
+            constraints_json: String::new(),
+            metadata: BTreeMap::new(),
+            version: 1,
+            access_json: String::new(),
+            past: Default::default(),
+        })
+    }
+
+    fn set(name: &str, value: i64) -> Payload {
+        Payload::VariableSet(stored::VariableSet {
+            id: format!("var_{name}_1"),
+            name: name.into(),
+            value: Some(Value::Integer(value.into())),
+            metadata: BTreeMap::new(),
+            version: 2,
+            past: Default::default(),
+            r#type: "integer".into(),
+            access_json: String::new(),
+        })
+    }
+
+    /// The state after these events, each given with its session.
+    fn state_after(events: &[(&str, Payload)]) -> State {
+        let mut rows = MemoryRows::default();
+        for (position, (session, payload)) in (1..).zip(events) {
+            let event = Event {
+                position,
+                session_id: (*session).to_owned(),
+                revision: position,
+                raft_index: position,
+                raft_term: 1,
+                time_ms: position,
+                principal: Default::default(),
+                cause: Default::default(),
+                answer: None,
+                payload: payload.clone(),
+            };
+            replay(&mut rows, &event).unwrap();
+        }
+        state_from_rows(&rows).unwrap()
+    }
+
+    #[test]
+    fn changes_lists_exactly_the_differences() {
+        let mut events = vec![
+            ("a", created()),
+            ("a", registered("unchanged")),
+            ("a", registered("set")),
+            ("b", created()),
+            ("b", registered("x")),
+            ("same", created()),
+        ];
+        let before = state_after(&events);
+        events.extend([
+            ("a", set("set", 7)),
+            ("a", registered("new")),
+            ("b", Payload::SessionDeleted(stored::SessionDeleted {})),
+            ("c", created()),
+            ("c", registered("y")),
+        ]);
+        let after = state_after(&events);
+        let actual = changes(&before, &after);
+        let variable = |value: i64, version: u64| {
+            Some(json!({ "type": "integer", "value": value, "version": version }))
+        };
+        let change = |session: &str, name: Option<&str>, before, after| Change {
+            key: (session.to_owned(), name.map(str::to_owned)),
+            before,
+            after,
+        };
+        let expected = [
+            change("a", Some("new"), None, variable(1, 1)),
+            change("a", Some("set"), variable(1, 1), variable(7, 2)),
+            change("b", None, Some(json!({})), None),
+            change("b", Some("x"), variable(1, 1), None),
+            change("c", None, None, Some(json!({}))),
+            change("c", Some("y"), None, variable(1, 1)),
+        ];
+        assert_eq!(actual, expected);
+        assert_eq!(changes(&after, &after), []);
+        assert_eq!(
+            changes(&before, &after).len(),
+            changes(&after, &before).len()
+        );
+    }
+}

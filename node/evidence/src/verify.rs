@@ -1,0 +1,346 @@
+//! Replays the log of each node. The result must equal the current state of the node, and all nodes must have the same
+//! history.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use snakepit_client::{Client, EventQuery, SessionQuery};
+use snakepit_storage::Replay;
+use snakepit_storage::backup::is_backup;
+use snakepit_storage::replay::{Replayed, in_threads};
+use tokio::runtime::Handle;
+
+use crate::checkpoint::{Checkpoint, VerifyingKey};
+use crate::format::{hex, short_hash, without_byte_order_mark};
+use crate::source::{Events, for_replay};
+use crate::{Error, Notes, Result, failed, source, tell};
+
+/// Time within which a node must respond to a first short request.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of events in a batch for the replay.
+const BATCH_EVENTS: usize = 256;
+
+/// The state that a node reports, at one position.
+#[derive(Clone, Default)]
+pub struct NodeState {
+    /// Position of the last event.
+    pub position: u64,
+    /// Hash of the last event.
+    pub chain_head: Vec<u8>,
+    /// Root of the Merkle tree of all events.
+    pub root: Vec<u8>,
+    /// Empty for a backup, which has no rows.
+    pub rows_digest: Vec<u8>,
+    /// Number of rows.
+    pub rows: u64,
+}
+
+/// A node whose log is verified.
+#[derive(Default)]
+pub struct Node {
+    /// 0 if it is unknown.
+    id: u64,
+    /// Its number and address, or its directory.
+    pub name: String,
+    /// What it reports.
+    pub state: NodeState,
+    /// The log, until it is verified; `None` if the node did not respond.
+    events: Option<Events>,
+    /// Hash of the last event that all nodes have.
+    common_hash: Option<[u8; 32]>,
+    /// The first problem found. It has the kind `Unavailable` if the node did not respond.
+    pub fault: Option<Error>,
+}
+
+/// Read a signed checkpoint. `key` is the text of the public key, or the path of a file with it.
+pub fn read_checkpoint(path: &Path, key: &str) -> Result<Checkpoint> {
+    let key = verifying_key(key)?;
+    let note = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
+    Checkpoint::open(without_byte_order_mark(&note), &key).map_err(|error| {
+        failed!("{}: {error}", path.display())
+            .hint("get the checkpoint and the key from a source that you trust")
+    })
+}
+
+fn verifying_key(argument: &str) -> Result<VerifyingKey> {
+    let path = Path::new(argument);
+    let text = match path.exists() {
+        true => std::fs::read_to_string(path).map_err(Error::file("read", path))?,
+        false => argument.to_owned(),
+    };
+    VerifyingKey::parse(without_byte_order_mark(&text).trim()).map_err(|error| {
+        Error::usage(format!(
+            "{text}: {error}; hint: use the key that `snakepit log checkpoint -o json` prints"
+        ))
+    })
+}
+
+/// Running nodes: those of the client if the user has named them, or else all members. Each node is in the
+/// result once, although several endpoints may lead to it.
+pub async fn running_nodes(
+    client: &Client,
+    are_named: bool,
+    has_checkpoint: bool,
+    notes: Notes,
+) -> Result<Vec<Node>> {
+    let members = match client.status().await {
+        Ok(status) => status.members,
+        Err(error) if !are_named => return Err(error.into()),
+        Err(_) => Vec::new(),
+    };
+    let count = members.len();
+    let mut endpoints = client.endpoints();
+    if !are_named && count > 0 {
+        let located = client.locate(members).await.into_iter();
+        let located = located.filter_map(|(member, endpoint)| {
+            let own = || member.client_address.parse().ok();
+            endpoint.ok().or_else(own)
+        });
+        endpoints = located.collect();
+    }
+    // A node may lack the last events of the checkpoint for a moment.
+    let at_least_index = match has_checkpoint {
+        true => last_index(client).await,
+        false => 0,
+    };
+    let requests = endpoints.iter().map(|endpoint| async {
+        let node = async { running_node(client.at(endpoint)?, at_least_index).await };
+        node.await.unwrap_or_else(|error: Error| Node {
+            name: endpoint.to_string(),
+            fault: Some(error),
+            ..Default::default()
+        })
+    });
+    let mut nodes = join_all(requests).await;
+    let mut ids = BTreeSet::new();
+    nodes.retain(|node| node.id == 0 || ids.insert(node.id));
+    if ids.is_empty() {
+        let fault = nodes.into_iter().find_map(|node| node.fault);
+        let reason = fault.map_or(String::new(), |fault| format!(": {}", fault.message));
+        return Err(Error::unavailable(format!("no node answers{reason}")).hint(
+            "pass running nodes with --endpoints, or directories of stopped nodes with --dir",
+        ));
+    }
+    if nodes.len() < count {
+        let verified = nodes.len();
+        tell!(
+            notes,
+            "this verifies {verified} of {count} nodes, because --endpoints does not name the others"
+        );
+    }
+    Ok(nodes)
+}
+
+/// The index of the last acknowledged log entry; 0 if no majority confirms it.
+async fn last_index(client: &Client) -> u64 {
+    let read = client.find_sessions(&SessionQuery::default(), 1, "").await;
+    read.map_or(0, |answer| answer.index)
+}
+
+async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {
+    // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
+    let timeout = client.options().timeout.min(PROBE_TIMEOUT);
+    client.clone().with_timeout(timeout).status().await?;
+    let digest = client.digest(at_least_index).await?;
+    let position = digest.position;
+    let events = source::online(client.read_events(EventQuery {
+        limit: position,
+        ..Default::default()
+    }));
+    // The limit 0 would be none.
+    let events = events.take(usize::try_from(position).unwrap_or(usize::MAX));
+    Ok(Node {
+        id: digest.node_id,
+        name: format!("{} ({})", digest.node_id, client.endpoint()),
+        state: NodeState {
+            position,
+            chain_head: digest.chain_head.to_vec(),
+            root: client.checkpoint(position).await?.root.to_vec(),
+            rows_digest: digest.rows_digest.to_vec(),
+            rows: digest.rows,
+        },
+        events: Some(Box::pin(events)),
+        ..Default::default()
+    })
+}
+
+/// A backup.
+fn backup(path: &Path, notes: Notes) -> Result<Node> {
+    let backup = source::open_backup(path)?;
+    source::warn_left_out(&backup, notes);
+    let head = backup.log_head(0).map_err(Error::failed)?;
+    Ok(Node {
+        name: path.display().to_string(),
+        state: NodeState {
+            position: head.size,
+            chain_head: head.chain_hash.to_vec(),
+            root: head.root.to_vec(),
+            ..Default::default()
+        },
+        events: Some(source::offline(backup, EventQuery::default())?),
+        ..Default::default()
+    })
+}
+
+/// The stopped nodes and the backups in these directories.
+pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<Node>> {
+    let mut nodes = Vec::new();
+    for dir in dirs {
+        if is_backup(dir) {
+            nodes.push(backup(dir, notes)?);
+            continue;
+        }
+        for dir in source::data_dirs(dir)? {
+            let store = source::open(&dir)?;
+            let (_, root) = store.tree_head();
+            let state = store.with_view(|view| {
+                let (position, chain_head) = view.chain_head()?;
+                let digest = view.rows_digest()?;
+                Ok::<_, std::io::Error>(NodeState {
+                    position,
+                    chain_head: chain_head.to_vec(),
+                    root: root.to_vec(),
+                    rows_digest: digest.hash.to_vec(),
+                    rows: digest.rows,
+                })
+            });
+            nodes.push(Node {
+                name: dir.display().to_string(),
+                state: state.map_err(Error::failed)?,
+                events: Some(source::offline(store, EventQuery::default())?),
+                ..Default::default()
+            });
+        }
+    }
+    Ok(nodes)
+}
+
+/// Verify the logs of these nodes, and set their faults.
+pub async fn verify_all(nodes: &mut [Node], checkpoint: Option<&Checkpoint>) {
+    let with_events = nodes.iter().filter(|node| node.events.is_some());
+    let common = with_events.map(|node| node.state.position).min();
+    let common = common.unwrap_or(0);
+    for node in nodes.iter_mut() {
+        if let Some(events) = node.events.take() {
+            let verified = verify(node, events, common, checkpoint).await;
+            node.fault = verified.err();
+        }
+    }
+    compare(nodes, common);
+}
+
+/// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`.
+async fn verify(
+    node: &mut Node,
+    events: Events,
+    common: u64,
+    checkpoint: Option<&Checkpoint>,
+) -> Result {
+    let mut positions = vec![common];
+    if let Some(checkpoint) = checkpoint {
+        let (size, position) = (checkpoint.size, node.state.position);
+        if size > position {
+            return Err(failed!(
+                "the checkpoint covers {size} events, the node has only {position}"
+            ));
+        }
+        positions.push(size);
+    }
+    let (replayed, read_error) = replay(events, positions).await?;
+    let head_at = |position| {
+        let mut heads = replayed.checked.iter();
+        heads.find(|head| head.position == position)
+    };
+    node.common_hash = head_at(common).map(|head| head.chain_head);
+    if let Some(checkpoint) = checkpoint
+        && let Some(head) = head_at(checkpoint.size)
+        && head.root != checkpoint.root
+    {
+        return Err(failed!(
+            "the first {} events differ from the checkpoint: their root is {}, not {}",
+            checkpoint.size,
+            hex(&head.root),
+            hex(&checkpoint.root)
+        ));
+    }
+    let replay = replayed.end.map_err(Error::failed)?;
+    if let Some(error) = read_error {
+        return Err(error);
+    }
+    if node.state.rows_digest.is_empty() {
+        // Show the rows that a restore gives.
+        let digest = replay.rows_digest().map_err(Error::failed)?;
+        (node.state.rows, node.state.rows_digest) = (digest.rows, digest.hash.to_vec());
+    }
+    compare_with_state(&replay, &node.state)
+}
+
+/// Replay events in other threads. The result includes the hash and the root at `positions`, and the error that ended the
+/// log early, if any.
+async fn replay(events: Events, positions: Vec<u64>) -> Result<(Replayed, Option<Error>)> {
+    let runtime = Handle::current();
+    let task = tokio::task::spawn_blocking(move || {
+        let mut batches = events.ready_chunks(BATCH_EVENTS);
+        let mut read_error = None;
+        let next_batch = || {
+            let batch = runtime.block_on(batches.next())?.into_iter();
+            let batch: Result<_> = batch.map(|event| for_replay(event?)).collect();
+            batch.map_err(|error| read_error = Some(error)).ok()
+        };
+        let replayed = in_threads(next_batch, &positions);
+        (replayed, read_error)
+    });
+    task.await.map_err(Error::failed)
+}
+
+fn compare_with_state(replay: &Replay, state: &NodeState) -> Result {
+    let (position, expected) = (replay.position(), state.position);
+    if position != expected {
+        return Err(failed!(
+            "the log ends at event {position}, the node is at event {expected}"
+        ));
+    }
+    if replay.chain_head()[..] != state.chain_head {
+        return Err(failed!(
+            "the chain head of the node differs from the replay"
+        ));
+    }
+    if replay.tree_root()[..] != state.root {
+        return Err(failed!("the tree root of the node differs from the replay"));
+    }
+    let digest = replay.rows_digest().map_err(Error::failed)?;
+    if digest.hash[..] != state.rows_digest || digest.rows != state.rows {
+        return Err(failed!(
+            "the rows of the node differ from the replay: the node has {} rows with digest {}, \
+             the replay has {} rows with digest {}",
+            state.rows,
+            short_hash(&state.rows_digest),
+            digest.rows,
+            short_hash(&digest.hash)
+        ));
+    }
+    Ok(())
+}
+
+/// Check that all nodes have the same history up to event `common`. Its hash covers all events before it.
+fn compare(nodes: &mut [Node], common: u64) {
+    let first = nodes
+        .iter()
+        .find_map(|node| Some((node.name.clone(), node.common_hash?)));
+    let Some((reference, expected)) = first else {
+        return;
+    };
+    for node in nodes {
+        if node.common_hash.is_some_and(|hash| hash != expected) {
+            node.fault.get_or_insert_with(|| {
+                failed!("its history up to event {common} differs from that of {reference}")
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

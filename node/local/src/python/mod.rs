@@ -1,0 +1,61 @@
+//! Selects the Python interpreter for workers, and checks it before nodes are started.
+
+mod checks;
+
+use snakepit_evidence::{Result, failed};
+
+use self::checks::worker_problem;
+
+pub use self::checks::checks;
+
+/// The default interpreter: `SNAKEPIT_PYTHON`, or that of the virtual environment in which this program is installed,
+/// or `python3` in `PATH`.
+pub fn default() -> String {
+    std::env::var("SNAKEPIT_PYTHON")
+        .ok()
+        .filter(|python| !python.is_empty())
+        .or_else(own_environment)
+        .unwrap_or_else(|| "python3".into())
+}
+
+/// The interpreter of the virtual environment whose `bin` contains this program.
+fn own_environment() -> Option<String> {
+    let program = std::env::current_exe().ok()?;
+    let folder = program.parent()?;
+    let is_environment = folder.parent()?.join("pyvenv.cfg").exists();
+    let python = folder.join("python3").to_str()?.to_owned();
+    is_environment.then_some(python)
+}
+
+/// Check that the interpreter has the packages that every worker imports, in compatible versions.
+pub async fn check(python: &str) -> Result {
+    let Some((problem, remedy)) = worker_problem(python).await else {
+        return Ok(());
+    };
+    let alternatives = "choose a different Python with --python, or use no workers: --workers 0";
+    Err(failed!("{python} cannot run workers: {problem}")
+        .hint(format!("{remedy}; or {alternatives}")))
+}
+
+/// The current directory, if the adapter's module is in it.
+pub fn folder_of(adapter: &str) -> Option<String> {
+    let module = adapter.split('.').next().filter(|name| !name.is_empty())?;
+    let folder = std::env::current_dir().ok()?;
+    let has = |path: String| folder.join(path).is_file();
+    let is_here = has(format!("{module}.py")) || has(format!("{module}/__init__.py"));
+    is_here
+        .then(|| folder.to_str().map(str::to_owned))
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_python_is_refused_with_a_hint() {
+        let error = check("/nowhere/python").await.unwrap_err().to_string();
+        assert!(error.contains("cannot run /nowhere/python"), "{error}");
+        assert!(error.contains("--workers 0"), "{error}");
+    }
+}

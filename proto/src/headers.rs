@@ -13,7 +13,11 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 #[cfg(feature = "grpc")]
 use hyper::HeaderMap;
 #[cfg(feature = "grpc")]
+use snakepit_machine::wording::{self, MissingObject};
+#[cfg(feature = "grpc")]
 use tonic::metadata::{BinaryMetadataKey, MetadataMap, MetadataValue};
+#[cfg(feature = "grpc")]
+use tonic::{Code, Status};
 
 /// The name that the caller declares. In the event log, the name of a verified user comes before it.
 pub const PRINCIPAL: &str = "x-snakepit-principal";
@@ -36,6 +40,12 @@ pub const HISTORY: &str = "x-snakepit-history";
 pub const LEADER: &str = "x-snakepit-leader";
 /// On errors: the kind, one word.
 pub const ERROR_KIND: &str = "x-snakepit-error-kind";
+/// On errors of the kind `not_found`: `session`, `variable` or `program`, if one of these is missing.
+pub const MISSING: &str = "x-snakepit-missing";
+/// On errors: the name of the setting whose limit is reached, without its section.
+pub const LIMIT: &str = "x-snakepit-limit";
+/// On errors of the kind `circuit_open`: the time until the node accepts a call of the tool again.
+pub const RETRY_AFTER_MS: &str = "x-snakepit-retry-after-ms";
 /// On errors: `no` if the request definitely had no effect, `maybe` if it may have had one.
 pub const DONE: &str = "x-snakepit-done";
 /// Id of a tool call, so that a retry gets the response to the first attempt.
@@ -116,6 +126,26 @@ pub fn insert_text(metadata: &mut MetadataMap, name: &'static str, text: &str) {
     let name = BinaryMetadataKey::from_bytes(format!("{name}-bin").as_bytes());
     let name = name.expect("the name is valid");
     metadata.insert_bin(name, MetadataValue::from_bytes(text.as_bytes()));
+}
+
+/// What an error reports as missing. Without the header, as from older nodes, the text decides.
+#[cfg(feature = "grpc")]
+pub fn missing(status: &Status) -> Option<MissingObject> {
+    match status.metadata().get(MISSING) {
+        Some(name) => MissingObject::from_name(name.to_str().ok()?),
+        None if status.code() == Code::NotFound => MissingObject::in_text(status.message()),
+        None => None,
+    }
+}
+
+/// The setting whose limit an error reports. Without the header, as from older nodes, the text decides.
+#[cfg(feature = "grpc")]
+pub fn limit(status: &Status) -> Option<&str> {
+    match (status.metadata().get(LIMIT), status.code()) {
+        (Some(name), _) => name.to_str().ok(),
+        (None, Code::InvalidArgument | Code::ResourceExhausted) => wording::limit(status.message()),
+        (None, _) => None,
+    }
 }
 
 #[cfg(all(test, feature = "grpc"))]

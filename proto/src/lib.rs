@@ -45,6 +45,7 @@ pub use snakepit_machine::stored;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod events;
+pub mod files;
 pub mod headers;
 pub mod history;
 #[cfg(feature = "grpc")]
@@ -57,6 +58,15 @@ pub mod values;
 
 /// All schemas, for gRPC reflection: an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Bytes as hexadecimal digits in lower case.
+pub fn hex(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    let mut text = String::with_capacity(bytes.len() * 2);
+    text.extend(digits.map(|digit| char::from(DIGITS[usize::from(digit)])));
+    text
+}
 
 /// A call of a tool outside the caller's pool is an ordinary call.
 impl From<bridge::ExecuteElixirToolRequest> for bridge::ExecuteToolRequest {

@@ -49,6 +49,6 @@ impl Absence {
         Some(ClientError::Unavailable(format!(
             "no cluster runs here: nothing listens at {}; hint: start one with `snakepit cluster up`",
             endpoints.join(", ")
-        )))
+        ).into()))
     }
 }

@@ -43,7 +43,7 @@ impl Access {
     /// Access to hosts with a certificate of an authority: of those in a file, or of those that this machine trusts.
     pub(crate) fn authorities(file: Option<&Path>) -> Result<Self, ClientError> {
         let config = authorities_config(file);
-        let config = config.map_err(|error| ClientError::Invalid(error.to_string()))?;
+        let config = config.map_err(|error| ClientError::Invalid(error.to_string().into()))?;
         Ok(Security::TlsToHost(config).into())
     }
 

@@ -295,9 +295,9 @@ impl Client {
             join(attempts.errors.values())
         );
         Err(if attempts.maybe_done && retry != Retry::Read {
-            ClientError::Unknown(text)
+            ClientError::Unknown(text.into())
         } else {
-            ClientError::Unavailable(text)
+            ClientError::Unavailable(text.into())
         })
     }
 

@@ -104,9 +104,9 @@ impl Client {
         let status = status.await?.value;
         match status.relayed || status.node_id == of_node {
             true => Ok(status),
-            false => Err(ClientError::Refused(format!(
-                "node {of_node} was not asked"
-            ))),
+            false => Err(ClientError::Refused(
+                format!("node {of_node} was not asked").into(),
+            )),
         }
     }
 
@@ -304,21 +304,23 @@ impl Client {
     pub async fn locate(&self, members: Vec<Member>) -> Vec<(Member, Result<Endpoint>)> {
         let timeout = self.options.timeout.min(MEMBER_TIMEOUT);
         let client = &self.clone().with_timeout(timeout);
-        let calls = members.into_iter().map(async |member| {
-            let call = async {
-                let endpoint = member.client_address.parse()?;
-                let status = client.status_at(&endpoint).await?;
-                match is_member(&status, &member) {
+        let calls =
+            members.into_iter().map(async |member| {
+                let call =
+                    async {
+                        let endpoint = member.client_address.parse()?;
+                        let status = client.status_at(&endpoint).await?;
+                        match is_member(&status, &member) {
                     true => Ok(endpoint),
                     false => Err(ClientError::Unavailable(format!(
                         "{endpoint} is the address of node {}, with another data directory",
                         status.node_id
-                    ))),
+                    ).into())),
                 }
-            };
-            let result = call.await;
-            (member, result)
-        });
+                    };
+                let result = call.await;
+                (member, result)
+            });
         let mut located = join_all(calls).await;
         if located.iter().all(|(_, endpoint)| endpoint.is_ok()) {
             return located;
@@ -435,7 +437,7 @@ fn initial_members(nodes: &[StatusResponse]) -> Result<Vec<Member>> {
             return Err(ClientError::Refused(format!(
                 "node {id} is configured for cluster {}, node {} for {}; hint: give all nodes the same node.cluster_id",
                 node.cluster_id, other.node_id, other.cluster_id
-            )));
+            ).into()));
         }
         let mut own = node.own.clone().unwrap_or_default();
         if own.has_no_id {
@@ -457,7 +459,7 @@ fn initial_members(nodes: &[StatusResponse]) -> Result<Vec<Member>> {
         if members.iter().any(is_same) {
             return Err(ClientError::Refused(format!(
                 "two endpoints belong to node {id}; hint: give each node its own node.id, and list each node once"
-            )));
+            ).into()));
         }
         members.push(own);
     }
@@ -481,7 +483,7 @@ fn initial_members(nodes: &[StatusResponse]) -> Result<Vec<Member>> {
         return Err(ClientError::Refused(format!(
             "node {} already belongs to a cluster; hint: see `snakepit cluster status`; a new cluster needs empty data directories",
             node.node_id
-        )));
+        ).into()));
     }
     Ok(members)
 }

@@ -58,13 +58,13 @@ impl ConnectionString {
             false => path,
         };
         let content = content.map_err(|error| {
-            ClientError::Invalid(format!(
-                "cannot read the connection string in {path}: {error}"
-            ))
+            ClientError::Invalid(
+                format!("cannot read the connection string in {path}: {error}").into(),
+            )
         })?;
         content
             .parse()
-            .map_err(|error| ClientError::Invalid(format!("{path}: {error}")))
+            .map_err(|error| ClientError::Invalid(format!("{path}: {error}").into()))
     }
 
     /// The text of a file with a connection string, without a byte order mark. PowerShell writes files in UTF-16.
@@ -142,7 +142,7 @@ impl FromStr for ConnectionString {
             Some(rest) => parse(rest).map_err(|reason| {
                 ClientError::Invalid(format!(
                     "the connection string is not valid: {reason}; hint: copy the whole line that `snakepit user add` has printed"
-                ))
+                ).into())
             }),
             None => parse_endpoints(text).map(|endpoints| Self {
                 endpoints,

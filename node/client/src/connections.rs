@@ -129,7 +129,7 @@ impl Connections {
         }
         Err(ClientError::Refused(format!(
             "the connection string does not name {endpoint}; hint: add this address, or use a connection string with ?key="
-        )))
+        ).into()))
     }
 
     fn add(&self, endpoint: &Endpoint) -> Result<usize> {
@@ -139,7 +139,7 @@ impl Connections {
         }
         if nodes.len() >= ENDPOINTS_MAX {
             let message = format!("the client already has {ENDPOINTS_MAX} endpoints");
-            return Err(ClientError::Exhausted(message));
+            return Err(ClientError::Exhausted(message.into()));
         }
         nodes.push(connect(endpoint, &self.access, KEEP_ALIVE_TIMEOUT)?);
         Ok(nodes.len() - 1)
@@ -153,7 +153,7 @@ impl Connections {
 fn connect(endpoint: &Endpoint, access: &Access, ping_timeout: Duration) -> Result<Node> {
     let address = TonicEndpoint::from_shared(format!("http://{endpoint}"))
         .map_err(|error| {
-            ClientError::Invalid(format!("{endpoint} is not a valid endpoint: {error}"))
+            ClientError::Invalid(format!("{endpoint} is not a valid endpoint: {error}").into())
         })?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)

@@ -39,7 +39,8 @@ pub fn export_to_json(export: &SessionExport) -> Result<String> {
         position: export.position,
         subject: export.subject,
     };
-    serde_json::to_string_pretty(&document).map_err(|error| ClientError::Other(error.to_string()))
+    serde_json::to_string_pretty(&document)
+        .map_err(|error| ClientError::Other(error.to_string().into()))
 }
 
 /// Parse the JSON text of an export.
@@ -51,7 +52,7 @@ pub fn export_from_json(text: &str) -> Result<SessionExport> {
     let document: Document = serde_json::from_str(text).map_err(|error| {
         ClientError::Invalid(format!(
             "this is not a session export: {error}; hint: use the output of `snakepit session export`"
-        ))
+        ).into())
     })?;
     let variables = document.variables.into_iter().map(Variable::into_message);
     let programs = document.programs.into_iter().map(Program::into_message);
@@ -221,9 +222,9 @@ impl Value {
             text => serde_json::from_slice(text),
         };
         let json = json.map_err(|error| {
-            ClientError::Other(format!(
-                "a value of type {type_name} is not valid JSON: {error}"
-            ))
+            ClientError::Other(
+                format!("a value of type {type_name} is not valid JSON: {error}").into(),
+            )
         })?;
         Ok(Self {
             r#type: type_name.to_owned(),
@@ -240,7 +241,7 @@ impl Value {
         let payload = BASE64.decode(self.binary).map_err(|error| {
             ClientError::Invalid(format!(
                 "the binary of {owner} is not valid base64: {error}; hint: export the session again"
-            ))
+            ).into())
         })?;
         let any = Any {
             type_url: format!("{TYPE_URL_PREFIX}{}", self.r#type),
@@ -259,9 +260,9 @@ fn timestamp(text: Option<String>) -> Result<Option<Timestamp>> {
         return Ok(None);
     };
     text.parse().map(Some).map_err(|_| {
-        ClientError::Invalid(format!(
-            "{text:?} is not a valid time; hint: write it as 2026-01-31T12:00:00Z"
-        ))
+        ClientError::Invalid(
+            format!("{text:?} is not a valid time; hint: write it as 2026-01-31T12:00:00Z").into(),
+        )
     })
 }
 

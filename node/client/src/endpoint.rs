@@ -81,7 +81,7 @@ fn invalid(text: &str, reason: &str) -> ClientError {
     };
     ClientError::Invalid(format!(
         "{text} is not a valid endpoint: {reason}; hint: write host:port, for example 127.0.0.1:7001"
-    ))
+    ).into())
 }
 
 /// Parse a comma-separated list of endpoints. An item that is only a port uses the host of the previous item:

@@ -2,8 +2,10 @@
 
 use std::error::Error;
 use std::io;
+use std::ops::Deref;
 use std::time::Duration;
 
+use snakepit_machine::wording::{MissingObject, join_hint, split_hint, without_hint};
 use snakepit_proto::headers;
 use snakepit_proto::transport::{causes, is_refused_stream, is_untrusted, never_begun};
 use tonic::{Code, Status};
@@ -11,38 +13,66 @@ use tonic::{Code, Status};
 use crate::Endpoint;
 use crate::indexed::header;
 
-/// Why a call failed. Each kind states what the caller can do. The message describes what happened, and may end with a
-/// hint after `; hint: `.
+/// Why a call failed. Each kind states what the caller can do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub enum ClientError {
     /// The request is invalid: correct it.
-    Invalid(String),
+    Invalid(ErrorText),
     /// A requested object does not exist.
-    NotFound(String),
+    NotFound(ErrorText),
     /// An object with this name already exists and is different.
-    AlreadyExists(String),
+    AlreadyExists(ErrorText),
     /// An expected version has changed: read again and retry.
-    Conflict(String),
+    Conflict(ErrorText),
     /// The current state does not allow the request: wait or give up.
-    Refused(String),
+    Refused(ErrorText),
     /// The access rules do not allow the request.
-    Denied(String),
+    Denied(ErrorText),
     /// A limit is reached: back off and retry.
-    Exhausted(String),
+    Exhausted(ErrorText),
     /// No node could process the request. It is definitely not done.
-    Unavailable(String),
+    Unavailable(ErrorText),
     /// The request may have taken effect, or may still take effect: repeat it with the same request id.
-    Unknown(String),
+    Unknown(ErrorText),
     /// The call was started, but its outcome is lost. It may have taken effect: check whether it did. A retry returns
     /// the same error.
-    Lost(String),
+    Lost(ErrorText),
     /// A streaming tool raised an exception after the chunks that it returned. The text is `Type: message`.
-    Raised(String),
+    Raised(ErrorText),
     /// Stored data is damaged: stop and repair it.
-    Data(String),
+    Data(ErrorText),
     /// The node does not support the call, or failed unexpectedly.
-    Other(String),
+    Other(ErrorText),
+}
+
+/// What happened and perhaps a hint, with the facts that the node has reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct ErrorText {
+    /// The message, with the hint.
+    pub text: String,
+    /// What does not exist.
+    pub missing: Option<MissingObject>,
+    /// The name of the setting whose limit is reached.
+    pub limit: Option<String>,
+}
+
+impl<T: Into<String>> From<T> for ErrorText {
+    fn from(text: T) -> Self {
+        Self {
+            text: text.into(),
+            ..Self::default()
+        }
+    }
+}
+
+impl Deref for ErrorText {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
 }
 
 /// The result of a call.
@@ -59,7 +89,35 @@ impl ClientError {
         self.parts().1
     }
 
-    fn parts(&self) -> (&'static str, &str) {
+    /// What happened, without the hint.
+    pub fn reason(&self) -> &str {
+        without_hint(self.message())
+    }
+
+    /// What to do about it.
+    pub fn hint(&self) -> Option<&str> {
+        split_hint(self.message()).1
+    }
+
+    /// What does not exist.
+    pub fn missing(&self) -> Option<MissingObject> {
+        self.parts().1.missing
+    }
+
+    /// The name of the setting whose limit is reached.
+    pub fn limit(&self) -> Option<&str> {
+        self.parts().1.limit.as_deref()
+    }
+
+    /// The error for an object that a response lacks.
+    pub(crate) fn not_found(object: MissingObject, name: &str) -> Self {
+        Self::NotFound(ErrorText {
+            missing: Some(object),
+            ..format!("{} not found: {name}", object.name()).into()
+        })
+    }
+
+    fn parts(&self) -> (&'static str, &ErrorText) {
         match self {
             Self::Invalid(text) => ("invalid", text),
             Self::NotFound(text) => ("not_found", text),
@@ -135,12 +193,17 @@ impl FailedAttempt {
             Some("tool") => ClientError::Raised,
             _ => kind_of(code, maybe_done),
         };
-        let error = kind(match causes(status).last() {
+        let text = match causes(status).last() {
             // The outer errors contain little more than "transport error".
             Some(innermost) => format!("{endpoint}: {innermost}"),
             // Servers give no reason for methods that they do not have.
             None if status.message().is_empty() => format!("{endpoint}: {code}"),
             None => status.message().to_owned(),
+        };
+        let error = kind(ErrorText {
+            text,
+            missing: headers::missing(status),
+            limit: headers::limit(status).map(str::to_owned),
         });
         let may_pass = matches!(error, ClientError::Unavailable(_) | ClientError::Unknown(_));
         Self {
@@ -161,15 +224,15 @@ impl FailedAttempt {
         let text = format!("{endpoint}: no answer within {}", rounded(timeout));
         Self {
             is_timeout: true,
-            ..Self::transient(ClientError::Unknown(text))
+            ..Self::transient(ClientError::Unknown(text.into()))
         }
     }
 
     /// A stream that its node ended too early.
     pub fn ended(endpoint: &Endpoint) -> Self {
-        Self::transient(ClientError::Unavailable(format!(
-            "{endpoint}: the stream ended"
-        )))
+        Self::transient(ClientError::Unavailable(
+            format!("{endpoint}: the stream ended").into(),
+        ))
     }
 
     fn transient(error: ClientError) -> Self {
@@ -201,17 +264,13 @@ pub(crate) fn is_timeout(status: &Status) -> bool {
 pub(crate) fn join<'a>(messages: impl IntoIterator<Item = &'a String>) -> String {
     let (mut texts, mut last_hint): (Vec<&str>, _) = (Vec::new(), None);
     for message in messages {
-        let (text, hint) = match message.rsplit_once("; hint: ") {
-            Some((text, hint)) => (text, Some(hint)),
-            None => (message.as_str(), None),
-        };
+        let (text, hint) = split_hint(message);
         if !texts.contains(&text) {
             texts.push(text);
         }
         last_hint = hint.or(last_hint);
     }
-    let hint = last_hint.map_or(String::new(), |hint| format!("; hint: {hint}"));
-    texts.join("; ") + &hint
+    join_hint(&texts.join("; "), last_hint.unwrap_or_default())
 }
 
 /// Format a duration in seconds, with two decimals.
@@ -220,7 +279,7 @@ pub(crate) fn rounded(time: Duration) -> String {
     format!("{} s", hundredths as f64 / 100.0)
 }
 
-fn kind_of(code: Code, maybe_done: bool) -> fn(String) -> ClientError {
+fn kind_of(code: Code, maybe_done: bool) -> fn(ErrorText) -> ClientError {
     match code {
         Code::InvalidArgument | Code::OutOfRange => ClientError::Invalid,
         Code::NotFound => ClientError::NotFound,
@@ -247,7 +306,7 @@ pub(crate) fn check_whole(left_out: u64, items: &str) -> Result<()> {
         0 => Ok(()),
         _ => Err(ClientError::Exhausted(format!(
             "{left_out} {items} did not fit into the response; hint: end the processes that offer the most tools"
-        ))),
+        ).into())),
     }
 }
 
@@ -256,7 +315,7 @@ pub(crate) fn check_success(success: bool, error_message: &str) -> Result<()> {
     if success {
         return Ok(());
     }
-    Err(ClientError::Refused(error_message.to_owned()))
+    Err(ClientError::Refused(error_message.into()))
 }
 
 #[cfg(test)]
@@ -290,6 +349,23 @@ mod tests {
         assert_eq!(kind(Code::DeadlineExceeded, Some("no")), "unavailable");
         assert_eq!(kind(Code::DataLoss, None), "data");
         assert_eq!(kind(Code::Unimplemented, None), "other");
+    }
+
+    #[test]
+    fn headers_count_before_the_text() {
+        let mut status = Status::not_found("Session not found: s; hint: create it");
+        let error = failure(&status).error;
+        assert_eq!(error.missing(), Some(MissingObject::Session));
+        assert_eq!(error.reason(), "Session not found: s");
+        assert_eq!(error.hint(), Some("create it"));
+        headers::insert_text(status.metadata_mut(), headers::MISSING, "program");
+        let missing = failure(&status).error.missing();
+        assert_eq!(missing, Some(MissingObject::Program));
+
+        let mut status = Status::resource_exhausted("the limit pools_max is 1");
+        assert_eq!(failure(&status).error.limit(), Some("pools_max"));
+        headers::insert_text(status.metadata_mut(), headers::LIMIT, "later_max");
+        assert_eq!(failure(&status).error.limit(), Some("later_max"));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
+use snakepit_machine::CallRead;
 use snakepit_proto::bridge::{self, bridge_service_client::BridgeServiceClient as Bridge};
 use snakepit_proto::times;
 
@@ -82,6 +83,21 @@ impl Client {
                 next_before: Some(version(answer.next_before_version)).filter(|next| *next > 0),
             })
         })
+    }
+
+    /// Look up the version that a call has read, and the `later` versions after it, newest first. Only those before
+    /// the position `end` count: a version after the end of the call belongs to another variable with the same name.
+    pub async fn versions_of_read(
+        &self,
+        read: &CallRead,
+        later: u32,
+        end: u64,
+    ) -> Result<Vec<HistoryEntry>> {
+        let before = Some(read.version.saturating_add(u64::from(later) + 1));
+        let page = self.variable_history(&read.session_id, &read.name, later + 1, before);
+        let mut entries = page.await?.value.entries;
+        entries.retain(|entry| entry.version >= read.version && entry.position < end);
+        Ok(entries)
     }
 
     /// Restore the value of an earlier version. This creates a new version.

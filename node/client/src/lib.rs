@@ -57,11 +57,13 @@ pub use commit::{Commit, Committed, ListChange, ListPart};
 pub use connection_string::ConnectionString;
 pub use document::{export_from_json, export_to_json};
 pub use endpoint::{Endpoint, parse_endpoints};
-pub use error::ClientError;
+pub use error::{ClientError, ErrorText};
 pub use export::{ImportSessionResponse, Moment, SessionExport};
 pub use history::{HistoryEntry, HistoryPage, Rollback};
 pub use indexed::Indexed;
-pub use json::{any_from_json, any_to_json, bytes_to_json, parse_json, type_name_of};
+pub use json::{
+    any_from_json, any_to_json, argument_from_text, bytes_to_json, parse_json, type_name_of,
+};
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};
 pub use options::{ClientOptions, Consistency};
 pub use program::{Program, PutProgram};

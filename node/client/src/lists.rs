@@ -42,10 +42,13 @@ impl Client {
             if part.version != variable.version
                 || (part.items.is_empty() && part.next_page_token.is_empty())
             {
-                return Err(ClientError::Conflict(format!(
-                    "list {} has changed while it was read; hint: retry, or upgrade the nodes",
-                    variable.name
-                )));
+                return Err(ClientError::Conflict(
+                    format!(
+                        "list {} has changed while it was read; hint: retry, or upgrade the nodes",
+                        variable.name
+                    )
+                    .into(),
+                ));
             }
             request.from += part.items.len() as u64;
             request.page_token = part.next_page_token;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value as Json;
+use snakepit_machine::wording::MissingObject;
 use snakepit_proto::session::{self, sessions_client::SessionsClient as Sessions};
 use snakepit_proto::times;
 
@@ -102,7 +103,7 @@ impl Client {
         };
         let answer = self.read(request, rpc!(Sessions::get_program)).await?;
         answer.try_map(|answer| {
-            let missing = || ClientError::NotFound(format!("program not found: {id}"));
+            let missing = || ClientError::not_found(MissingObject::Program, id);
             answer.program.ok_or_else(missing)?.try_into()
         })
     }

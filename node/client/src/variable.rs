@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 use snakepit_machine::types::ANY;
+use snakepit_machine::wording::MissingObject;
 use snakepit_proto::bridge::{self, bridge_service_client::BridgeServiceClient as Bridge};
 use snakepit_proto::session::{self, sessions_client::SessionsClient as Sessions};
 use snakepit_proto::times;
@@ -235,7 +236,7 @@ impl Client {
             allow_unsent: true,
         };
         let Indexed { value, index } = self.read(request, rpc!(Bridge::get_variable)).await?;
-        let missing = || ClientError::NotFound(format!("variable not found: {identifier}"));
+        let missing = || ClientError::not_found(MissingObject::Variable, identifier);
         let value = self
             .whole_variable(session, value.variable.ok_or_else(missing)?)
             .await?;
@@ -393,8 +394,8 @@ pub(crate) fn request_version(version: Option<u64>) -> Result<i32> {
     };
     match i32::try_from(version) {
         Ok(number) if number > 0 => Ok(number),
-        _ => Err(ClientError::Invalid(format!(
-            "there is no version {version}; hint: versions begin at 1"
-        ))),
+        _ => Err(ClientError::Invalid(
+            format!("there is no version {version}; hint: versions begin at 1").into(),
+        )),
     }
 }

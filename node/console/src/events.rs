@@ -22,7 +22,7 @@ const COLUMNS: &[&str] = &[
 
 pub(crate) fn decode(stored: &StoredEvent) -> Result<Event, ClientError> {
     let event = snakepit_proto::events::decode(&stored.event);
-    event.map_err(|error| ClientError::Data(error.to_string()))
+    event.map_err(|error| ClientError::Data(error.to_string().into()))
 }
 
 /// The newest events, and where the search for earlier ones continues.

@@ -215,6 +215,20 @@ impl CallError {
         }
     }
 
+    /// The name of the pool's setting whose limit is reached.
+    pub fn limit(&self) -> Option<&'static str> {
+        match self {
+            Self::TooLarge { .. } => Some("message_bytes_max"),
+            Self::QueueFull { .. } => Some("queue_max"),
+            Self::QueueTimeout { .. }
+            | Self::StillStarting {
+                deadline_passed: false,
+                ..
+            } => Some("queue_timeout_ms"),
+            _ => None,
+        }
+    }
+
     /// Whether the tool may have run, completely or in part.
     pub fn maybe_done(&self) -> bool {
         match self {

@@ -28,6 +28,7 @@ pub mod types;
 mod value;
 mod value_encoding;
 mod version;
+pub mod wording;
 
 /// The stored form of events, generated from `proto/snakepit/events/v1/events.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::all)]

@@ -78,7 +78,8 @@ macro_rules! limits {
         }
 
         impl Limits {
-            const NUMBER: usize = [$(stringify!($name)),*].len();
+            pub(crate) const NAMES: &[&str] = &[$(stringify!($name)),*];
+            const NUMBER: usize = Self::NAMES.len();
 
             /// All limits, in the order of their fields.
             pub fn to_list(&self) -> [u64; Self::NUMBER] {

@@ -34,7 +34,7 @@ pub(crate) async fn variable(
         .filter(|variable| variable.name == name)
     {
         Some(variable) if !variable.refusal.is_empty() => {
-            Err(ClientError::Denied(variable.refusal))
+            Err(ClientError::Denied(variable.refusal.into()))
         }
         variable => Ok(variable),
     }

@@ -239,10 +239,11 @@ pub(super) fn check_metadata_bytes(bytes: usize, limits: &Limits) -> Result<(), 
 
 pub(crate) fn check_value_size(name: &str, bytes: u64, limits: &Limits) -> Result<(), Rejection> {
     if bytes > limits.value_bytes_max {
-        return Err(Rejection::invalid(format!(
-            "the value of {name} has {bytes} bytes, the limit value_bytes_max is {}; hint: split it or raise the limit",
-            limits.value_bytes_max
-        )));
+        return Err(Rejection::value_too_large(
+            name,
+            bytes,
+            limits.value_bytes_max,
+        ));
     }
     Ok(())
 }

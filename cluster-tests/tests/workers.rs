@@ -411,7 +411,7 @@ async fn a_call_runs_on_another_node_if_its_own_has_no_free_slot() {
         let answer = eventually("node 2 runs the call", || async {
             match cluster.client_of(1).call_tool(call("pid", &[])).await {
                 Ok(answer) => Ok(answer.value),
-                Err(ClientError::Exhausted(message)) => Err(message),
+                Err(ClientError::Exhausted(message)) => Err(message.text),
                 Err(other) => panic!("{other:?}"),
             }
         })

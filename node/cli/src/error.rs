@@ -141,7 +141,7 @@ impl From<ClientError> for CliError {
             }
             // The message is the text of a tool's exception, which is printed unchanged.
             ClientError::Raised(message) => Self {
-                message,
+                message: message.text,
                 ..Self::silent(FAILED)
             },
             ClientError::Conflict(_) => failed.hint("read again and retry"),

@@ -44,7 +44,7 @@ impl Source {
         let (index, unconfirmed) = match read {
             Ok(read) => (read.index, None),
             Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => {
-                (0, Some(reason))
+                (0, Some(reason.text))
             }
             Err(error) => return Err(error.into()),
         };

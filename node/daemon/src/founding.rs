@@ -70,6 +70,6 @@ impl NodeSettings {
         }
         let keys = NodeKeys::load(&self.key);
         keys.map(Access::node)
-            .map_err(|error| ClientError::Invalid(error.to_string()))
+            .map_err(|error| ClientError::Invalid(error.to_string().into()))
     }
 }

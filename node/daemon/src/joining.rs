@@ -59,7 +59,7 @@ async fn ask(node: &Node) -> Result<(), ClientError> {
             "none of these nodes belongs to cluster {}",
             settings.cluster_id
         );
-        return Err(ClientError::Unavailable(reason));
+        return Err(ClientError::Unavailable(reason.into()));
     };
     let own = own_member(node);
     let is_expected = |member: &Member| {

@@ -118,7 +118,7 @@ impl From<ClientError> for Error {
             }
             // The message is the text of a tool's exception, which is printed unchanged.
             ClientError::Raised(message) => Self {
-                message,
+                message: message.text,
                 ..Self::failed("")
             },
             ClientError::Conflict(_) => failed.hint("read again and retry"),

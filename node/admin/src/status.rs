@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use snakepit_client::{
     Client, ClientError, Consistency, Endpoint, Member, SessionQuery, StatusResponse, is_member,
 };
-use snakepit_evidence::format::without_hint;
 use snakepit_evidence::{Error, Result};
 use snakepit_local::record::NodeRecord;
 use snakepit_local::spawn::BUSY_HINT;
@@ -72,8 +71,8 @@ pub async fn check_service(client: &Client) -> Result {
     let mut problem = String::new();
     for read in join_all(reads).await {
         match read {
-            Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => {
-                problem = without_hint(&reason).to_owned();
+            Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => {
+                error.reason().clone_into(&mut problem)
             }
             _ => return Ok(()),
         }
@@ -186,8 +185,7 @@ fn merge(mut answers: Answers, members: &[Member], known: &[NodeRecord]) -> Vec<
     }
     // Other errors have a remedy if there is more to say, for example that the node has another key.
     let is_refusal = |error: &&ClientError| {
-        matches!(error, ClientError::Denied(_) | ClientError::Other(_))
-            || error.message().contains("; hint: ")
+        matches!(error, ClientError::Denied(_) | ClientError::Other(_)) || error.hint().is_some()
     };
     // An endpoint that does not answer may be another address of a member that is down.
     if nodes.iter().any(|node| node.status.is_none()) {

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use snakepit_evidence::format::{hex, time, without_hint};
+use snakepit_evidence::format::time;
 use snakepit_evidence::source::for_replay;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_machine::wording::without_hint;
+use snakepit_proto::hex;
 use snakepit_storage::backup::{BackupWriter, Folder, Manifest, Origin, Rereading};
 
 use crate::source::Source;

@@ -7,13 +7,14 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use snakepit_node::keys::{Key, KeyId, KeyStore, destroy};
+use snakepit_proto::files::{Readers, create};
 use snakepit_storage::History;
 
 /// Whose key a copy is.
@@ -130,15 +131,6 @@ impl KeyCopies {
             .map(|(id, path)| Ok((id.to_string(), fs::read_to_string(path)?)))
             .collect()
     }
-
-    /// Make the names of new files durable. Some network file systems cannot do this, and do not need it.
-    pub(super) fn sync(&self) -> io::Result<()> {
-        use io::ErrorKind::{InvalidInput, Unsupported};
-        match File::open(&self.dir)?.sync_all() {
-            Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
-            result => result,
-        }
-    }
 }
 
 /// Write a new file. A damaged one in its place may still have most of a key.
@@ -146,11 +138,5 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if path.exists() {
         destroy(path)?;
     }
-    let mut file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    create(path, bytes, Readers::Owner)
 }

@@ -11,6 +11,7 @@ use snakepit_evidence::format::counted;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_node::keys::{KeyId, KeyStore};
+use snakepit_proto::files::sync;
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 
@@ -86,7 +87,7 @@ pub(super) async fn copy(
         }
         let strangers = erase_namesakes(&copies, &subjects, &history);
         let strangers = strangers.map_err(Error::file("destroy a key in", folder))?;
-        copies.sync().map_err(Error::file("write to", folder))?;
+        sync(folder).map_err(Error::failed)?;
         match (failure, missing) {
             (Some(failure), _) => return Err(failure),
             (None, None) => {
@@ -204,8 +205,7 @@ fn copy_signing_key(path: &Path, folder: &Path) -> Result {
     if copy.exists() {
         fs::remove_file(&copy).map_err(Error::file("replace", &copy))?;
     }
-    let saved = key.save(&copy);
-    saved.map_err(|error| failed!("cannot write {}: {error}", copy.display()))
+    key.save(&copy).map_err(Error::failed)
 }
 
 /// Warn if there are sealed sessions, whose values need keys.

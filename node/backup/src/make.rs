@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use snakepit_client::Client;
-use snakepit_evidence::format::without_hint;
 use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_machine::wording::without_hint;
 use snakepit_storage::backup::Folder;
 
 use crate::events::Copied;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use snakepit_client::ClientError;
+use snakepit_machine::wording::split_hint;
 
 /// The result of an operation.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -41,7 +42,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// A failure. Text after `; hint: ` in the message becomes the hint.
+    /// A failure. A hint at the end of the message becomes its hint.
     pub fn failed(message: impl fmt::Display) -> Self {
         Self::new(Kind::Failed, message)
     }
@@ -63,13 +64,10 @@ impl Error {
 
     fn new(kind: Kind, message: impl fmt::Display) -> Self {
         let message = message.to_string();
-        let (message, hint) = match message.rsplit_once("; hint: ") {
-            Some((message, hint)) => (message, Some(hint.to_owned())),
-            None => (message.as_str(), None),
-        };
+        let (message, hint) = split_hint(&message);
         Self {
             message: lower_first(message),
-            hint,
+            hint: hint.map(str::to_owned),
             kind,
         }
     }

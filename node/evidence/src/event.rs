@@ -3,8 +3,9 @@
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value as Json;
 use snakepit_machine::{Cause, Event, Payload, stored};
+use snakepit_proto::hex;
 
-use crate::format::{hex, time};
+use crate::format::time;
 use crate::payload;
 use crate::terminal::escape_name;
 

@@ -1,5 +1,7 @@
 //! Hashes, times and durations as text.
 
+use snakepit_proto::hex;
+
 /// Units of durations with their length in milliseconds, longest first.
 pub const UNITS: &[(&str, u64)] = &[
     ("d", 86_400_000),
@@ -8,15 +10,6 @@ pub const UNITS: &[(&str, u64)] = &[
     ("s", 1_000),
     ("ms", 1),
 ];
-
-/// Bytes in hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let mut text = String::with_capacity(bytes.len() * 2);
-    text.extend(digits.map(|digit| char::from(DIGITS[usize::from(digit)])));
-    text
-}
 
 /// Milliseconds since 1970 as a date and time in UTC; empty for 0.
 pub fn time(ms: u64) -> String {
@@ -109,12 +102,6 @@ pub fn without_fraction(time: &str) -> String {
 /// The first 6 bytes of a hash in hexadecimal.
 pub fn short_hash(hash: &[u8]) -> String {
     hex(&hash[..hash.len().min(6)])
-}
-
-/// An error message without its hint.
-pub fn without_hint(text: &str) -> &str {
-    text.split_once("; hint: ")
-        .map_or(text, |(message, _)| message)
 }
 
 /// A number with its noun: `1 event`, or `2 events`.

@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use snakepit_client::{Client, EventQuery, SessionQuery};
+use snakepit_proto::hex;
 use snakepit_storage::Replay;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::replay::{Replayed, in_threads};
 use tokio::runtime::Handle;
 
 use crate::checkpoint::{Checkpoint, VerifyingKey};
-use crate::format::{hex, short_hash, without_byte_order_mark};
+use crate::format::{short_hash, without_byte_order_mark};
 use crate::source::{Events, for_replay};
 use crate::{Error, Notes, Result, failed, source, tell};
 

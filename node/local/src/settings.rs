@@ -92,11 +92,10 @@ fn create_keys(layout: &Layout, record: &Record) -> Result {
 /// Write a key that signs checkpoints, and the public key that verifies them.
 pub fn save_keys(layout: &Layout, key: Result<SigningKey, KeyError>) -> Result {
     let path = layout.signing_key();
-    let cannot_create = |error| failed!("cannot create {}: {error}", path.display());
-    let key = key.map_err(cannot_create)?;
+    let key = key.map_err(|error| failed!("cannot create {}: {error}", path.display()))?;
     let public = layout.verifying_key();
     fs::write(&public, key.verifying().to_text() + "\n").map_err(Error::file("write", &public))?;
-    key.save(&path).map_err(cannot_create)
+    key.save(&path).map_err(Error::failed)
 }
 
 /// The port of an address at another host.

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use snakepit_client::Moment;
-use snakepit_evidence::format::{counted, time, without_fraction, without_hint};
+use snakepit_evidence::format::{counted, time, without_fraction};
 use snakepit_evidence::source::{data_dirs, open_backup, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_machine::wording::without_hint;
 use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_node::keys::KeyStore;
 use snakepit_storage::DataDir;

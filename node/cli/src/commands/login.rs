@@ -1,15 +1,16 @@
 //! `snakepit login` and `snakepit logout`: keep the connection string of a user. All later commands and Python programs
 //! of this Unix user connect with it, unless they name other nodes.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io::{self, IsTerminal as _, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::thread;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
 use snakepit_client::ConnectionString;
+use snakepit_proto::files::{Readers, file_error, replace};
 use tokio::sync::oneshot;
 
 use crate::input::login::path;
@@ -30,7 +31,7 @@ pub(crate) async fn login(context: &Context) -> Result {
     let string = ConnectionString::load(text).map_err(Error::usage)?;
     string.access()?;
     let text = with_whole_path(text, string.authorities())?;
-    write(&path, &text).map_err(Error::file("write", &path))?;
+    write(&path, &text).map_err(Error::failed)?;
     if context.names_endpoints() {
         note!(
             "commands with --endpoints or SNAKEPIT_ENDPOINTS, which is set here, do not use the login"
@@ -118,20 +119,13 @@ impl Drop for HiddenInput {
 /// Write a file that only its owner can read. It takes the place of an earlier one when it is complete.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     if let Some(dir) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(file_error("write", path))?;
     }
-    let new = path.with_extension("new");
-    // A file of an interrupted login may have other permissions.
-    let _ = fs::remove_file(&new);
-    let mut options = File::options();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&new)?;
-    writeln!(file, "{text}")?;
-    file.sync_all()?;
-    fs::rename(&new, path)
+    replace(path, format!("{text}\n").as_bytes(), Readers::Owner)
 }
 
 #[cfg(test)]

@@ -50,11 +50,6 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parse JSON. Text that is not valid JSON is a string.
-pub(crate) fn json_or_text(text: &str) -> Json {
-    json::read(text).unwrap_or_else(|_| Json::String(text.to_owned()))
-}
-
 /// Parse the value of a variable or program. For the types `string`, `choice` and `module`, it is the text itself. For
 /// `bytes`, it is the given bytes, or a JSON object that encodes bytes. For other types, it is JSON, or else a string, or
 /// else bytes. A byte order mark is skipped only before JSON.

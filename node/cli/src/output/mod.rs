@@ -15,8 +15,9 @@ use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 use snakepit_evidence::event;
-use snakepit_evidence::format::{hex, human_ms, short_hash, time, without_fraction};
+use snakepit_evidence::format::{human_ms, short_hash, time, without_fraction};
 use snakepit_evidence::terminal::{Keep, Stream, escape};
+use snakepit_proto::hex;
 
 use crate::{Error, Result};
 

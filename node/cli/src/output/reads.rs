@@ -77,19 +77,9 @@ async fn find_in_history(
     read: &CallRead,
     journaled: u64,
 ) -> Result<Lookup<HistoryEntry>> {
-    let CallRead {
-        session_id,
-        name,
-        version,
-    } = read;
-    let before = Some(version.saturating_add(1));
-    let page = lookup(client.variable_history(session_id, name, 1, before).await)?;
-    Ok(page.and_then(|page| {
-        let entry = page.value.entries.into_iter().next();
-        // If the version is newer than the call, the variable was deleted and registered again.
-        let entry = entry.filter(|entry| entry.version == *version && entry.position < journaled);
-        entry.ok_or_else(|| format!("version {version} of {name} no longer exists"))
-    }))
+    let versions = lookup(client.versions_of_read(read, 0, journaled).await)?;
+    let gone = || format!("version {} of {} no longer exists", read.version, read.name);
+    Ok(versions.and_then(|mut versions| versions.pop().ok_or_else(gone)))
 }
 
 fn find_in_export(export: &SessionExport, read: &CallRead) -> Option<Json> {

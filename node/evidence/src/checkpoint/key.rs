@@ -1,14 +1,13 @@
 //! Keys in the text format of signed notes: `PRIVATE+KEY+name+id+secret` and `name+id+public`.
 
-use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signer as _, Verifier as _};
 use sha2::{Digest as _, Sha256};
+use snakepit_proto::files::{Readers, create};
 
 /// Prefix of a secret key.
 const PRIVATE: &str = "PRIVATE+KEY+";
@@ -70,13 +69,11 @@ impl SigningKey {
 
     /// Write a new key file that only its owner may read (mode 0600); an existing one is never replaced.
     pub fn save(&self, path: &Path) -> Result<(), KeyError> {
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
-        writeln!(file, "{}", self.to_text())?;
-        Ok(file.sync_all()?)
+        Ok(create(
+            path,
+            (self.to_text() + "\n").as_bytes(),
+            Readers::Owner,
+        )?)
     }
 
     /// Parse a secret key, `PRIVATE+KEY+name+id+secret`.

@@ -6,10 +6,11 @@ use serde::ser::{Serialize, SerializeMap as _, Serializer};
 use serde_json::Value as Json;
 use snakepit_client::StoredEvent;
 use snakepit_machine::Event;
+use snakepit_proto::hex;
 
 use crate::Result;
 use crate::event::put_fields;
-use crate::format::{hex, time};
+use crate::format::time;
 
 /// The form of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

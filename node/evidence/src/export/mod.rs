@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{EventQuery, GetCheckpointResponse};
+use snakepit_proto::hex;
 use snakepit_storage::file_digest;
 use tempfile::TempDir;
 
 use self::writer::ExportWriter;
-use crate::format::hex;
 use crate::source::Source;
 use crate::{Error, Result, failed, file};
 

@@ -21,11 +21,12 @@ use parquet::schema::parser::parse_message_type;
 use serde_json::value::{RawValue, to_raw_value};
 use snakepit_client::StoredEvent;
 use snakepit_machine::Event;
+use snakepit_proto::hex;
 
 use super::form::Form;
 use super::writer::decode_whole;
 use crate::file::NewFile;
-use crate::format::{hex, time};
+use crate::format::time;
 use crate::{Error, Result, failed};
 
 /// Maximum number of rows in a row group.

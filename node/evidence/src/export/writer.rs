@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest as _, Sha256};
 use snakepit_client::{GetCheckpointResponse, StoredEvent};
 use snakepit_machine::Event;
-use snakepit_proto::events;
+use snakepit_proto::{events, hex};
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
 use super::format::Format;
-use crate::format::hex;
 use crate::source::decode;
 use crate::{Error, Result, failed};
 

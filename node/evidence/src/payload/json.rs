@@ -5,9 +5,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value as Json;
 use snakepit_machine::{Payload, Value, json};
 use snakepit_proto::events::schema::{Content, Field, Shape, Type, Wire, shapes};
-use snakepit_proto::{events, values};
-
-use crate::format::hex;
+use snakepit_proto::{events, hex, values};
 
 /// Events that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.

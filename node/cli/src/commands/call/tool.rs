@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use snakepit_client::{Client, ClientError, Pool, Tool};
+use snakepit_client::{Client, ClientError, Pool, Tool, argument_from_text};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use tokio::time::{Instant, sleep};
 
 use crate::Result;
-use crate::input::arguments::json_or_text;
 
 /// Maximum time to wait for the tool of a pool that is starting. A call would wait there, too.
 const START_MAX: Duration = Duration::from_secs(10);
@@ -54,15 +53,7 @@ pub(super) fn value(text: &str, tool: Option<&ToolSpec>, name: &str) -> Json {
     let mut parameters = tool.iter().flat_map(|tool| &tool.parameters);
     let parameter = parameters.find(|parameter| parameter.name == name);
     let type_name = parameter.map_or("", |parameter| parameter.r#type.as_str());
-    match (type_name, json_or_text(text)) {
-        // Quotes always made a text, and null may be a default.
-        ("string" | "str", value @ (Json::String(_) | Json::Null)) => value,
-        ("string" | "str", _) => text.into(),
-        // In Python, every text except the empty one is true.
-        ("boolean" | "bool", Json::String(word)) if word == "True" => true.into(),
-        ("boolean" | "bool", Json::String(word)) if word == "False" => false.into(),
-        (_, value) => value,
-    }
+    argument_from_text(text, type_name)
 }
 
 #[cfg(test)]

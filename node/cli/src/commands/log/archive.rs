@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use snakepit_client::Segment;
-use snakepit_evidence::format::hex;
+use snakepit_proto::hex;
 
 use crate::input::moment::MomentArg;
 use crate::output::{Cell, Column, Tone, objects};

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_evidence::file;
-use snakepit_evidence::format::hex;
+use snakepit_proto::hex;
 use snakepit_storage::tree::{self, Hash, ProofError};
 
 use crate::input::files;
@@ -131,8 +131,7 @@ pub(super) fn keygen(context: &Context, args: &Keygen) -> Result {
     let key = SigningKey::generate(name)
         .map_err(|error| Error::usage(format!("{name}: {error}; hint: use a different --name")))?;
     key.save(path).map_err(|error| {
-        failed!("cannot write {}: {error}", path.display())
-            .hint("an existing file is never replaced; choose a different file")
+        Error::failed(error).hint("an existing file is never replaced; choose a different file")
     })?;
     let public = key.verifying().to_text();
     let sentence = format!(

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value as Json, json};
 use snakepit_admin::pools::{self, PoolStatus, Readiness};
 use snakepit_client::{Circuit, Client, Pool};
-use snakepit_evidence::format::{human_ms, without_hint};
+use snakepit_evidence::format::human_ms;
+use snakepit_machine::wording::without_hint;
 
 use crate::output::{Cell, Column, Tone, line, object, objects};
 use crate::{Context, Result, note};

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use snakepit_client::{ClientError, Commit, Consistency, SessionExport};
-use snakepit_evidence::format::without_hint;
 use snakepit_evidence::state::{Change, differences};
 use snakepit_proto::bridge::Variable;
 
@@ -15,7 +14,7 @@ use crate::{Context, Error, Result, failed, note};
 
 /// Titles of the columns that are shown without `--wide`.
 const SHOWN: [&str; 4] = ["variable", "change", "from", "to"];
-/// Limits of one commit, which errors name.
+/// Limits of one commit.
 const LIMITS: [&str; 3] = ["batch_variables_max", "change_bytes_max", "value_bytes_max"];
 
 #[derive(Debug, clap::Args)]
@@ -156,13 +155,12 @@ fn has_more_than_a_value(variable: &Variable) -> bool {
 
 /// The error of a refused commit, which has changed nothing.
 fn refusal(id: &str, error: ClientError) -> Error {
-    let message = error.message();
     if matches!(error, ClientError::Conflict(_)) {
         return failed!("session {id} has changed meanwhile, so nothing was rolled back")
             .hint("run the command again");
     }
-    if LIMITS.iter().any(|limit| message.contains(limit)) {
-        return failed!("{}", without_hint(message)).hint(
+    if error.limit().is_some_and(|limit| LIMITS.contains(&limit)) {
+        return Error::failed(error.reason()).hint(
             "raise the limit, or create a copy of the earlier state with `snakepit session fork`",
         );
     }
@@ -204,7 +202,11 @@ mod tests {
     #[test]
     fn errors_of_limits_name_another_way() {
         let message = "the limit batch_variables_max is 2000; hint: change fewer at once";
-        let error = refusal("s", ClientError::Invalid(message.into()));
+        let text = snakepit_client::ErrorText {
+            limit: Some("batch_variables_max".into()),
+            ..message.into()
+        };
+        let error = refusal("s", ClientError::Invalid(text));
         assert_eq!(error.message, "the limit batch_variables_max is 2000");
         assert!(error.hint.unwrap().contains("session fork"));
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::{Client, Endpoint, Worker, WorkerAction};
-use snakepit_evidence::format::{human_ms, without_hint};
+use snakepit_evidence::format::human_ms;
+use snakepit_machine::wording::without_hint;
 use tokio::time::Instant;
 
 use self::restart::{Outcome, Restart};

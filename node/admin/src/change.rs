@@ -167,10 +167,9 @@ fn missing(members: &[Member], joining: &[u64], leaving: &[u64]) -> Option<Strin
 /// How many nodes vote, and how many of them may fail.
 pub fn votes(members: &[Member]) -> String {
     let voters = members.iter().filter(|member| member.voter).count();
-    let verb = if voters == 1 {
-        "node votes"
-    } else {
-        "nodes vote"
+    let verb = match voters {
+        1 => "node votes",
+        _ => "nodes vote",
     };
     match voters.saturating_sub(1) / 2 {
         0 => format!("{voters} {verb}, and none may fail"),

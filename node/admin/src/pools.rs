@@ -62,18 +62,13 @@ pub async fn fetch(client: &Client) -> Result<(Vec<PoolStatus>, Vec<String>)> {
 /// Get a pool from one node, to change it. An error if it was not created with `snakepit pool add`.
 pub async fn fetch_changeable(client: &Client, name: &str) -> Result<PoolStatus> {
     let pool = find(merge(client.list_pools().await?.value)?, name)?;
-    let (origin, hint) = match pool.origin.as_str() {
-        CLUSTER_ORIGIN => return Ok(pool),
-        "offer" => (
-            "is offered by a separate process",
-            "change it where you start that process",
-        ),
-        _ => (
-            "comes from the node's settings file",
-            "change the file and restart the node, or add a pool with a different name",
-        ),
-    };
-    Err(failed!("pool {name} {origin}").hint(hint))
+    match pool.origin.as_str() {
+        CLUSTER_ORIGIN => Ok(pool),
+        "offer" => Err(failed!("pool {name} is offered by a separate process")
+            .hint("change it where you start that process")),
+        _ => Err(failed!("pool {name} comes from the node's settings file")
+            .hint("change the file and restart the node, or add a pool with a different name")),
+    }
 }
 
 /// The pool with this name.
@@ -170,14 +165,11 @@ impl PoolStatus {
 
 /// Fetch pools until each of them is ready or has a problem, or until the time limit. `progress` is called after each
 /// check that does not end the wait.
-pub async fn wait_for_workers<F>(
-    fetch: impl Fn() -> F,
+pub async fn wait_for_workers(
+    fetch: impl AsyncFn() -> Result<Vec<PoolStatus>>,
     time_limit: Option<Duration>,
     mut progress: impl FnMut(&[PoolStatus]),
-) -> Result<Vec<PoolStatus>>
-where
-    F: Future<Output = Result<Vec<PoolStatus>>>,
-{
+) -> Result<Vec<PoolStatus>> {
     let began = Instant::now();
     loop {
         let pools = fetch().await?;
@@ -197,15 +189,7 @@ where
 
 /// The error of a pool without workers. `remedy` is added to the hint of `reason`.
 pub fn broken_pool(pool: &str, reason: &str, remedy: &str) -> Error {
-    let error = failed!("pool {pool} has no worker: {reason}");
-    let hint = match &error.hint {
-        Some(hint) => format!("{hint}; {remedy}"),
-        None => remedy.to_owned(),
-    };
-    Error {
-        hint: Some(hint),
-        ..error
-    }
+    failed!("pool {pool} has no worker: {reason}").further_hint(remedy)
 }
 
 #[cfg(test)]

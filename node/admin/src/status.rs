@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_client::{
-    Client, ClientError, Consistency, Endpoint, Member, SessionQuery, StatusResponse, is_member,
+    Client, ClientError, Consistency, Endpoint, Member, StatusResponse, is_member,
 };
+use snakepit_evidence::source::last_index;
 use snakepit_evidence::{Error, Result};
-use snakepit_local::record::NodeRecord;
+use snakepit_local::NodeRecord;
 use snakepit_local::spawn::BUSY_HINT;
 
 /// Time limit for each node to return its status.
@@ -64,10 +65,8 @@ pub async fn check_service(client: &Client) -> Result {
     let client = client.clone().with_timeout(timeout);
     let client = client.with_consistency(Consistency::Linearizable);
     // All nodes at once, because one that does not answer would use up the whole time.
-    let reads = client.endpoints().into_iter().map(async |endpoint| {
-        let node = client.at(&endpoint)?;
-        node.find_sessions(&SessionQuery::default(), 1, "").await
-    });
+    let reads = client.endpoints().into_iter();
+    let reads = reads.map(async |endpoint| last_index(&client.at(&endpoint)?).await);
     let mut problem = String::new();
     for read in join_all(reads).await {
         match read {
@@ -89,29 +88,24 @@ pub async fn fetch(client: &Client, known: &[NodeRecord], are_named: bool) -> Ve
     let timeout = client.options().timeout.min(STATUS_TIMEOUT);
     let client = &client.clone().with_timeout(timeout);
     let mut answers = ask(client, client.endpoints()).await;
-    let statuses = answers
-        .iter()
-        .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)));
-    let newest = statuses.max_by_key(|(_, s)| {
+    let newest = statuses(&answers).max_by_key(|(_, s)| {
         let rank = s.history.as_ref().map_or(0, |history| history.rank);
         (rank, s.term, s.role == "leader", s.applied_index)
     });
     let relay = newest.and_then(|(at, _)| client.at(&at.parse().ok()?).ok());
-    let members = newest.map_or(Vec::new(), |(_, status)| status.members.clone());
+    let mut members = newest.map_or(Vec::new(), |(_, status)| status.members.clone());
     let others = members.iter().map(|member| &member.client_address);
     let others = others.filter(|address| answers.iter().all(|(asked, _)| asked != *address));
     let others = others.filter_map(|address| address.parse().ok());
     answers.extend(ask(client, others.collect()).await);
-    let mut members = members;
+
     if let Some(relay) = relay {
         ask_through(&relay, &members, &mut answers).await;
     }
     // The leader knows why a change of its members takes so long, and whom it reaches.
-    let statuses = answers
-        .iter()
-        .filter_map(|(_, status)| status.as_ref().ok());
-    let leaders = statuses
-        .filter(|s| s.role == "leader" && members.iter().any(|member| is_member(s, member)));
+    let leaders = statuses(&answers).map(|(_, status)| status);
+    let leaders =
+        leaders.filter(|s| s.role == "leader" && members.iter().any(|member| is_member(s, member)));
     if let Some(leader) = leaders.max_by_key(|status| status.term) {
         members = leader.members.clone();
     }
@@ -125,6 +119,12 @@ pub async fn fetch(client: &Client, known: &[NodeRecord], are_named: bool) -> Ve
 
 type Answers = Vec<(String, Result<StatusResponse, ClientError>)>;
 
+/// The nodes that have answered.
+fn statuses(answers: &Answers) -> impl Iterator<Item = (&String, &StatusResponse)> {
+    let answers = answers.iter();
+    answers.filter_map(|(at, status)| Some((at, status.as_ref().ok()?)))
+}
+
 async fn ask(client: &Client, endpoints: Vec<Endpoint>) -> Answers {
     let requests = endpoints
         .iter()
@@ -135,10 +135,8 @@ async fn ask(client: &Client, endpoints: Vec<Endpoint>) -> Answers {
 /// Let a node ask the members that have not answered: they may be behind a proxy, or empty and without users.
 async fn ask_through(relay: &Client, members: &[Member], answers: &mut Answers) {
     let is_silent = |member: &&Member| {
-        let mut statuses = answers
-            .iter()
-            .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)));
-        !statuses.any(|(at, status)| *at == member.client_address || is_member(status, member))
+        !statuses(answers)
+            .any(|(at, status)| *at == member.client_address || is_member(status, member))
     };
     let requests = members.iter().filter(is_silent).map(async |member| {
         let status = relay.status_of(member.node_id).await.ok()?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use snakepit_client::{Client, ClientError};
-use snakepit_local::record::NodeRecord;
+use snakepit_local::NodeRecord;
 use tokio::time::{Instant, sleep};
 
 use crate::problems::two_histories;

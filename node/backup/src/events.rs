@@ -182,10 +182,7 @@ impl<'a> Run<'a> {
             let copied = self
                 .copy_files(before, defect.last, None, defect.is_gap)
                 .await;
-            copied.map_err(|error| Error {
-                message: format!("{problem}, and cannot be repaired: {}", error.message),
-                ..error
-            })?;
+            copied.map_err(|error| error.after(&format!("{problem}, and cannot be repaired")))?;
             tell!(
                 self.notes,
                 "warning: {problem}; its events were copied again"

@@ -9,13 +9,14 @@ use snakepit_client::{Client, Subject};
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_evidence::format::counted;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
-use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_node::config::Settings;
 use snakepit_node::keys::{KeyId, KeyStore};
 use snakepit_proto::files::sync;
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 
 use crate::key_copies::{KeyCopies, Owner};
+use crate::load_settings;
 use crate::source::Source;
 
 /// The settings file of the packaged service.
@@ -28,17 +29,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The settings of the node that has the keys.
 pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
-    let flags = Flags {
-        config: Some(config.unwrap_or(Path::new(DEFAULT_CONFIG)).to_owned()),
-        ..Default::default()
-    };
-    Settings::load(&flags, environment()).map_err(|error| {
-        let hint = "name the settings file of a node on this machine with --config; a local cluster has one in each folder node-N";
-        let error = Error::usage(error);
-        match config {
-            Some(_) => error.hint(hint),
-            None => Error { hint: Some(hint.into()), ..error },
-        }
+    load_settings(config.or(Some(Path::new(DEFAULT_CONFIG)))).map_err(|mut error| {
+        // The user has not chosen the default file, so its correction would not help.
+        error.hint.take_if(|_| config.is_none());
+        error.hint("name the settings file of a node on this machine with --config; a local cluster has one in each folder node-N")
     })
 }
 
@@ -93,10 +87,7 @@ pub(super) async fn copy(
             (None, None) => {
                 warn_about(&strangers, folder, notes);
                 copy_signing_key(&settings.audit.signing_key, folder)?;
-                return Ok(subjects
-                    .iter()
-                    .filter(|subject| subject.erased_ms == 0)
-                    .count());
+                return Ok(with_key(&subjects));
             }
             (None, Some(name)) if Instant::now() >= deadline => {
                 return Err(failed!("the node has no key of subject {name}").hint(
@@ -211,8 +202,7 @@ fn copy_signing_key(path: &Path, folder: &Path) -> Result {
 /// Warn if there are sealed sessions, whose values need keys.
 pub(super) async fn warn_without(client: &Client, notes: Notes) -> Result {
     let subjects = client.list_subjects().await?;
-    let with_key = subjects.iter().filter(|subject| subject.erased_ms == 0);
-    match with_key.count() {
+    match with_key(&subjects) {
         0 => {}
         count => tell!(
             notes,
@@ -220,4 +210,9 @@ pub(super) async fn warn_without(client: &Client, notes: Notes) -> Result {
         ),
     }
     Ok(())
+}
+
+/// The number of subjects that are not erased.
+fn with_key(subjects: &[Subject]) -> usize {
+    subjects.iter().filter(|s| s.erased_ms == 0).count()
 }

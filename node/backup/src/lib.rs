@@ -7,5 +7,19 @@ mod make;
 pub mod restore;
 mod source;
 
+use std::path::Path;
+
+use snakepit_evidence::{Error, Result};
+use snakepit_node::config::{Flags, Settings, environment};
+
 pub use events::Copied;
 pub use make::back_up;
+
+/// Load the settings of a node in the same way as the node: from a file, if there is one, and from the environment.
+pub fn load_settings(path: Option<&Path>) -> Result<Settings> {
+    let flags = Flags {
+        config: path.map(Path::to_owned),
+        ..Flags::default()
+    };
+    Settings::load(&flags, environment()).map_err(Error::usage)
+}

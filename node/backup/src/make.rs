@@ -31,35 +31,23 @@ pub async fn back_up(
             "warning: {dir} has no backup yet, although the cluster was backed up before\nhint: check that its disk or share is mounted"
         );
     }
-    [dir]
-        .into_iter()
-        .chain(key_dir)
-        .for_each(|dir| warn_without_parent(dir, notes));
+    warn_without_parent(dir, notes);
     if let Some(keys) = key_dir {
+        warn_without_parent(keys, notes);
         warn_about_keys(keys, dir, is_first, notes);
     }
     let mut copied = events::Run::new(&source, dir, folder, notes)
         .copy(rereads_all)
         .await?;
     let last = copied.last.position;
-    let keys = match (key_dir, &settings) {
-        (Some(folder), Some(settings)) => {
-            let keys = keys::copy(&source, settings, folder, notes)
-                .await
-                .map_err(|error| Error {
-                    message: format!(
-                        "the events up to {last} were copied, but not all keys: {}",
-                        error.message
-                    ),
-                    ..error
-                });
-            Some(keys?)
+    match key_dir.zip(settings) {
+        Some((folder, settings)) => {
+            let keys = keys::copy(&source, &settings, folder, notes).await;
+            let consequence = format!("the events up to {last} were copied, but not all keys");
+            copied.keys = Some(keys.map_err(|error| error.after(&consequence))?);
         }
-        _ => {
-            keys::warn_without(&source.client, notes).await?;
-            None
-        }
-    };
+        None => keys::warn_without(&source.client, notes).await?,
+    }
     if let Some(reason) = &source.unconfirmed {
         return Err(Error::unavailable(format!(
             "the events up to {last} were copied, but later writes may be missing, because no majority of the nodes responds: {}",
@@ -75,7 +63,7 @@ pub async fn back_up(
             error.message()
         );
     }
-    (copied.keys, copied.is_logged) = (keys, logged.is_ok());
+    copied.is_logged = logged.is_ok();
     Ok(copied)
 }
 

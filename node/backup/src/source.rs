@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use snakepit_client::{
-    Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse, SessionQuery,
+    Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse,
     StatusResponse, is_member,
 };
 use snakepit_evidence::format::time;
+use snakepit_evidence::source::last_index;
 use snakepit_evidence::{Error, Result, failed};
 use snakepit_storage::History;
 use snakepit_storage::history::Beginning;
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep};
 /// Time limit for a node to return its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+const SEE_STATUS: &str = "see `snakepit cluster status`";
 
 /// A cluster, at the moment of a backup.
 pub(crate) struct Source {
@@ -37,11 +39,8 @@ impl Source {
         let (client, first) = away_from_leader(client).await?;
         let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
         let confirming = client.clone().with_consistency(Consistency::Linearizable);
-        let read = confirming
-            .find_sessions(&SessionQuery::default(), 1, "")
-            .await;
-        let (index, unconfirmed) = match read {
-            Ok(read) => (read.index, None),
+        let (index, unconfirmed) = match last_index(&confirming).await {
+            Ok(index) => (index, None),
             Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason)) => {
                 (0, Some(reason.text))
             }
@@ -52,14 +51,11 @@ impl Source {
             None => Consistency::Linearizable,
         });
         let status = status_after(&client, index).await?;
-        if status
-            .history
-            .as_ref()
-            .zip(first.history.as_ref())
-            .is_some_and(|(own, named)| own != named)
-        {
-            let problem = "nodes of two histories answer, so nothing was copied";
-            return Err(failed!("{problem}").hint("see `snakepit cluster status`"));
+        let histories = status.history.as_ref().zip(first.history.as_ref());
+        if histories.is_some_and(|(own, named)| own != named) {
+            return Err(
+                failed!("nodes of two histories answer, so nothing was copied").hint(SEE_STATUS),
+            );
         }
         if status.position == 0 {
             return Err(match unconfirmed {
@@ -69,15 +65,10 @@ impl Source {
         }
         let end = client.checkpoint(status.position).await?;
         if end.chain_hash != status.chain_head {
-            return Err(
-                failed!("the nodes have different events").hint("see `snakepit cluster status`")
-            );
+            return Err(failed!("the nodes have different events").hint(SEE_STATUS));
         }
-        let founding = match status
-            .history
-            .as_ref()
-            .and_then(|history| history.ids.first())
-        {
+        let history = status.history.as_ref();
+        let founding = match history.and_then(|history| history.ids.first()) {
             Some(id) => id.clone(),
             None => History::id_of(&client.checkpoint(1).await?.chain_hash),
         };
@@ -124,7 +115,7 @@ async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
         }
         if Instant::now() >= deadline {
             let reason = format!("node {} lacks the latest writes", status.node_id);
-            return Err(Error::unavailable(reason).hint("see `snakepit cluster status`"));
+            return Err(Error::unavailable(reason).hint(SEE_STATUS));
         }
         sleep(RETRY_AFTER).await;
     }

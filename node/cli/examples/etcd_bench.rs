@@ -240,6 +240,7 @@ async fn measure(flags: &Flags) -> Result<Json, AnyError> {
                 *count,
                 value_bytes,
                 connections.count(),
+                1,
                 tally,
             ));
         }

@@ -6,12 +6,11 @@ use std::sync::Once;
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
 use snakepit_evidence::source::Source;
 use snakepit_evidence::terminal::{Stream, is_control};
-use snakepit_local::record::{self, Record};
+use snakepit_local::{Record, is_starting};
 use snakepit_node::user;
 use snakepit_proto::transport::{NodeKeys, PublicKey};
 
-use crate::input::globals::Globals;
-use crate::input::login;
+use crate::input::{Globals, login};
 use crate::{Error, Result, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
@@ -22,20 +21,9 @@ const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,7002,7003";
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     pub globals: Globals,
-    /// Whether tables have colours.
-    pub is_styled: bool,
 }
 
 impl Context {
-    /// Use colours if standard output is a terminal and NO_COLOR is not set.
-    pub fn new(globals: Globals) -> Self {
-        let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        Self {
-            globals,
-            is_styled: Stream::Output.is_terminal() && !is_plain,
-        }
-    }
-
     /// Whether the user has set --endpoints or `SNAKEPIT_ENDPOINTS`.
     pub fn names_endpoints(&self) -> bool {
         self.globals.endpoints.is_some()
@@ -103,14 +91,9 @@ impl Context {
     }
 
     fn options(&self, access: Access) -> ClientOptions {
-        let variable = || {
-            Some(
-                std::env::var_os("SNAKEPIT_PRINCIPAL")?
-                    .to_string_lossy()
-                    .into(),
-            )
-        };
-        let principal = self.globals.principal.clone().or_else(variable);
+        let variable = std::env::var_os("SNAKEPIT_PRINCIPAL");
+        let variable = variable.map(|name| name.to_string_lossy().into_owned());
+        let principal = self.globals.principal.clone().or(variable);
         if principal
             .as_ref()
             .is_some_and(|name| name.contains(is_control))
@@ -131,7 +114,7 @@ impl Context {
             timeout: self.globals.timeout,
             consistency: self.globals.consistency.into(),
             finds_nodes: true,
-            is_starting: (!self.globals.is_timeout_given).then_some(record::is_starting),
+            is_starting: (!self.globals.is_timeout_given).then_some(is_starting),
             ..ClientOptions::default()
         }
     }

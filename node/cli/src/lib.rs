@@ -17,10 +17,8 @@ use snakepit_evidence::{Error, Result, failed};
 
 use self::commands::Verb;
 use self::context::Context;
-use self::input::globals::Globals;
-use self::input::parsing;
-use self::output::errors::{USAGE, report};
-use self::output::note;
+use self::input::{Globals, parsing};
+use self::output::{USAGE, note, report};
 
 /// Maximum time that the process waits for running threads before it exits.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
@@ -74,7 +72,8 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report(&failed!("cannot start threads: {error}")),
     };
-    let result = runtime.block_on(commands::run(&Context::new(cli.globals), cli.verb));
+    let Cli { globals, verb } = cli;
+    let result = runtime.block_on(commands::run(&Context { globals }, verb));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -83,6 +83,20 @@ impl Error {
         self.hint.get_or_insert(hint.into());
         self
     }
+
+    /// Add a hint after the one that the error has.
+    #[must_use]
+    pub fn further_hint(mut self, hint: &str) -> Self {
+        self.hint = self.hint.map(|first| format!("{first}; {hint}"));
+        self.hint(hint)
+    }
+
+    /// Begin the message with what this error means for the whole operation.
+    #[must_use]
+    pub fn after(mut self, consequence: &str) -> Self {
+        self.message = format!("{consequence}: {}", self.message);
+        self
+    }
 }
 
 impl fmt::Display for Error {

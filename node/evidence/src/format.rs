@@ -26,13 +26,7 @@ pub fn human_ms(ms: u64) -> String {
         return format!("{ms}ms");
     }
     if ms < 60_000 {
-        let tenths = ms / 100;
-        let (whole, tenth) = (tenths / 10, tenths % 10);
-        return if tenth == 0 {
-            format!("{whole}s")
-        } else {
-            format!("{whole}.{tenth}s")
-        };
+        return format!("{}s", (ms / 100) as f64 / 10.0);
     }
     let mut rest = ms;
     let mut text = String::new();
@@ -107,6 +101,12 @@ pub fn short_hash(hash: &[u8]) -> String {
 /// A number with its noun: `1 event`, or `2 events`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first names of a list, and an ellipsis if there are more.
+pub fn first_names(names: &[String], count_max: usize) -> String {
+    let more = if names.len() > count_max { ", …" } else { "" };
+    names[..names.len().min(count_max)].join(", ") + more
 }
 
 #[cfg(test)]

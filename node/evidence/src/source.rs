@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use snakepit_client::{Client, EventQuery, EventStream, GetCheckpointResponse, StoredEvent};
+use snakepit_client::{
+    Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, SessionQuery, StoredEvent,
+};
 use snakepit_machine::Event;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
@@ -197,6 +199,14 @@ pub fn warn_left_out(backup: &Backup, notes: Notes) {
             "hint: `snakepit backup --list` shows all backups; name a manifest to use another one"
         );
     }
+}
+
+/// The index of the last acknowledged log entry. With linearizable reads, this fails unless a majority confirms it.
+pub async fn last_index(client: &Client) -> Result<u64, ClientError> {
+    Ok(client
+        .find_sessions(&SessionQuery::default(), 1, "")
+        .await?
+        .index)
 }
 
 #[cfg(test)]

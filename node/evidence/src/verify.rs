@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use snakepit_client::{Client, EventQuery, SessionQuery};
+use snakepit_client::{Client, EventQuery};
 use snakepit_proto::hex;
 use snakepit_storage::Replay;
 use snakepit_storage::backup::is_backup;
@@ -104,7 +104,7 @@ pub async fn running_nodes(
     }
     // A node may lack the last events of the checkpoint for a moment.
     let at_least_index = match has_checkpoint {
-        true => last_index(client).await,
+        true => source::last_index(client).await.unwrap_or(0),
         false => 0,
     };
     let requests = endpoints.iter().map(|endpoint| async {
@@ -133,12 +133,6 @@ pub async fn running_nodes(
         );
     }
     Ok(nodes)
-}
-
-/// The index of the last acknowledged log entry; 0 if no majority confirms it.
-async fn last_index(client: &Client) -> u64 {
-    let read = client.find_sessions(&SessionQuery::default(), 1, "").await;
-    read.map_or(0, |answer| answer.index)
 }
 
 async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {

@@ -1,10 +1,16 @@
 //! A cluster on this machine: its directory, the settings of its nodes, and their processes.
 
 pub mod check;
-pub mod layout;
+mod layout;
 mod process;
 pub mod python;
-pub mod record;
+mod record;
 pub mod settings;
 pub mod spawn;
 pub mod stop;
+
+pub use layout::Layout;
+pub use record::{
+    ADAPTER, BASE_PORT, NODES, NodeRecord, POOL, PoolSpec, RaftSpec, Record, check_ports,
+    is_starting, lock,
+};

@@ -76,10 +76,9 @@ pub fn start(layout: &Layout, node: &NodeRecord, notes: Notes) -> Result<Started
         child,
         log_start,
     };
-    let process = ProcessId::find(started.pid());
+    let process = ProcessId::find(started.child.id());
     let recorded = Record::change(layout, |record| {
-        let mut nodes = record.nodes.iter_mut();
-        if let Some(node) = nodes.find(|other| other.id == node.id) {
+        if let Some(node) = record.nodes.iter_mut().find(|other| other.id == node.id) {
             node.process = process;
         }
     });
@@ -116,13 +115,8 @@ fn web_address(layout: &Layout, node: &NodeRecord, notes: Notes) -> Option<Strin
 }
 
 impl Started {
-    /// The number of its process.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// `Ended` if the node has ended.
-    pub fn ended(&mut self) -> Option<Unready> {
+    fn ended(&mut self) -> Option<Unready> {
         let status = self.child.try_wait().ok().flatten()?;
         Some(Unready::Ended(self.id, status, self.log_start))
     }
@@ -155,17 +149,29 @@ pub async fn wait_for_start(nodes: &mut [Started], time_limit: Duration) -> Vec<
     }
 }
 
-/// Wait until all nodes are ready. If one ends or takes too long, return an error and let the others run.
-pub async fn wait_ready(
+/// Start a node and wait until it is ready, unless the time limit is 0. Returns the number of its process.
+pub async fn start_ready(
     layout: &Layout,
-    nodes: &mut [Started],
+    node: &NodeRecord,
     time_limit: Duration,
     notes: Notes,
-) -> Result {
-    let unready = wait_for_start(nodes, time_limit).await;
-    match unready.first() {
-        Some(node) => Err(node.error(layout, time_limit, notes)),
-        None => Ok(()),
+) -> Result<u32> {
+    let mut started = [start(layout, node, notes)?];
+    if !time_limit.is_zero()
+        && let Some(unready) = wait_for_start(&mut started, time_limit).await.first()
+    {
+        return Err(unready.error(layout, time_limit, notes));
+    }
+    Ok(started[0].child.id())
+}
+
+/// Wait until one of the nodes has ended, and return its error.
+pub async fn first_failure(layout: &Layout, nodes: &mut [Started], notes: Notes) -> Error {
+    loop {
+        if let Some(ended) = nodes.iter_mut().find_map(Started::ended) {
+            return ended.error(layout, Duration::ZERO, notes);
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

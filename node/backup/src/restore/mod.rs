@@ -6,7 +6,7 @@ mod owner;
 mod rehearsal;
 mod signing_key;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use snakepit_client::Moment;
@@ -14,7 +14,7 @@ use snakepit_evidence::format::{counted, time, without_fraction};
 use snakepit_evidence::source::{data_dirs, open_backup, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
-use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_node::config::Settings;
 use snakepit_node::keys::KeyStore;
 use snakepit_storage::DataDir;
 use snakepit_storage::backup::is_backup;
@@ -30,15 +30,6 @@ pub use self::rehearsal::rehearse;
 const NAMES_MAX: usize = 20;
 /// Time between two notes about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Load the settings of a node in the same way as the node.
-pub fn load_settings(path: &Path) -> Result<Settings> {
-    let flags = Flags {
-        config: Some(path.to_owned()),
-        ..Flags::default()
-    };
-    Settings::load(&flags, environment()).map_err(Error::usage)
-}
 
 /// An open source of events.
 pub struct Opened {
@@ -95,7 +86,7 @@ impl Plan {
     /// Restore into the data directory of the node with these settings.
     pub async fn run(self, source: Opened, settings: Settings, notes: Notes) -> Result<Restored> {
         let options = RestoreOptions {
-            until: self.at.map(until).transpose()?,
+            until: self.at.and_then(until),
             without_pools: self.without_pools,
             purpose: old_cluster::check(&source.events, &settings, self.purpose, notes).await?,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
@@ -135,7 +126,7 @@ impl Plan {
         let owner = Owner::of(&node.dir);
         let folders: Vec<_> = source.keys.into_iter().chain(self.keys.clone()).collect();
         let mut missing_keys = 0;
-        let mut progress = Progress::new(source.events.position(), notes);
+        let mut progress = progress(source.events.position(), notes);
         let restored = restore::restore(&source.events, &node, options, &mut |step, state| {
             match (step, &self.keys) {
                 // This may fail, so it comes before the long part.
@@ -143,7 +134,7 @@ impl Plan {
                     let target = &settings.audit.signing_key;
                     signing_key::provide(keys.as_deref(), &source.events, target, owner, notes)?;
                 }
-                (Step::Loaded(position), _) => progress.show(position),
+                (Step::Loaded(position), _) => progress(position),
                 // Now it is certain which subjects are erased.
                 (Step::Recorded, _) => {
                     let store = KeyStore::open(&node.dir)?;
@@ -218,31 +209,21 @@ fn some_of(names: &[String]) -> String {
     }
 }
 
-fn until(moment: Moment) -> Result<restore::Moment> {
+fn until(moment: Moment) -> Option<restore::Moment> {
     match moment {
-        Moment::Position(position) => Ok(restore::Moment::Position(position)),
-        Moment::TimeMs(time_ms) => Ok(restore::Moment::TimeMs(time_ms)),
-        Moment::Now => Err(Error::usage("--at names no past moment")),
+        Moment::Position(position) => Some(restore::Moment::Position(position)),
+        Moment::TimeMs(time_ms) => Some(restore::Moment::TimeMs(time_ms)),
+        Moment::Now => None,
     }
 }
 
-/// Notes about the progress of a long replay.
-struct Progress {
-    last: u64,
-    shown: Instant,
-    notes: Notes,
-}
-
-impl Progress {
-    fn new(last: u64, notes: Notes) -> Self {
-        let shown = Instant::now();
-        Self { last, shown, notes }
-    }
-
-    fn show(&mut self, position: u64) {
-        if self.shown.elapsed() >= PROGRESS_INTERVAL {
-            self.shown = Instant::now();
-            tell!(self.notes, "replayed {position} of {} events", self.last);
+/// A function that gets the positions of a replay up to `last`, and tells about them if it takes long.
+fn progress(last: u64, notes: Notes) -> impl FnMut(u64) {
+    let mut shown = Instant::now();
+    move |position| {
+        if shown.elapsed() >= PROGRESS_INTERVAL {
+            shown = Instant::now();
+            tell!(notes, "replayed {position} of {last} events");
         }
     }
 }

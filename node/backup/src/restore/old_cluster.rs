@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use snakepit_client::{Client, ClientOptions, Endpoint, SessionQuery, StatusResponse};
+use snakepit_client::{Client, ClientOptions, Endpoint, StatusResponse};
+use snakepit_evidence::source::last_index;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_node::config::Settings;
 use snakepit_storage::restore::{Purpose, Source};
@@ -33,13 +34,8 @@ pub(super) async fn check(
         );
     }
     addresses.extend(settings.members.iter().map(|member| member.client.clone()));
-    addresses.extend(
-        settings
-            .node
-            .join
-            .split(',')
-            .map(|address| address.trim().to_owned()),
-    );
+    let joined = settings.node.join.split(',');
+    addresses.extend(joined.map(|address| address.trim().to_owned()));
     let endpoints = addresses.iter().filter_map(|address| address.parse().ok());
     let endpoints: Vec<Endpoint> = endpoints.collect();
     let access = match settings.node.access() {
@@ -71,9 +67,7 @@ pub(super) async fn check(
         if is_backup {
             // A leader keeps its role without a majority.
             let node = client.at(endpoint).ok().filter(|_| is_related(&status))?;
-            node.find_sessions(&SessionQuery::default(), 1, "")
-                .await
-                .ok()?;
+            last_index(&node).await.ok()?;
         }
         Some(endpoint)
     });

@@ -11,7 +11,7 @@ use snakepit_storage::NodeAddress;
 use snakepit_storage::backup::Manifest;
 use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step};
 
-use super::{Progress, keys, signing_key};
+use super::{keys, progress, signing_key};
 use crate::keys::SIGNING_KEY;
 
 const REPAIR: &str =
@@ -49,18 +49,18 @@ pub async fn rehearse(
         machine_version: *snakepit_machine::VERSIONS.end(),
     };
     let folder = keys.map(Path::to_owned);
-    let has_signed = |keys: &Path| signing_key::has_signed(&keys.join(SIGNING_KEY), &source);
-    let is_unsigned = keys.and_then(has_signed) == Some(false);
+    let key = keys.map(|keys| keys.join(SIGNING_KEY));
+    let wrong_key = key.filter(|key| signing_key::has_signed(key, &source) == Some(false));
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let mut work = tokio::task::spawn_blocking(move || {
-        let (mut progress, mut missing) = (Progress::new(source.position(), notes), 0);
+        let (mut progress, mut missing) = (progress(source.position(), notes), 0);
         let restored = restore::restore(&source, &node, options, &mut |step, state| {
             match step {
                 _ if stopped.load(Ordering::Relaxed) => {
                     return Err(std::io::Error::other("the rehearsal was stopped"));
                 }
-                Step::Loaded(position) => progress.show(position),
+                Step::Loaded(position) => progress(position),
                 // The keys stay where they are, because nobody would overwrite these copies.
                 Step::Recorded => missing = keys::find_all(folder.as_slice(), state, |_| Ok(()))?,
                 _ => {}
@@ -94,15 +94,9 @@ pub async fn rehearse(
             ),
         }
     }
-    if let Some(key) = keys
-        .map(|keys| keys.join(SIGNING_KEY))
-        .filter(|_| is_unsigned)
-    {
-        return Err(failed!(
-            "{} is missing, or has not signed this backup",
-            key.display()
-        )
-        .hint(REPAIR));
+    if let Some(key) = wrong_key {
+        let key = key.display();
+        return Err(failed!("{key} is missing, or has not signed this backup").hint(REPAIR));
     }
     Ok((manifest, restored, missing))
 }

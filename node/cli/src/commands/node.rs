@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use snakepit_node::config::Flags;
 
-use crate::{Error, Result};
+use crate::{Result, failed};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -38,24 +38,18 @@ pub(crate) struct Args {
     print_config: bool,
 }
 
-impl From<Args> for Flags {
-    fn from(args: Args) -> Self {
-        Self {
-            config: args.config,
-            data_dir: args.data_dir,
-            listen_client: args.listen_client,
-            listen_peer: args.listen_peer,
-            listen_http: args.listen_http,
-            insecure: args.insecure,
-            print_config: args.print_config,
-            set: args.set,
-        }
-    }
-}
-
 /// Run a node until it is stopped.
 pub(crate) async fn run(args: Args) -> Result {
-    snakepit_node::run::node(args.into())
-        .await
-        .map_err(|error| Error::failed(format!("{error:#}")))
+    let flags = Flags {
+        config: args.config,
+        data_dir: args.data_dir,
+        listen_client: args.listen_client,
+        listen_peer: args.listen_peer,
+        listen_http: args.listen_http,
+        insecure: args.insecure,
+        print_config: args.print_config,
+        set: args.set,
+    };
+    let ended = snakepit_node::run::node(flags).await;
+    ended.map_err(|error| failed!("{error:#}"))
 }

@@ -6,9 +6,9 @@ use serde_json::json;
 use snakepit_client::{Client, Program, PutProgram};
 
 use crate::bulk::{DELETIONS_MAX, Targets};
-use crate::input::arguments::{duration, pair};
 use crate::input::files::ValueArg;
-use crate::output::{Cell, Column, line, object};
+use crate::input::{duration, pair};
+use crate::output::{Cell, Column, object};
 use crate::{Context, Result, bulk};
 
 #[derive(Debug, clap::Subcommand)]
@@ -90,10 +90,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Put(args) => put(context, &client, args).await,
         Verb::Get { id, scope } => {
             let program = client.get_program(&scope.session, &id).await?.value;
-            match context.is_json() {
-                true => context.json(&object(COLUMNS, &program)),
-                false => line(&program.value.to_string()),
-            }
+            context.done(&program.value.to_string(), &object(COLUMNS, &program))
         }
         Verb::Ls { pattern, scope } => {
             let programs = bulk::list(0, async |size, token| {

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use serde_json::json;
+use snakepit_backup::load_settings;
 use snakepit_backup::restore::{Opened, Plan};
 use snakepit_evidence::format::{time, without_fraction};
-use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_storage::restore::Purpose;
 
-use crate::input::moment::MomentArg;
+use crate::input::MomentArg;
 use crate::output::print_note;
-use crate::{Context, Error, Result, note};
+use crate::{Context, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -37,11 +37,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    let flags = Flags {
-        config: args.config,
-        ..Flags::default()
-    };
-    let settings = Settings::load(&flags, environment()).map_err(Error::usage)?;
+    let settings = load_settings(args.config.as_deref())?;
     let source = Opened::open(&args.sources, print_note)?;
     let cluster_id = settings.node.cluster_id.clone();
     let moment = source.moment.clone().filter(|_| args.at.is_none());

@@ -23,33 +23,28 @@ pub(crate) enum Verb {
     },
 }
 
-/// A tool, and the names of the pools that offer it.
+/// A tool, and the nodes and pools that offer it.
 struct Offered {
-    tool: Tool,
+    spec: ToolSpec,
+    nodes: Vec<u64>,
     pools: BTreeSet<String>,
 }
 
 const COLUMNS: &[Column<Offered>] = &[
     ("tool", "name", |t| {
-        Cell::text(signature(&t.tool.spec)).with_json(t.tool.spec.name.as_str())
+        Cell::text(signature(&t.spec)).with_json(t.spec.name.as_str())
     }),
     ("description", "description", |t| {
-        let text = t.tool.spec.description.trim();
-        Cell::toned(text, Tone::Long).with_json(t.tool.spec.description.as_str())
+        let text = t.spec.description.trim();
+        Cell::toned(text, Tone::Long).with_json(t.spec.description.as_str())
     }),
     ("result", "streams", |t| {
-        let is_stream = t.tool.spec.supports_streaming;
+        let is_stream = t.spec.supports_streaming;
         Cell::text(if is_stream { "stream" } else { "value" }).with_json(is_stream)
     }),
-    ("nodes", "nodes", |t| {
-        let nodes: Vec<_> = t.tool.nodes.iter().map(u64::to_string).collect();
-        Cell::text(nodes.join(",")).with_json(json!(t.tool.nodes))
-    }),
-    ("pools", "pools", |t| {
-        let pools: Vec<_> = t.pools.iter().map(String::as_str).collect();
-        Cell::text(pools.join(" ")).with_json(json!(t.pools))
-    }),
-    ("session", "session", |t| match t.tool.spec.session_use() {
+    ("nodes", "nodes", |t| Cell::list(&t.nodes, ",")),
+    ("pools", "pools", |t| Cell::list(&t.pools, " ")),
+    ("session", "session", |t| match t.spec.session_use() {
         SessionUse::Required => Cell::text("needed: name one with --session").with_json("required"),
         SessionUse::Optional => {
             Cell::text("optional: name one with --session").with_json("optional")
@@ -57,21 +52,18 @@ const COLUMNS: &[Column<Offered>] = &[
         SessionUse::None | SessionUse::Unspecified => Cell::text("").with_json("none"),
     }),
     ("metadata", "metadata", |t| {
-        let mut shown = t.tool.spec.metadata.clone();
+        let mut shown = t.spec.metadata.clone();
         shown.retain(|name, _| !MARKS.contains(&name.as_str()));
-        Cell::pairs(&shown).with_json(json!(t.tool.spec.metadata))
+        Cell::pairs(&shown).with_json(json!(t.spec.metadata))
     }),
     ("required variables", "required_variables", |t| {
-        let names = &t.tool.spec.required_variables;
-        Cell::text(names.join(" ")).with_json(json!(names))
+        Cell::list(&t.spec.required_variables, " ")
     }),
     ("", "parameters", |t| {
-        Cell::json(objects(PARAMETERS, &t.tool.spec.parameters))
+        Cell::json(objects(PARAMETERS, &t.spec.parameters))
     }),
-    ("", "input_schema", |t| {
-        Cell::json(t.tool.spec.input_schema().1)
-    }),
-    ("example", "example", |t| Cell::text(example(&t.tool.spec))),
+    ("", "input_schema", |t| Cell::json(t.spec.input_schema().1)),
+    ("example", "example", |t| Cell::text(example(&t.spec))),
 ];
 
 /// Titles of the columns that `ls` shows without `--wide`.
@@ -94,10 +86,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let tools = client.list_tools().await?.value;
     let (pools, _) = pools::fetch(&client).await.unwrap_or_default();
     let by_tool = pools_by_tool(&pools);
-    let tools = tools.into_iter().map(|tool| {
-        let pools = by_tool.get(tool.spec.name.as_str()).into_iter().flatten();
+    let tools = tools.into_iter().map(|Tool { spec, nodes, .. }| {
+        let pools = by_tool.get(spec.name.as_str()).into_iter().flatten();
         let pools = pools.map(|pool| (*pool).to_owned()).collect();
-        Offered { tool, pools }
+        Offered { spec, nodes, pools }
     });
     let tools: Vec<_> = tools.collect();
     let name = match verb {
@@ -110,7 +102,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         }
         Verb::Show { name } => name,
     };
-    let Some(tool) = tools.iter().find(|tool| tool.tool.spec.name == name) else {
+    let Some(tool) = tools.iter().find(|tool| tool.spec.name == name) else {
         let error = failed!("there is no tool {name}");
         return Err(error.hint("`snakepit tool ls` lists all tools"));
     };
@@ -118,24 +110,17 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         return context.json(&object(COLUMNS, tool));
     }
     context.fields(titled(COLUMNS, tool))?;
-    let parameters = &tool.tool.spec.parameters;
+    let mut parameters = tool.spec.parameters.clone();
     if parameters.is_empty() {
         return Ok(());
     }
     line("")?;
-    let (_, schema) = tool.tool.spec.input_schema();
-    let with_limits = |parameter: &ParameterSpec| {
-        let limits = limits(&schema["properties"][&parameter.name]);
-        ParameterSpec {
-            r#type: [parameter.r#type.clone()]
-                .into_iter()
-                .chain(limits)
-                .collect::<Vec<_>>()
-                .join(", "),
-            ..parameter.clone()
+    let (_, schema) = tool.spec.input_schema();
+    for parameter in &mut parameters {
+        for limit in limits(&schema["properties"][&parameter.name]) {
+            parameter.r#type += &format!(", {limit}");
         }
-    };
-    let parameters: Vec<_> = parameters.iter().map(with_limits).collect();
+    }
     context.table(PARAMETERS, &parameters)
 }
 

@@ -6,8 +6,8 @@ use snakepit_client::{PutUserRequest, User};
 use snakepit_evidence::format::time;
 
 use crate::bulk::DELETIONS_MAX;
-use crate::input::arguments::{duration, millis};
-use crate::output::{Cell, Column, line};
+use crate::input::{duration, millis};
+use crate::output::{Cell, Column};
 use crate::{Context, Error, Result, bulk, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -83,9 +83,7 @@ fn lifetime_ms(text: &str) -> Result<u64, String> {
 
 const COLUMNS: &[Column<User>] = &[
     ("name", "name", |user| Cell::text(&user.name)),
-    ("roles", "roles", |user| {
-        Cell::text(user.roles.join(", ")).with_json(user.roles.clone())
-    }),
+    ("roles", "roles", |user| Cell::list(&user.roles, ", ")),
     ("sessions", "sessions", |user| {
         Cell::text(sessions_text(&user.sessions)).with_json(user.sessions.clone())
     }),
@@ -177,21 +175,18 @@ async fn print_connection_string(
     let name = request.name.clone();
     let client = context.client()?;
     let (connection_string, expires_ms) = new_access(&client, request, lifetime.ms).await?;
-    if context.is_json() {
-        return context.json(&json!({
-            "name": name,
-            "connection_string": connection_string,
-            "expires_ms": expires_ms,
-        }));
-    }
     let end = match expires_ms {
         0 => "does not end".to_owned(),
         ms => format!("ends on {}", end_text(ms)),
     };
-    note!(
-        "send this line to {name} over a private channel; it is shown only once, and its token {end}:"
-    );
-    line(&connection_string)
+    if !context.is_json() {
+        note!(
+            "send this line to {name} over a private channel; it is shown only once, and its token {end}:"
+        );
+    }
+    let json =
+        json!({ "name": name, "connection_string": connection_string, "expires_ms": expires_ms });
+    context.done(&connection_string, &json)
 }
 
 /// The patterns of a user's sessions.

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use snakepit_client::Client;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{NodeRecord, Record};
+use snakepit_local::{Layout, NodeRecord, Record};
 
 use super::login;
 use crate::{Context, Result};

@@ -1,10 +1,15 @@
 //! What a command gets: its arguments, files, the login, and signals.
 
-pub(crate) mod arguments;
-pub(crate) mod cluster_dir;
+mod arguments;
+mod cluster_dir;
 pub(crate) mod files;
-pub(crate) mod globals;
+mod globals;
 pub(crate) mod login;
-pub(crate) mod moment;
+mod moment;
 pub(crate) mod parsing;
 pub(crate) mod signals;
+
+pub(crate) use self::arguments::{Options, duration, millis, pair, value};
+pub(crate) use self::cluster_dir::ClusterDir;
+pub(crate) use self::globals::{ConsistencyArg, Globals};
+pub(crate) use self::moment::{MomentArg, time_ms};

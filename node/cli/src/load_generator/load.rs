@@ -1,12 +1,12 @@
 //! A closed loop: each client starts its next operation when the previous one has ended.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -64,17 +64,18 @@ impl Default for Tally {
     }
 }
 
+impl Tally {
+    /// Count a failed operation.
+    pub fn fail(&mut self, kind: &str) {
+        *self.errors.entry(kind.to_owned()).or_default() += 1;
+    }
+}
+
 /// What the clients share.
 struct Window {
     begin: Instant,
     is_over: AtomicBool,
     tally: Mutex<Tally>,
-}
-
-impl Window {
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Run all clients until the time is over or `stop` ends.
@@ -102,7 +103,7 @@ pub async fn run_load<O: Operation>(
     let elapsed = Instant::now().saturating_duration_since(begin);
     let ended = async { while running.join_next().await.is_some() {} };
     let _ = timeout(grace, ended).await;
-    let tally = window.tally().clone();
+    let tally = window.tally.lock().clone();
     Tally { elapsed, ..tally }
 }
 
@@ -115,7 +116,7 @@ async fn work<O: Operation>(mut client: O, limit: Duration, window: Arc<Window>)
         let is_measured = began >= window.begin;
         match result {
             Ok(()) if is_measured => {
-                let mut tally = window.tally();
+                let mut tally = window.tally.lock();
                 // If it ended after the measurement, only its latency counts.
                 tally.operations += u64::from(!window.is_over.load(Ordering::Relaxed));
                 tally.latency_ns.saturating_record(latency_ns);
@@ -123,7 +124,7 @@ async fn work<O: Operation>(mut client: O, limit: Duration, window: Arc<Window>)
             Ok(()) => {}
             Err(kind) => {
                 if is_measured {
-                    *window.tally().errors.entry(kind).or_default() += 1;
+                    window.tally.lock().fail(&kind);
                 }
                 sleep(PAUSE_AFTER_FAILURE).await;
             }
@@ -165,6 +166,7 @@ impl Row {
         clients: usize,
         value_bytes: usize,
         connections: usize,
+        items: usize,
         tally: Tally,
     ) -> Self {
         let latency = &tally.latency_ns;
@@ -190,21 +192,10 @@ impl Row {
             elapsed_s,
             operations: tally.operations,
             operations_per_s,
-            items: 1,
-            items_per_s: operations_per_s,
+            items,
+            items_per_s: operations_per_s * items as f64,
             latency_us: latency_ns.map(|(name, ns)| (name, ns / 1_000.0)).into(),
             errors: tally.errors,
-        }
-    }
-
-    /// The same for an operation with several items.
-    #[must_use]
-    pub fn with_items(self, items: usize) -> Self {
-        let items_per_s = self.operations_per_s * items as f64;
-        Self {
-            items,
-            items_per_s,
-            ..self
         }
     }
 }

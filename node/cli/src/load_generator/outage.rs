@@ -1,7 +1,6 @@
 //! Measures how long writes fail after the leader is killed.
 
 use std::cell::Cell;
-use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};

@@ -4,11 +4,11 @@ use prost::Message as _;
 use serde_json::{Map, Value as Json, json};
 use snakepit_evidence::journal::{arguments, arguments_text, journal};
 use snakepit_evidence::writes::{added_items, latest, variable, versions};
-use snakepit_machine::{CallRecord, Event, Payload, Value};
+use snakepit_machine::{CallRecord, Event, Payload};
 use snakepit_proto::bridge::ExecuteToolRequest;
 
 use super::{Cell, Column, Tone, reads};
-use crate::input::arguments::Options;
+use crate::input::Options;
 use crate::{Context, Result, failed, note};
 
 /// An event that wrote a variable.
@@ -23,9 +23,13 @@ struct Write {
 }
 
 const COLUMNS: &[Column<Write>] = &[
-    ("variable", "variable", |w| Cell::text(w.variable().0)),
-    ("version", "version", |w| Cell::number(w.variable().1)),
-    ("value", "value", |w| match w.variable().2 {
+    ("variable", "variable", |w| {
+        Cell::text(variable(&w.event.payload).0)
+    }),
+    ("version", "version", |w| {
+        Cell::number(variable(&w.event.payload).1)
+    }),
+    ("value", "value", |w| match variable(&w.event.payload).2 {
         Some(value) => Cell::value(&snakepit_evidence::value_json(value)),
         None => match &w.event.payload {
             // As in the history of the variable, the value has only the new items.
@@ -82,27 +86,10 @@ const COLUMNS: &[Column<Write>] = &[
     ("", "reads_left_out", |w| Cell::json(w.call.reads_left_out)),
 ];
 
-/// Titles of the columns that are shown without `--wide`.
+/// Titles of the columns that are shown without `--wide`. The arguments take the last place if the log has them.
 const LISTED: [&str; 7] = [
     "variable", "version", "value", "who", "time", "tool", "node",
 ];
-
-/// The same if the log has arguments.
-const LISTED_WITH_ARGUMENTS: [&str; 7] = [
-    "variable",
-    "version",
-    "value",
-    "who",
-    "time",
-    "tool",
-    "arguments",
-];
-
-impl Write {
-    fn variable(&self) -> (&str, u64, Option<&Value>) {
-        variable(&self.event.payload)
-    }
-}
 
 /// Print all writes of a variable, newest first, or only the given version. Without a variable, print the last write of
 /// each variable that exists.
@@ -144,7 +131,8 @@ pub(crate) async fn blame(
         });
     }
     if writes.iter().any(|write| write.arguments.is_some()) {
-        return context.table_of(&LISTED_WITH_ARGUMENTS, COLUMNS, &writes);
+        let titles = [&LISTED[..LISTED.len() - 1], &["arguments"]].concat();
+        return context.table_of(&titles, COLUMNS, &writes);
     }
     context.table_of(&LISTED, COLUMNS, &writes)?;
     let has_calls = writes.iter().any(|write| !write.call.call_id.is_empty());

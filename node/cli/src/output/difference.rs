@@ -85,17 +85,11 @@ fn items(before: &[Json], after: &[Json]) -> [String; 2] {
             _ => format!("[{head}] {part}"),
         });
     }
-    let [removed, added] = changed.map(|items| items.iter().map(Json::to_string));
-    [
-        removed
-            .map(|item| format!("- {item}"))
-            .collect::<Vec<_>>()
-            .join(", "),
-        added
-            .map(|item| format!("+ {item}"))
-            .collect::<Vec<_>>()
-            .join(", "),
-    ]
+    let list = |sign: char, items: &[Json]| {
+        let items: Vec<_> = items.iter().map(|item| format!("{sign} {item}")).collect();
+        items.join(", ")
+    };
+    [list('-', changed[0]), list('+', changed[1])]
 }
 
 /// The part of `text` that differs from `other`, with a little context.

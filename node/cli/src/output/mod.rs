@@ -4,7 +4,7 @@ pub(crate) mod blame;
 pub(crate) mod changes;
 pub(crate) mod columns;
 pub(crate) mod difference;
-pub(crate) mod errors;
+mod errors;
 mod reads;
 mod results;
 mod table;
@@ -20,6 +20,8 @@ use snakepit_evidence::terminal::{Keep, Stream, escape};
 use snakepit_proto::hex;
 
 use crate::{Error, Result};
+
+pub(crate) use self::errors::{FAILED, USAGE, report, warn};
 
 /// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
 macro_rules! note {
@@ -144,6 +146,16 @@ impl Cell {
     pub fn pairs(map: &BTreeMap<String, String>) -> Self {
         let pairs = map.iter().map(|(key, value)| format!("{key}={value}"));
         Self::toned(pairs.collect::<Vec<_>>().join(" "), Tone::Long).with_json(json!(map))
+    }
+
+    /// Items between separators, and an array in JSON.
+    pub fn list<T: ToString + Serialize>(
+        items: impl IntoIterator<Item = T>,
+        separator: &str,
+    ) -> Self {
+        let items: Vec<_> = items.into_iter().collect();
+        let texts: Vec<_> = items.iter().map(T::to_string).collect();
+        Self::text(texts.join(separator)).with_json(json!(items))
     }
 
     /// A value that has no text.

@@ -26,7 +26,7 @@ pub(super) async fn with_values(
     journaled: u64,
 ) -> Result<Vec<Json>> {
     // Sessions after the events at some positions.
-    let mut exports: BTreeMap<(&str, u64), Lookup<SessionExport>> = BTreeMap::new();
+    let mut exports: BTreeMap<(&str, u64), Option<SessionExport>> = BTreeMap::new();
     let mut objects = Vec::with_capacity(call.reads.len());
     for read in &call.reads {
         let session = read.session_id.as_str();
@@ -42,18 +42,12 @@ pub(super) async fn with_values(
             ),
         };
         if value.is_err() {
-            let export = match exports.entry((session, position)) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(unknown) => {
-                    let export = client.export_session_at(session, Moment::Position(position));
-                    unknown.insert(lookup(export.await)?.map(|export| export.value))
-                }
-            };
-            if let Some(old) = export
-                .as_ref()
-                .ok()
-                .and_then(|export| find_in_export(export, read))
-            {
+            if let Entry::Vacant(unknown) = exports.entry((session, position)) {
+                let export = client.export_session_at(session, Moment::Position(position));
+                unknown.insert(lookup(export.await)?.ok().map(|export| export.value));
+            }
+            let export = exports[&(session, position)].as_ref();
+            if let Some(old) = export.and_then(|export| find_in_export(export, read)) {
                 value = Ok(old);
             }
         }

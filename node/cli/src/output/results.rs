@@ -1,7 +1,7 @@
 //! Prints the result of a command in the format that the user has chosen.
 
 use serde::Serialize;
-use snakepit_evidence::terminal::Keep;
+use snakepit_evidence::terminal::{Keep, Stream};
 
 use super::table::Style;
 use super::{
@@ -51,9 +51,11 @@ impl Context {
         Ok(())
     }
 
+    /// Use colours if standard output is a terminal and NO_COLOR is not set.
     fn style(&self) -> Style {
+        let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Style {
-            has_colours: self.is_styled,
+            has_colours: Stream::Output.is_terminal() && !is_plain,
             is_wide: self.globals.wide,
         }
     }
@@ -90,10 +92,7 @@ impl Context {
 
     /// Print a sentence that says what was done, or `json` if the format is JSON.
     pub fn done(&self, sentence: &str, json: &impl Serialize) -> Result {
-        if self.is_json() {
-            return self.json(json);
-        }
-        line(sentence)
+        self.done_in_lines([sentence], json)
     }
 
     /// Like [`Self::done`], with several lines.

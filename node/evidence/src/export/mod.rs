@@ -61,18 +61,18 @@ pub async fn write_file(
     // A table is written as a whole, when all events are there.
     let lines = match form {
         Form::Parquet => {
-            let spool = with_suffix(path, ".spool");
-            let is_export = spool.exists() || with_suffix(path, ".manifest.json").exists();
+            let spool = path.with_added_extension("spool");
+            let is_export = spool.exists() || path.with_added_extension("manifest.json").exists();
             if path.exists() && !is_export {
-                let message = format!("{} is not an export", path.display());
-                return Err(Error::usage(message).hint("use a different file, or remove this one"));
+                let error = Error::usage(format!("{} is not an export", path.display()));
+                return Err(error.hint("use a different file, or remove this one"));
             }
             spool
         }
         Form::Jsonl | Form::Cloudevents => path.to_owned(),
     };
     let mut writer = ExportWriter::open(&lines, form, &newest.origin, first, &before)?;
-    let last = writer.last();
+    let last = writer.last;
     if last > end {
         return Err(Error::usage(format!(
             "{} has events up to {last}, but the range ends at {end}; hint: use a different file",
@@ -88,11 +88,11 @@ pub async fn write_file(
         })?;
         while let Some(stored) = events.next().await {
             writer.append(&stored?)?;
-            progress(writer.last() + 1 - first, count);
+            progress(writer.last + 1 - first, count);
         }
     }
     let head = source.tree_head(end).await?;
-    let format = writer.format();
+    let format = writer.format;
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
         parquet::pack(&lines, path)?;
@@ -117,21 +117,19 @@ pub async fn write_file(
     if !head.note.is_empty() {
         manifest["checkpoint"] = json!(head.note);
     }
-    let manifest_path = with_suffix(path, ".manifest.json");
+    let manifest_path = path.with_added_extension("manifest.json");
     file::write(&manifest_path, format!("{manifest:#}\n").as_bytes())?;
     Ok((manifest_path, manifest))
 }
 
-/// Name of the lines of a table in their temporary folder.
-pub const UNPACKED: &str = "events.jsonl";
-
-/// If an export is a table, convert it to lines with a manifest, in a temporary folder. `None` if it is not a table.
+/// If an export is a table, convert it to lines with a manifest, in a temporary folder. Returns the folder and
+/// the file with the lines; `None` if it is not a table.
 ///
 /// # Errors
 ///
 /// If the table does not match its manifest, or cannot be converted.
-pub fn unpacked(export: &Path) -> Result<Option<TempDir>> {
-    let path = with_suffix(export, ".manifest.json");
+pub fn unpacked(export: &Path) -> Result<Option<(TempDir, PathBuf)>> {
+    let path = export.with_added_extension("manifest.json");
     let manifest = std::fs::read(&path).unwrap_or_default();
     let fields: Json = serde_json::from_slice(&manifest).unwrap_or_default();
     if fields["form"] != Form::Parquet.name() {
@@ -142,14 +140,8 @@ pub fn unpacked(export: &Path) -> Result<Option<TempDir>> {
         return Err(failed!("{} was changed or is damaged", export.display()));
     }
     let folder = tempfile::tempdir().map_err(Error::failed)?;
-    let lines = folder.path().join(UNPACKED);
+    let lines = folder.path().join("events.jsonl");
     parquet::unpack(export, &lines)?;
-    file::write(&with_suffix(&lines, ".manifest.json"), &manifest)?;
-    Ok(Some(folder))
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.as_os_str().to_owned();
-    path.push(suffix);
-    PathBuf::from(path)
+    file::write(&lines.with_added_extension("manifest.json"), &manifest)?;
+    Ok(Some((folder, lines)))
 }

@@ -30,14 +30,15 @@ pub fn decode_whole(stored: &StoredEvent) -> Result<Event> {
 pub(crate) struct ExportWriter {
     path: PathBuf,
     form: Form,
-    format: Format,
+    /// The oldest format whose verifiers accept all events in the file.
+    pub format: Format,
     /// Origin of the log.
     origin: String,
     out: BufWriter<File>,
     sha256: Sha256,
     bytes: u64,
     /// Position of the last event in the file; one less than the first position if there is none.
-    last: u64,
+    pub last: u64,
     chain_hash: Vec<u8>,
     tree: Frontier,
 }
@@ -98,16 +99,6 @@ impl ExportWriter {
         file.set_len(writer.bytes).map_err(cannot("truncate"))?;
         file.seek(SeekFrom::End(0)).map_err(cannot("write"))?;
         Ok(writer)
-    }
-
-    /// Position of the last event in the file; one less than the first position if there is none.
-    pub(super) fn last(&self) -> u64 {
-        self.last
-    }
-
-    /// The oldest format whose verifiers accept all events in the file.
-    pub(super) fn format(&self) -> Format {
-        self.format
     }
 
     /// Append the next event.

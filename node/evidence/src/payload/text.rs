@@ -3,7 +3,7 @@
 use snakepit_machine::{Payload, Value};
 use snakepit_proto::values;
 
-use crate::format::{cut, cut_middle, human_ms, time};
+use crate::format::{counted, cut, cut_middle, human_ms, time};
 
 /// Maximum length of a value in a table.
 const VALUE_CHARS: usize = 48;
@@ -127,7 +127,7 @@ pub(crate) fn change(payload: &Payload) -> String {
             format!("{} {}{error} in {duration}", body.tool, body.outcome)
         }
         Payload::CallChunksPut(body) => {
-            let chunks = pluralize(body.chunks.len(), "chunk");
+            let chunks = counted(body.chunks.len() as u64, "chunk");
             format!("{chunks} from {} of {}", body.first, body.call_id)
         }
         Payload::CallKeyHeld(body) => {
@@ -137,7 +137,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         Payload::CallsRecorded(body) => {
             let mut tools: Vec<_> = body.calls.iter().map(|call| call.tool.as_str()).collect();
             tools.dedup();
-            let calls = pluralize(body.calls.len(), "call");
+            let calls = counted(body.calls.len() as u64, "call");
             match &body.calls[..] {
                 [call] if call.outcome != "ok" => {
                     format!("{calls}: {} {}", call.tool, call.outcome)
@@ -157,7 +157,7 @@ pub fn list_change_text(change: &snakepit_machine::stored::ListChanged, items: &
         (!change.items_sealed.is_empty()).then(|| {
             format!(
                 "added {}",
-                pluralize(change.items_sealed.len(), "encrypted item")
+                counted(change.items_sealed.len() as u64, "encrypted item")
             )
         }),
         (change.dropped > 0).then(|| format!("dropped the oldest {}", change.dropped)),
@@ -176,9 +176,4 @@ fn value_text(value: &Option<Value>) -> String {
         return cut_middle(&values::to_json_text(&visible), VALUE_CHARS);
     }
     cut_middle(&values::to_json_text(value), VALUE_CHARS)
-}
-
-fn pluralize(count: usize, noun: &str) -> String {
-    let ending = if count == 1 { "" } else { "s" };
-    format!("{count} {noun}{ending}")
 }

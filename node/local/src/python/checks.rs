@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use snakepit_evidence::format::first_names;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -81,7 +82,7 @@ pub(crate) async fn worker_problem(python: &str) -> Option<(String, String)> {
 
 /// Check the interpreter and its packages. Returns `None` if the interpreter does not run.
 async fn environment(checks: &mut Checks, python: &str) -> Option<Facts> {
-    match run::<Facts>(python, FACTS, &[], FACTS_TIMEOUT).await {
+    match run::<Facts>(Command::new(python), FACTS, &[], FACTS_TIMEOUT).await {
         Ok(facts) => {
             interpreter(checks, &facts);
             package(checks, &facts);
@@ -106,22 +107,13 @@ fn interpreter(checks: &mut Checks, facts: &Facts) {
 
 /// Check the package `snakepit` and what it imports.
 fn package(checks: &mut Checks, facts: &Facts) {
-    let (name, version, own) = (
-        "package snakepit",
-        &facts.package,
-        env!("CARGO_PKG_VERSION"),
-    );
+    let (name, version) = ("package snakepit", &facts.package);
+    let own = env!("CARGO_PKG_VERSION");
     let remedy = installation(&facts.executable, facts.is_managed, checkout().as_deref());
-    if let Some(Hiding {
-        file,
-        module,
-        is_package,
-    }) = &facts.hiding
-    {
-        let hidden = if *is_package {
-            "the package"
-        } else {
-            "Python's module"
+    if let Some(hiding @ Hiding { file, module, .. }) = &facts.hiding {
+        let hidden = match hiding.is_package {
+            true => "the package",
+            false => "Python's module",
         };
         let found = format!("your file {file} hides {hidden} {module}: {}", facts.error);
         checks.fail(name, found, "rename it");
@@ -172,7 +164,7 @@ fn checkout() -> Option<PathBuf> {
 async fn load(checks: &mut Checks, python: &str, adapter: &str, time: Duration, facts: &Facts) {
     let name = format!("adapter {adapter}");
     let remedy = "import it in Python to see why; the current directory is searched first";
-    let loaded = match run::<Loaded>(python, ADAPTER, &[adapter], time).await {
+    let loaded = match run::<Loaded>(Command::new(python), ADAPTER, &[adapter], time).await {
         Ok(loaded) => loaded,
         Err(found) => return checks.fail(&name, found, remedy),
     };
@@ -183,14 +175,8 @@ async fn load(checks: &mut Checks, python: &str, adapter: &str, time: Duration, 
         };
         return checks.fail(&name, &loaded.error, hint);
     }
-    let tools = &loaded.tools;
-    let shown = &tools[..tools.len().min(TOOLS_SHOWN)];
-    let more = if tools.len() > TOOLS_SHOWN {
-        ", …"
-    } else {
-        ""
-    };
-    let found = format!("{} tools: {}{more}", tools.len(), shown.join(", "));
+    let names = first_names(&loaded.tools, TOOLS_SHOWN);
+    let found = format!("{} tools: {names}", loaded.tools.len());
     checks.ok(&name, found);
     threads(checks, facts.free_threaded, &loaded);
 }
@@ -219,15 +205,6 @@ fn threads(checks: &mut Checks, free_threaded: bool, loaded: &Loaded) {
 
 /// Run a script, and parse the last line of its output as JSON.
 async fn run<T: DeserializeOwned>(
-    python: &str,
-    script: &str,
-    arguments: &[&str],
-    time: Duration,
-) -> Result<T, String> {
-    run_command(Command::new(python), script, arguments, time).await
-}
-
-async fn run_command<T: DeserializeOwned>(
     mut command: Command,
     script: &str,
     arguments: &[&str],
@@ -327,7 +304,7 @@ mod tests {
                 // Installed packages can import these modules before the script does.
                 command.arg("-S").env("PYTHONPATH", packages.path());
             }
-            let facts = run_command::<Facts>(command, FACTS, &[], FACTS_TIMEOUT).await;
+            let facts = run::<Facts>(command, FACTS, &[], FACTS_TIMEOUT).await;
             let mut checks = Checks::new("python");
             package(&mut checks, &facts.unwrap());
             let check = checks.checks.remove(0);

@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::Client;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::Record;
-use snakepit_local::{spawn, stop};
+use snakepit_local::{Layout, Record, spawn, stop};
 use tokio::time::{Instant, sleep};
 
 use super::client::{BenchClient, request_id};
 use super::workload::Workload;
 use super::{Args, Op};
-use crate::input::arguments::millis;
+use crate::input::millis;
 use crate::load_generator::{Connections, Outage, measure_outage, median};
 use crate::output::{Cell, Column, objects, print_note};
 use crate::{Context, Error, Result, failed, note};
@@ -108,8 +106,7 @@ async fn round(
     };
     let outcome = measure_outage(survivors.len(), write, killing).await;
     let began = Instant::now();
-    let mut started = [spawn::start(layout, node, print_note)?];
-    spawn::wait_ready(layout, &mut started, RECOVERY_TIMEOUT, print_note).await?;
+    spawn::start_ready(layout, node, RECOVERY_TIMEOUT, print_note).await?;
     catch_up(client, &node.client).await?;
     Ok(Round {
         node: leader,

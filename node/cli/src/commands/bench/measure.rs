@@ -80,8 +80,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             };
             let name = op.to_possible_value().unwrap_or_default();
             let bytes = workload.value.len();
-            let row = Row::new(name.get_name(), count, bytes, connections.count(), tally);
-            rows.push(row.with_items(op.items(args)));
+            let (links, items) = (connections.count(), op.items(args));
+            rows.push(Row::new(name.get_name(), count, bytes, links, items, tally));
             if *stop.borrow() > 0 {
                 note!("stopped; the results are incomplete");
                 break 'all;

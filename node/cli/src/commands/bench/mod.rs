@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::input::arguments::duration;
-use crate::input::globals::ConsistencyArg;
+use crate::input::{ConsistencyArg, duration};
 use crate::{Context, Error, Result, load_generator};
 
 #[derive(Debug, clap::Args)]

@@ -1,9 +1,10 @@
 //! `snakepit bench --op watch`: the time from just before a write until each watcher has its value.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 use snakepit_client::Client;
 use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient;
@@ -28,18 +29,7 @@ struct Progress {
     tally: Tally,
 }
 
-#[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Progress>>);
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn fail(&self, kind: &str) {
-        *self.lock().tally.errors.entry(kind.to_owned()).or_default() += 1;
-    }
-}
+type Shared = Arc<Mutex<Progress>>;
 
 /// Write and watch until the time is over or `stop` ends. Each update that reaches a watcher is one operation.
 pub(super) async fn run(
@@ -57,7 +47,7 @@ pub(super) async fn run(
     for watch in watches.map_err(|_| failed!("the watches did not begin within --timeout"))? {
         match watch {
             Ok(updates) => drop(watchers.spawn(receive(updates, shared.clone()))),
-            Err(status) => shared.fail(&format!("{:?}", status.code())),
+            Err(status) => shared.lock().tally.fail(&format!("{:?}", status.code())),
         }
     }
     let value = Json::String(workload.value.clone());
@@ -86,7 +76,7 @@ pub(super) async fn run(
         }
     };
     if timeout(plan.timeout, watchers.join_all()).await.is_err() {
-        shared.fail("late");
+        shared.lock().tally.fail("late");
     }
     let tally = shared.lock().tally.clone();
     Ok(Tally { elapsed, ..tally })
@@ -119,11 +109,14 @@ async fn receive(mut updates: Streaming<VariableUpdate>, shared: Shared) {
     loop {
         let version = match updates.message().await {
             Ok(Some(update)) => update.variable.map_or(0, |variable| variable.version),
-            Ok(None) => return shared.fail("ended"),
-            Err(status) => return shared.fail(&format!("{:?}", status.code())),
+            Ok(None) => return shared.lock().tally.fail("ended"),
+            Err(status) => return shared.lock().tally.fail(&format!("{:?}", status.code())),
         };
         if version != seen + 1 {
-            shared.fail(if version > seen { "missed" } else { "repeated" });
+            shared
+                .lock()
+                .tally
+                .fail(if version > seen { "missed" } else { "repeated" });
         }
         seen = version;
         let index = usize::try_from(version - 2).unwrap_or(0);

@@ -135,10 +135,7 @@ impl Workload {
         let deletions = self
             .session_ids()
             .chain(self.has_list.then(|| self.listed()));
-        let deletions = deletions.map(|id| async move {
-            let deleted = client.delete_session(&id).await;
-            deleted.err()
-        });
+        let deletions = deletions.map(async |id| client.delete_session(&id).await.err());
         let errors = stream::iter(deletions).buffer_unordered(REQUESTS_MAX);
         let errors: Vec<_> = errors.filter_map(std::future::ready).collect().await;
         if let Some(error) = errors.first() {

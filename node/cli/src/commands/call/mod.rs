@@ -17,8 +17,7 @@ use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::json;
 use snakepit_proto::bridge::ToolSpec;
 
-use crate::input::arguments::{duration, pair};
-use crate::input::files;
+use crate::input::{duration, files, pair};
 use crate::output::print_note;
 use crate::{Context, Error, Result, note};
 

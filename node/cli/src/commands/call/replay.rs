@@ -18,10 +18,9 @@ use tokio::time::sleep;
 
 use super::runs;
 use super::selection::{FORK_PREFIX, Selection};
-use crate::input::arguments::duration;
-use crate::output::Cell;
+use crate::input::duration;
 use crate::output::difference::{self, is_short};
-use crate::output::errors::FAILED;
+use crate::output::{Cell, FAILED};
 use crate::{Context, Error, Result, failed, note};
 
 /// Lifetime of the forked session after the timeout of the call. The session expires even if this process was killed.

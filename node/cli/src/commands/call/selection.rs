@@ -7,7 +7,7 @@ use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_evidence::source::{self, decode};
 use snakepit_machine::{Payload, stored};
 
-use crate::input::moment::time_ms;
+use crate::input::time_ms;
 use crate::{Result, failed, note};
 
 /// Beginning of the ids of forked sessions.

@@ -8,7 +8,7 @@ use snakepit_client::{CallRequest, Chunk, bytes_to_json, parse_json};
 use snakepit_evidence::terminal::Stream;
 
 use crate::input::signals::{interrupted, unread};
-use crate::output::errors::FAILED;
+use crate::output::FAILED;
 use crate::{Context, Error, Result, note};
 
 pub(super) async fn run(context: &Context, request: CallRequest, is_verbose: bool) -> Result {

@@ -5,14 +5,11 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_admin::change;
 use snakepit_client::{Client, Endpoint, Member};
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{self, NodeRecord, Record};
-use snakepit_local::settings;
 use snakepit_local::spawn::{self, Started};
+use snakepit_local::{Layout, NodeRecord, Record, lock, settings};
 use tokio::time::Instant;
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::{ClusterDir, duration};
 use crate::output::print_note;
 use crate::{Context, Result, failed, note};
 
@@ -79,7 +76,7 @@ async fn start(
 
 /// Record new nodes, and write their settings.
 fn prepare(layout: &Layout, count: u16, highest_id: u64) -> Result<Vec<NodeRecord>> {
-    let _lock = record::lock(layout)?;
+    let _lock = lock(layout)?;
     let mut record = Record::load(layout)?;
     record.skip_ids(highest_id);
     let nodes = (0..count).map(|_| record.add_node());

@@ -5,16 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use snakepit_admin::change;
-use snakepit_backup::restore::{Opened, Plan, load_settings};
+use snakepit_backup::load_settings;
+use snakepit_backup::restore::{Opened, Plan};
 use snakepit_client::{Client, Member};
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{BASE_PORT, NODES, Record};
-use snakepit_local::settings;
+use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
 use snakepit_storage::restore::Source;
 use tokio::time::Instant;
 
-use crate::output::errors::warn;
-use crate::output::print_note;
+use crate::output::{print_note, warn};
 use crate::{Error, Result, note};
 
 /// The data of the new cluster.
@@ -68,7 +66,7 @@ impl OldData {
             }
         }
         settings::write(layout, record)?;
-        let settings = load_settings(&layout.settings(record.nodes[0].id))?;
+        let settings = load_settings(Some(&layout.settings(record.nodes[0].id)))?;
         let restored = plan.run(self.source, settings, print_note).await?;
         note!(
             "restored {} events and {} sessions",

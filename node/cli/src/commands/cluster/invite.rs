@@ -7,9 +7,7 @@ use snakepit_admin::tokens::new_access;
 use snakepit_client::PutUserRequest;
 use snakepit_evidence::format::human_ms;
 
-use crate::input::arguments::{duration, millis};
-use crate::input::cluster_dir::ClusterDir;
-use crate::output::line;
+use crate::input::{ClusterDir, duration, millis};
 use crate::{Context, Result, failed, note};
 
 /// Name and role of the user that an invitation belongs to.
@@ -35,24 +33,16 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let request = PutUserRequest {
         name: INVITATION.to_owned(),
         // A known user keeps its role, and gets another token.
-        roles: if is_known {
-            Vec::new()
-        } else {
-            vec![INVITATION.to_owned()]
-        },
+        roles: Vec::from_iter((!is_known).then(|| INVITATION.to_owned())),
         ..Default::default()
     };
     let lifetime_ms = millis(args.lifetime).max(1);
     let (connection_string, expires_ms) = new_access(&client, request, lifetime_ms).await?;
-    if context.is_json() {
-        return context.json(&json!({
-            "connection_string": connection_string,
-            "expires_ms": expires_ms,
-        }));
+    if !context.is_json() {
+        let time = human_ms(lifetime_ms);
+        note!("on each new machine, run this within {time}:");
     }
-    note!(
-        "on each new machine, run this within {}:",
-        human_ms(lifetime_ms)
-    );
-    line(&format!("snakepit cluster join '{connection_string}'"))
+    let command = format!("snakepit cluster join '{connection_string}'");
+    let json = json!({ "connection_string": connection_string, "expires_ms": expires_ms });
+    context.done(&command, &json)
 }

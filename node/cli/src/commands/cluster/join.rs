@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::change;
-use snakepit_backup::restore::load_settings;
+use snakepit_backup::load_settings;
 use snakepit_client::{Client, ConnectionString, Endpoint, JoinResponse, Member};
 use snakepit_evidence::checkpoint::SigningKey;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{BASE_PORT, NodeRecord, Record, check_ports};
-use snakepit_local::{settings, spawn, stop};
+use snakepit_local::{BASE_PORT, Layout, NodeRecord, Record, check_ports, settings, spawn, stop};
 use snakepit_proto::transport::NodeKeys;
 use snakepit_storage::restore::StoppedNodes;
 use snakepit_storage::{DataDir, Identity};
@@ -19,15 +17,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::pool_args::PoolArgs;
 use super::up::run_until_stopped;
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
 use crate::input::signals::{stop_requested, stop_signals};
+use crate::input::{ClusterDir, duration};
 use crate::output::print_note;
 use crate::{Context, Error, Result, failed, note};
 
 /// Maximum time to open a connection to the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two checks whether the node has ended.
+/// Pause between two checks whether the node answers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -63,17 +60,13 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         update_key(&layout, record, &response)?;
     }
     let (deadline, endpoints) = (Instant::now() + args.wait, invitation.endpoints);
+    let client_of = |record: &Record| context.client_at(record, endpoints.clone());
     let mut existing = existing.filter(|record| !record.nodes.is_empty());
     if let Some(record) = &existing
         && !has_data(context, &layout, record).await
     {
         // An earlier attempt has failed, perhaps because of options that are corrected now.
-        withdraw(
-            &layout,
-            &context.client_at(record, endpoints.clone())?,
-            &record.nodes[0],
-        )
-        .await?;
+        withdraw(&layout, &client_of(record)?, &record.nodes[0]).await?;
         existing = None;
     }
     let is_new = existing.is_none();
@@ -81,15 +74,10 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         Some(record) => record,
         None => {
             let record = prepare(&layout, args, &endpoints, &response).await?;
-            enrol(
-                &layout,
-                &context.client_at(&record, endpoints.clone())?,
-                record,
-            )
-            .await?
+            enrol(&layout, &client_of(&record)?, record).await?
         }
     };
-    let (node, client) = (&record.nodes[0], context.client_at(&record, endpoints)?);
+    let (node, client) = (&record.nodes[0], client_of(&record)?);
     let stop = stop_signals()?;
     let was_running = node.running().is_some();
     let joined = tokio::select! {
@@ -154,7 +142,7 @@ async fn withdraw(layout: &Layout, client: &Client, node: &NodeRecord) -> Result
 }
 
 /// Say what a failed join has left.
-async fn give_up(context: &Context, layout: &Layout, client: &Client, error: Error) -> Error {
+async fn give_up(context: &Context, layout: &Layout, client: &Client, mut error: Error) -> Error {
     let Ok(record) = Record::load(layout) else {
         return error;
     };
@@ -168,16 +156,14 @@ async fn give_up(context: &Context, layout: &Layout, client: &Client, error: Err
             Err(_) => format!("repeat the command, or run `snakepit cluster remove {}`", record.nodes[0].id),
         },
     };
-    Error {
-        hint: Some(hint),
-        ..error
-    }
+    error.hint = Some(hint);
+    error
 }
 
 /// Add the node to the cluster before it starts, because its directory has the id in its name that the cluster chooses.
 async fn enrol(layout: &Layout, client: &Client, mut record: Record) -> Result<Record> {
     let offered = record.nodes[0].id;
-    let settings = load_settings(&layout.settings(offered))?;
+    let settings = load_settings(Some(&layout.settings(offered)))?;
     let mut identity = Identity::new(offered, &record.cluster_id).map_err(Error::failed)?;
     let address = settings.address(&identity.incarnation);
     let _ = fs::remove_file(layout.settings(offered));
@@ -273,14 +259,6 @@ async fn start_and_wait(
         Some(_) => None,
         None => Some(spawn::start(layout, node, print_note)?),
     };
-    let ended = async {
-        loop {
-            if let Some(ended) = started.as_mut().and_then(spawn::Started::ended) {
-                return ended.error(layout, Duration::ZERO, print_note);
-            }
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
     let joined = async {
         // A member that was only down must answer again too.
         let own = node.client.parse()?;
@@ -294,6 +272,6 @@ async fn start_and_wait(
     };
     tokio::select! {
         members = joined => members,
-        error = ended => Err(error),
+        error = spawn::first_failure(layout, started.as_mut_slice(), print_note) => Err(error),
     }
 }

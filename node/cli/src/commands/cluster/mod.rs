@@ -19,13 +19,10 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::Client;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::Record;
-use snakepit_local::{spawn, stop};
+use snakepit_local::{Layout, Record, spawn, stop};
 use tokio::time::{Instant, sleep};
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::{ClusterDir, duration};
 use crate::output::{Cell, Column, Tone, print_note};
 use crate::{Context, Error, Result, failed};
 
@@ -124,11 +121,8 @@ async fn start(context: &Context, layout: &Layout, id: u64, wait: Duration) -> R
             process.pid
         ));
     }
-    let mut started = [spawn::start(layout, node, print_note)?];
-    if !wait.is_zero() {
-        spawn::wait_ready(layout, &mut started, wait, print_note).await?;
-    }
-    let (pid, client) = (started[0].pid(), &node.client);
+    let pid = spawn::start_ready(layout, node, wait, print_note).await?;
+    let client = &node.client;
     context.done(
         &format!("started node {id} on {client}"),
         &json!({ "node": id, "pid": pid, "client": client }),

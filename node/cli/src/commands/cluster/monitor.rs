@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use snakepit_client::Client;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::Record;
+use snakepit_local::{Layout, Record};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

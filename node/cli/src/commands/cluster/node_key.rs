@@ -9,8 +9,8 @@ use snakepit_proto::transport::NodeKeys;
 
 use crate::{Context, Error, Result, note};
 
-/// Number of characters in a line of a PEM file.
-const LINE_CHARS: usize = 64;
+/// Number of bytes that a line of a PEM file encodes.
+const LINE_BYTES: usize = 48;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -59,16 +59,9 @@ pub(super) fn print_certificate(context: &Context) -> Result {
 }
 
 fn pem(certificate: &[u8]) -> String {
-    let text = STANDARD.encode(certificate);
-    let mut lines = vec!["-----BEGIN CERTIFICATE-----"];
-    let mut rest = text.as_str();
-    while !rest.is_empty() {
-        let (line, others) = rest.split_at(rest.len().min(LINE_CHARS));
-        lines.push(line);
-        rest = others;
-    }
-    lines.push("-----END CERTIFICATE-----");
-    lines.join("\n")
+    let lines = certificate.chunks(LINE_BYTES);
+    let lines: String = lines.map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The options for the workers of new nodes.
 
 use snakepit_local::python::{self, folder_of};
-use snakepit_local::record::{ADAPTER, PoolSpec};
+use snakepit_local::{ADAPTER, PoolSpec};
 
 use crate::{Result, note};
 

@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::change;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{NodeRecord, Record};
-use snakepit_local::stop;
+use snakepit_local::{Layout, NodeRecord, Record, stop};
 use tokio::time::Instant;
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::{ClusterDir, duration};
 use crate::output::print_note;
 use crate::{Context, Result, note};
 
@@ -38,11 +35,8 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let deadline = Instant::now() + args.wait;
     let members = client.leader_status().await?.members;
     let mut are_stopped = true;
-    for id in args
-        .nodes
-        .iter()
-        .filter(|id| removed.iter().all(|node| node.id != **id))
-    {
+    let is_elsewhere = |id: &&u64| removed.iter().all(|node| node.id != **id);
+    for id in args.nodes.iter().filter(is_elsewhere) {
         match members.iter().find(|member| member.node_id == *id) {
             Some(member) if member.silent_ms.is_none_or(|time_ms| time_ms < SILENCE_MS) => continue,
             Some(_) => note!("node {id} does not respond; if it returns, it stops by itself"),
@@ -88,7 +82,6 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
 /// Those of the nodes that the directory has started for this cluster.
 fn on_this_machine(layout: &Layout, cluster_id: &str, ids: &[u64]) -> Result<Vec<NodeRecord>> {
     let record = Record::find(layout)?.filter(|record| record.cluster_id == cluster_id);
-    let nodes = record.map(|record| record.nodes).unwrap_or_default();
-    let nodes = nodes.into_iter();
+    let nodes = record.into_iter().flat_map(|record| record.nodes);
     Ok(nodes.filter(|node| ids.contains(&node.id)).collect())
 }

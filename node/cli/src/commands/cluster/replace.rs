@@ -5,13 +5,10 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_admin::change;
 use snakepit_client::{Client, Endpoint, Member};
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{self, NodeRecord, Record};
-use snakepit_local::{settings, spawn, stop};
+use snakepit_local::{Layout, NodeRecord, Record, lock, settings, spawn, stop};
 use tokio::time::Instant;
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::{ClusterDir, duration};
 use crate::output::print_note;
 use crate::{Context, Error, Result, failed, note};
 
@@ -91,20 +88,17 @@ async fn replace_here(context: &Context, layout: &Layout, args: &Args) -> Result
         Record::remove_nodes(layout, &[args.node])?;
     }
     Record::change(layout, |record| {
-        let mut nodes = record.nodes.iter_mut();
-        if let Some(new) = nodes.find(|other| other.id == node.id) {
+        if let Some(new) = record.nodes.iter_mut().find(|other| other.id == node.id) {
             new.replaces = None;
         }
     })?;
-    let advice = if is_lost {
-        "keep it"
-    } else {
-        "delete it when you no longer need it"
+    let advice = match is_lost {
+        true => "keep it",
+        false => "delete it when you no longer need it",
     };
-    let dir = layout.node(args.node);
+    let (lost, dir) = (args.node, layout.node(args.node));
     note!(
-        "the data of node {} remains in {}; {advice}",
-        args.node,
+        "the data of node {lost} remains in {}; {advice}",
         dir.display()
     );
     Ok((member, is_lost))
@@ -142,7 +136,7 @@ async fn stop_without_data(context: &Context, layout: &Layout, lost: u64) -> Res
 
 /// Record a new node, unless an interrupted command has already done so.
 fn prepare(layout: &Layout, lost: u64, highest_id: u64) -> Result<(Record, NodeRecord)> {
-    let _lock = record::lock(layout)?;
+    let _lock = lock(layout)?;
     let mut record = Record::load(layout)?;
     let existing = record.nodes.iter().find(|node| node.replaces == Some(lost));
     if let Some(node) = existing.cloned() {
@@ -150,19 +144,12 @@ fn prepare(layout: &Layout, lost: u64, highest_id: u64) -> Result<(Record, NodeR
     }
     let old = record.node(lost)?.clone();
     record.skip_ids(highest_id);
-    let node = if old.running().is_some() {
-        record.add_node()?
-    } else {
-        NodeRecord {
-            id: record.new_id(),
-            process: None,
-            ..old
-        }
-    };
-    let node = NodeRecord {
-        replaces: Some(lost),
-        ..node
-    };
+    let mut node = old.clone();
+    match old.running() {
+        Some(_) => node = record.add_node()?,
+        None => (node.id, node.process) = (record.new_id(), None),
+    }
+    node.replaces = Some(lost);
     // A lost node makes room for the new one, and a running one stays until it has stopped.
     record
         .nodes

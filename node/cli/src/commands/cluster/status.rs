@@ -7,8 +7,7 @@ use snakepit_admin::{problems, wait};
 use snakepit_client::{ClientError, StatusResponse};
 use snakepit_evidence::format::human_ms;
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::{ClusterDir, duration};
 use crate::output::{Cell, Column, Tone, line};
 use crate::{Context, Error, Result, note};
 

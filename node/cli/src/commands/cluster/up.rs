@@ -9,28 +9,22 @@ use snakepit_admin::pools::PoolStatus;
 use snakepit_admin::status;
 use snakepit_backup::restore::Plan;
 use snakepit_client::Client;
-use snakepit_local::layout::Layout;
-use snakepit_local::record::{self, BASE_PORT, NODES, RaftSpec, Record, check_ports};
 use snakepit_local::spawn::{self, Started, Unready};
-use snakepit_local::{settings, stop};
+use snakepit_local::{
+    BASE_PORT, Layout, NODES, RaftSpec, Record, check_ports, lock, settings, stop,
+};
 use snakepit_proto::transport::NodeKeys;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::from::OldData;
 use super::pool_args::PoolArgs;
 use super::status::COLUMNS;
 use super::{from, monitor, workers};
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
-use crate::input::login;
-use crate::input::moment::MomentArg;
 use crate::input::signals::{stop_requested, stop_signals};
+use crate::input::{ClusterDir, MomentArg, duration, login};
 use crate::output::{objects, print_note};
 use crate::{Context, Error, Result, failed, note};
 
-/// Pause between two checks whether a node has ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Titles of the columns that are printed when the nodes are ready.
 const TITLES: [&str; 5] = ["node", "role", "workers", "client", "http"];
 
@@ -133,7 +127,7 @@ pub(super) async fn run_until_stopped(
 
 /// Create the record of a new cluster, or apply the options to the existing one.
 async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
-    let _lock = record::lock(layout)?;
+    let _lock = lock(layout)?;
     let existing = Record::find(layout)?;
     if let Some(existing) = &existing {
         check_existing(layout, existing, args)?;
@@ -297,17 +291,9 @@ async fn begin(
             false => Ok(client.initialize_cluster().await.map(drop)?),
         }
     };
-    let ended = async {
-        loop {
-            if let Some(ended) = nodes.iter_mut().find_map(Started::ended) {
-                return ended.error(layout, time_limit, print_note);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
     tokio::select! {
         begun = begun => begun?,
-        error = ended => return Err(error),
+        error = spawn::first_failure(layout, nodes, print_note) => return Err(error),
     };
     Record::change(layout, |record| record.begun = true)
 }

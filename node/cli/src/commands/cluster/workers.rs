@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
 use snakepit_client::Client;
-use snakepit_local::record::POOL;
+use snakepit_local::POOL;
 use tokio::time::Instant;
 
-use crate::output::errors::warn;
+use crate::output::warn;
 use crate::{Error, Result, note};
 
 /// Time until the first progress message.

@@ -13,7 +13,7 @@ use snakepit_local::check::{Check, Checks, Verdict};
 use snakepit_raft::CLOCKS_AGREE_MS;
 
 use super::CLUSTER_TIMEOUT;
-use crate::input::cluster_dir::ClusterDir;
+use crate::input::ClusterDir;
 use crate::{Context, Error, Result, failed};
 
 pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Vec<Check>> {

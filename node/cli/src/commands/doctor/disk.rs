@@ -1,13 +1,13 @@
 //! Checks the data directory: write access, free space and the time of an fsync.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::statvfs;
+use snakepit_local::Layout;
 use snakepit_local::check::{Check, Checks, Verdict};
-use snakepit_local::layout::Layout;
 
 /// Less free space is an error, because a log segment and a snapshot hardly fit.
 const SPACE_MIN_BYTES: u64 = 256 << 20;
@@ -22,9 +22,10 @@ const FSYNC_GOOD: Duration = Duration::from_millis(20);
 
 pub(super) fn checks(layout: &Layout) -> Vec<Check> {
     let mut checks = Checks::new("disk");
-    let dir = nearest_existing(layout.dir());
+    let existing = layout.dir().ancestors().find(|parent| parent.is_dir());
+    let dir = existing.unwrap_or(Path::new("/"));
     let path = dir.display();
-    let times = match time_fsyncs(&dir) {
+    let times = match tempfile::tempfile_in(dir).and_then(time_writes) {
         Ok(times) => times,
         Err(error) => {
             let found = format!("{path}: {error}");
@@ -40,7 +41,7 @@ pub(super) fn checks(layout: &Layout) -> Vec<Check> {
         format!("{wanted} does not exist yet, {path} is writable")
     };
     checks.ok("data directory", found);
-    match statvfs(&dir) {
+    match statvfs(dir) {
         Ok(stats) => space(&mut checks, stats.f_bavail.saturating_mul(stats.f_frsize)),
         Err(error) => checks.warn("space", error.to_string(), "check with `df`"),
     }
@@ -72,24 +73,7 @@ fn fsync(checks: &mut Checks, mut times: Vec<Duration>) {
     checks.add("fsync", verdict, found, remedy);
 }
 
-/// The directory, or its nearest parent directory that exists.
-fn nearest_existing(dir: &Path) -> PathBuf {
-    let existing = dir.ancestors().find(|parent| parent.is_dir());
-    existing.unwrap_or_else(|| Path::new("/")).to_owned()
-}
-
-/// Time several writes with fsync to a temporary file.
-fn time_fsyncs(dir: &Path) -> io::Result<Vec<Duration>> {
-    let path = dir.join(format!(".snakepit-doctor-{}", std::process::id()));
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(&path)?;
-    let times = time_writes(file);
-    std::fs::remove_file(&path)?;
-    times
-}
-
+/// Time several writes with fsync.
 fn time_writes(mut file: File) -> io::Result<Vec<Duration>> {
     let bytes = [0_u8; FSYNC_BYTES];
     let times = (0..FSYNCS).map(|_| {

@@ -10,13 +10,10 @@ mod tools;
 use std::time::Duration;
 
 use snakepit_local::check::{Check, Verdict};
-use snakepit_local::python;
-use snakepit_local::record::{ADAPTER, Record};
+use snakepit_local::{ADAPTER, Record, python};
 
-use crate::input::arguments::duration;
-use crate::input::cluster_dir::ClusterDir;
-use crate::output::errors::FAILED;
-use crate::output::{Cell, Column, Tone, line};
+use crate::input::{ClusterDir, duration};
+use crate::output::{Cell, Column, FAILED, Tone, line};
 use crate::{Context, Error, Result, note};
 
 /// Time limit for requests to the cluster. It is short, because the cluster may be down.

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use snakepit_local::check::{Check, Checks};
-use snakepit_local::record::{BASE_PORT, NODES, NodeRecord, Record};
+use snakepit_local::{BASE_PORT, NODES, NodeRecord, Record};
 
 use crate::{Context, Result};
 

@@ -2,6 +2,7 @@
 
 use serde_json::Value as Json;
 use snakepit_client::Client;
+use snakepit_evidence::format::first_names;
 use snakepit_local::check::Checks;
 use snakepit_node::web::unchecked_parts;
 use snakepit_proto::bridge::ToolSpec;
@@ -37,23 +38,13 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
             }
         }
     }
-    let more = if untyped.len() > NAMES_MAX {
-        ", …"
-    } else {
-        ""
-    };
-    untyped.truncate(NAMES_MAX);
-    let found = format!("MCP clients get {count} of the tools");
-    match untyped.is_empty() {
-        true if count == 0 => {}
-        true => checks.ok("schemas", found),
-        false => {
-            let names = untyped.join(", ");
-            checks.ok(
-                "schemas",
-                format!("{found}; these parameters have no type: {names}{more}"),
-            );
-        }
+    let mut found = format!("MCP clients get {count} of the tools");
+    if !untyped.is_empty() {
+        found += "; these parameters have no type: ";
+        found += &first_names(&untyped, NAMES_MAX);
+    }
+    if count > 0 {
+        checks.ok("schemas", found);
     }
 }
 

@@ -142,16 +142,18 @@ mod tests {
     use crate::output::Format;
 
     fn context() -> Context {
-        Context::new(crate::input::globals::Globals {
-            endpoints: None,
-            node_key: None,
-            principal: None,
-            timeout: std::time::Duration::from_secs(1),
-            is_timeout_given: true,
-            consistency: crate::input::globals::ConsistencyArg::Linearizable,
-            output: Format::Json,
-            wide: false,
-        })
+        Context {
+            globals: crate::input::Globals {
+                endpoints: None,
+                node_key: None,
+                principal: None,
+                timeout: std::time::Duration::from_secs(1),
+                is_timeout_given: true,
+                consistency: crate::input::ConsistencyArg::Linearizable,
+                output: Format::Json,
+                wide: false,
+            },
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use serde_json::json;
 use snakepit_client::Segment;
 use snakepit_proto::hex;
 
-use crate::input::moment::MomentArg;
+use crate::input::MomentArg;
 use crate::output::{Cell, Column, Tone, objects};
 use crate::{Context, Result};
 

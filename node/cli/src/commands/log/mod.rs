@@ -10,8 +10,7 @@ mod tail;
 mod tree;
 mod verify;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::Pin;
 
 use futures_util::StreamExt as _;
 use snakepit_client::EventQuery;
@@ -21,8 +20,7 @@ use snakepit_evidence::source::{Events, Source, decode};
 
 use self::long_values::{Compared, LongValues};
 use self::selection::Selection;
-use crate::input::arguments::Options;
-use crate::input::moment::MomentArg;
+use crate::input::{MomentArg, Options};
 use crate::output::blame;
 use crate::{Context, Result, note};
 
@@ -118,14 +116,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
 async fn replay(context: &Context, selection: Selection) -> Result {
     let source = context.events_in(selection.dir.as_deref())?;
     let session = selection.session.clone();
-    let has_events = Arc::new(AtomicBool::new(false));
-    let events = source.events(selection.query()?)?;
-    let found = has_events.clone();
-    let events = Box::pin(events.inspect(move |_| found.store(true, Ordering::Relaxed)));
-    print_events(context, events).await?;
-    if let Some(session) = session
-        && !has_events.load(Ordering::Relaxed)
-    {
+    let mut events = source.events(selection.query()?)?.peekable();
+    let is_empty = Pin::new(&mut events).peek().await.is_none();
+    print_events(context, Box::pin(events)).await?;
+    if let Some(session) = session.filter(|_| is_empty) {
         explain_missing(&source, session).await?;
     }
     Ok(())

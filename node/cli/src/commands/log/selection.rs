@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use snakepit_client::{EventFilter, EventQuery};
 use snakepit_evidence::filter;
 
-use crate::input::moment::time_ms;
+use crate::input::time_ms;
 use crate::{Error, Result};
 
 /// Selects events, and the source to read them from.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value as Json;
 use snakepit_evidence::state::{Key, State, changes, state_at};
 
-use crate::input::moment::MomentArg;
+use crate::input::MomentArg;
 use crate::output::changes::{CHANGES, variable_name};
 use crate::output::{Cell, Column};
 use crate::{Context, Result, failed, note};

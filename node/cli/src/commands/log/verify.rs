@@ -7,8 +7,7 @@ use snakepit_evidence::verify::{Node, read_checkpoint, running_nodes, stopped_no
 use snakepit_evidence::{Kind, export};
 use snakepit_local::python;
 
-use crate::output::errors::FAILED;
-use crate::output::{Cell, Column, Tone, print_note};
+use crate::output::{Cell, Column, FAILED, Tone, print_note};
 use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
@@ -86,11 +85,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
 /// Run the verifier of exports, which shares no code with the nodes.
 fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
     // The verifier reads lines. Keep the folder until it has ended.
-    let folder = export::unpacked(export)?;
-    let lines = folder
-        .as_ref()
-        .map(|folder| folder.path().join(export::UNPACKED));
-    let export = lines.as_deref().unwrap_or(export);
+    let unpacked = export::unpacked(export)?;
+    let export = unpacked.as_ref().map_or(export, |(_, lines)| lines);
     let python = python::default();
     let mut command = Command::new(&python);
     command.args(["-m", "snakepit.verify"]).arg(export);
@@ -107,11 +103,9 @@ fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
         failed!("cannot run {python}: {error}")
             .hint("set SNAKEPIT_PYTHON to a Python that has the package snakepit-cluster")
     })?;
-    match status.code() {
-        Some(0) => Ok(()),
-        code => Err(Error::silent(
-            code.and_then(|code| u8::try_from(code).ok())
-                .unwrap_or(FAILED),
-        )),
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    match code.unwrap_or(FAILED) {
+        0 => Ok(()),
+        code => Err(Error::silent(code)),
     }
 }

@@ -9,8 +9,8 @@ use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_
 
 use super::settings::{Assignment, apply, assignment};
 use super::{folder, secrets};
-use crate::input::arguments::{duration, pair};
-use crate::output::errors::warn;
+use crate::input::{duration, pair};
+use crate::output::warn;
 use crate::{Context, Error, Result, note};
 
 /// Default time to wait for workers.

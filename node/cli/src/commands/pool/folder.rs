@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value as Json};
 use snakepit_client::Client;
+use snakepit_local::Record;
 use snakepit_local::python::folder_of;
-use snakepit_local::record::Record;
 
 /// Set the working directory of a pool's workers to the current one, if the adapter is in it. This is possible only if the
 /// nodes run on this machine.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value as Json};
 use snakepit_admin::pools;
 
 use super::secrets;
-use crate::input::arguments::pair;
+use crate::input::pair;
 use crate::{Context, Error, Result};
 
 /// A setting and its new value; `None` restores the default.

@@ -21,8 +21,7 @@ const POOLS: &[Column<PoolStatus>] = &[
     ("", "definition", |p| Cell::json(p.definition.clone())),
     ("nodes", "nodes", |p| {
         let placed = p.nodes.iter().filter(|pool| pool.placed);
-        let nodes: Vec<_> = placed.map(|pool| pool.node_id.to_string()).collect();
-        Cell::text(nodes.join(",")).with_json(objects(NODES, &p.nodes))
+        Cell::list(placed.map(|pool| pool.node_id), ",").with_json(objects(NODES, &p.nodes))
     }),
     ("ready", "", |p| {
         ready(p.sum(|pool| pool.ready), p.sum(|pool| pool.desired))
@@ -188,14 +187,14 @@ pub(super) async fn show(context: &Context, name: &str) -> Result {
         return context.json(&object(POOLS, &pool));
     }
     let tools: BTreeSet<_> = pool.nodes.iter().flat_map(|pool| &pool.tools).collect();
-    let tools: Vec<_> = tools.into_iter().map(String::as_str).collect();
+
     let origin = [
         ("name", Cell::text(name)),
         ("origin", Cell::text(&pool.origin)),
     ];
     let settings = pool.definition.iter().filter(|(name, _)| *name != "name");
     let settings = settings.map(|(name, value)| (name.as_str(), setting(Some(value))));
-    let tools = [("tools", Cell::text(tools.join(" ")))];
+    let tools = [("tools", Cell::list(tools, " "))];
     context.fields(origin.into_iter().chain(settings).chain(tools))?;
     line("")?;
     context.table_of(&SHOWN, NODES, &pool.nodes)?;

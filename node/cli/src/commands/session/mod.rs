@@ -12,9 +12,7 @@ use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::SEALED_PREFIX;
 
 use crate::bulk::{DELETIONS_MAX, Targets};
-use crate::input::arguments::{duration, millis, pair};
-use crate::input::files;
-use crate::input::moment::MomentArg;
+use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
 use crate::{Context, Result, bulk, failed, note};
 

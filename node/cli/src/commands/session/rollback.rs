@@ -7,7 +7,7 @@ use snakepit_client::{ClientError, Commit, Consistency, SessionExport};
 use snakepit_evidence::state::{Change, differences};
 use snakepit_proto::bridge::Variable;
 
-use crate::input::moment::MomentArg;
+use crate::input::MomentArg;
 use crate::output::changes::CHANGES;
 use crate::output::objects;
 use crate::{Context, Error, Result, failed, note};

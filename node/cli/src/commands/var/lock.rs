@@ -7,7 +7,7 @@ use snakepit_client::Optimization;
 use snakepit_evidence::format::time;
 
 use super::Named;
-use crate::input::arguments::{duration, pair};
+use crate::input::{duration, pair};
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]

@@ -10,7 +10,7 @@ use snakepit_client::{Client, Dependency, Variable};
 use snakepit_evidence::format::time;
 
 use crate::bulk::Targets;
-use crate::input::arguments::Options;
+use crate::input::Options;
 use crate::output::blame::blame;
 use crate::output::{Cell, Column, line, object};
 use crate::{Context, Result, bulk, failed, note};
@@ -46,9 +46,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         targets: Targets,
         #[command(flatten)]
-        lock: LockArg,
-        #[command(flatten)]
-        session: SessionArg,
+        place: Place,
     },
     /// Register a variable with a type, constraints and access rules
     Register(write::Register),
@@ -123,6 +121,15 @@ pub(crate) struct Pair {
     from: String,
     /// Variable that it depends on
     on: String,
+    #[command(flatten)]
+    session: SessionArg,
+}
+
+/// Where a command writes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Place {
+    #[command(flatten)]
+    lock: LockArg,
     #[command(flatten)]
     session: SessionArg,
 }
@@ -210,10 +217,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         | Verb::Show(variable) => context.record(COLUMNS, &get(context, &variable).await?),
         Verb::Get { variable, .. } => {
             let variable = get(context, &variable).await?;
-            match context.is_json() {
-                true => context.json(&object(COLUMNS, &variable)),
-                false => line(&variable.value.to_string()),
-            }
+            context.done(&variable.value.to_string(), &object(COLUMNS, &variable))
         }
         Verb::Ls { pattern, session } => {
             let client = context.client()?;
@@ -223,12 +227,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             });
             context.table_of(&LISTED, COLUMNS, &variables.await?)
         }
-        Verb::Rm {
-            targets,
-            lock,
-            session,
-        } => {
-            let (client, session) = (lock.client(context)?, &session.id);
+        Verb::Rm { targets, place } => {
+            let (client, session) = (place.lock.client(context)?, &place.session.id);
             let fetch = async |pattern: &str, size, token: &str| {
                 client.list_variables(session, pattern, size, token).await
             };

@@ -3,10 +3,9 @@
 use serde_json::json;
 use snakepit_client::{Commit, Committed, ListChange};
 
+use super::Place;
 use super::write::refusal;
-use super::{LockArg, SessionArg};
-use crate::input::arguments::value;
-use crate::input::files;
+use crate::input::{files, value};
 use crate::{Context, Result};
 
 #[derive(Debug, clap::Args)]
@@ -17,7 +16,7 @@ pub(crate) struct Add {
     #[arg(allow_negative_numbers = true)]
     amount: String,
     #[command(flatten)]
-    options: Options,
+    place: Place,
 }
 
 #[derive(Debug, clap::Args)]
@@ -35,22 +34,14 @@ pub(crate) struct Append {
     #[arg(long, value_name = "COUNT")]
     keep_last: Option<u64>,
     #[command(flatten)]
-    options: Options,
-}
-
-#[derive(Debug, clap::Args)]
-struct Options {
-    #[command(flatten)]
-    lock: LockArg,
-    #[command(flatten)]
-    session: SessionArg,
+    place: Place,
 }
 
 pub(super) async fn add(context: &Context, args: &Add) -> Result {
     let name = &args.name;
     let amount = value(args.amount.as_bytes(), None);
     let commit = Commit::default().add(name, &amount);
-    let changed = change(context, &args.options, name, commit).await?;
+    let changed = change(context, &args.place, name, commit).await?;
     let (version, sum) = (changed.version, changed.sum.unwrap_or_default());
     context.done(
         &format!("{name} is at version {version}, with the value {sum}"),
@@ -68,7 +59,7 @@ pub(super) async fn append(context: &Context, args: &Append) -> Result {
         ..ListChange::default()
     };
     let commit = Commit::default().change_list(name, change_of_list);
-    let changed = change(context, &args.options, name, commit).await?;
+    let changed = change(context, &args.place, name, commit).await?;
     let (version, length) = (changed.version, changed.length);
     let state = match version {
         0 => "has not changed".to_owned(),
@@ -81,13 +72,8 @@ pub(super) async fn append(context: &Context, args: &Append) -> Result {
 }
 
 /// Commit a change of one variable.
-async fn change(
-    context: &Context,
-    options: &Options,
-    name: &str,
-    commit: Commit,
-) -> Result<Committed> {
-    let (client, session) = (options.lock.client(context)?, &options.session.id);
+async fn change(context: &Context, place: &Place, name: &str, commit: Commit) -> Result<Committed> {
+    let (client, session) = (place.lock.client(context)?, &place.session.id);
     match client.commit(session, commit).await {
         Ok(mut changed) => Ok(changed.value.remove(name).unwrap_or_default()),
         Err(error) => Err(refusal(&client, session, name, error).await),

@@ -4,9 +4,9 @@ use serde_json::json;
 use snakepit_client::{ANY, Assignment, Client, ClientError, Commit, Registration, type_name_of};
 use snakepit_evidence::format::time;
 
-use super::{COLUMNS, LockArg, Named, SessionArg};
-use crate::input::arguments::pair;
+use super::{COLUMNS, LockArg, Named, Place};
 use crate::input::files::ValueArg;
+use crate::input::pair;
 use crate::output::object;
 use crate::{Context, Error, Result, failed};
 
@@ -25,9 +25,7 @@ struct NewValue {
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
     #[command(flatten)]
-    lock: LockArg,
-    #[command(flatten)]
-    session: SessionArg,
+    place: Place,
 }
 
 #[derive(Debug, clap::Args)]
@@ -86,8 +84,8 @@ impl NewValue {
 }
 
 pub(super) async fn set(context: &Context, args: Set) -> Result {
-    let (session, name) = (&args.new.session.id, &args.new.name);
-    let client = args.new.lock.client(context)?;
+    let (session, name) = (&args.new.place.session.id, &args.new.name);
+    let client = args.new.place.lock.client(context)?;
     let mut registration = args.new.registration()?;
     if args.must_be_new {
         return create(context, &client, session, &registration).await;
@@ -131,8 +129,8 @@ pub(super) async fn register(context: &Context, args: Register) -> Result {
         access_json: args.access.unwrap_or_default(),
         ..args.new.registration()?
     };
-    let client = args.new.lock.client(context)?;
-    let (session, name) = (&args.new.session.id, &args.new.name);
+    let client = args.new.place.lock.client(context)?;
+    let (session, name) = (&args.new.place.session.id, &args.new.name);
     match client.register_variable(session, registration).await {
         Ok(version) => print_version(context, name, version.value),
         Err(error) => Err(refusal(&client, session, name, error).await),

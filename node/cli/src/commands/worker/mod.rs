@@ -11,8 +11,8 @@ use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
 use tokio::time::Instant;
 
-use self::restart::{Outcome, Restart};
-use crate::input::arguments::duration;
+use self::restart::Restart;
+use crate::input::duration;
 use crate::output::{Cell, Column, Tone};
 use crate::{Context, Error, Result, failed, note};
 
@@ -96,8 +96,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = context.client()?;
     let members = Members::fetch(&client, &BTreeSet::new()).await?;
     let began = Instant::now();
-    let mut wait = Some(Duration::ZERO);
-    let (action, id) = match verb {
+    let no_wait = Some(Duration::ZERO);
+    let (action, id, wait) = match verb {
         Verb::Ls { pool, wide } => {
             let pool = pool.as_deref();
             let is_selected = |worker: &&Worker| pool.is_none_or(|pool| worker.pool == pool);
@@ -107,54 +107,28 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 false => context.table_of(&NARROW, COLUMNS, workers),
             };
         }
-        Verb::Restart {
-            id: None,
-            pool,
-            wait,
-            ..
-        } => {
-            let (workers, failed) =
-                restart_all(&client, &members, &pool.unwrap_or_default()).await?;
-            print(context, WorkerAction::Restart, &workers)?;
-            let outcome = wait_for(&client, &members, began, &workers, wait).await?;
-            outcome.report(wait.is_some())?;
-            return failed.map_or(Ok(()), Err);
+        Verb::Restart { id, pool, wait, .. } => {
+            let Some(id) = id else {
+                let (ids, failed) =
+                    restart_all(&client, &members, &pool.unwrap_or_default()).await?;
+                print(context, WorkerAction::Restart, &ids)?;
+                Restart { ids, began }.wait(&client, &members, wait).await?;
+                return failed.map_or(Ok(()), Err);
+            };
+            (WorkerAction::Restart, id, wait)
         }
-        Verb::Restart {
-            id: Some(id),
-            wait: given,
-            ..
-        } => {
-            wait = given;
-            (WorkerAction::Restart, id)
-        }
-        Verb::Drain { id } => (WorkerAction::Drain, id),
-        Verb::Kill { id } => (WorkerAction::Kill, id),
+        Verb::Drain { id } => (WorkerAction::Drain, id, no_wait),
+        Verb::Kill { id } => (WorkerAction::Kill, id, no_wait),
     };
     let worker = members.find(&id)?;
     let node = client.at(members.node(worker.node_id)?)?;
-    let workers = node.control_workers(action, &worker.id, "").await?.value;
-    if workers.is_empty() {
+    let ids = node.control_workers(action, &worker.id, "").await?.value;
+    if ids.is_empty() {
         let error = failed!("worker {} has already ended", worker.id);
         return Err(error.hint("`snakepit worker ls` lists the running workers"));
     }
-    print(context, action, &workers)?;
-    let outcome = wait_for(&client, &members, began, &workers, wait).await?;
-    outcome.report(wait.is_some())
-}
-
-/// Wait until the workers are replaced.
-async fn wait_for(
-    client: &Client,
-    members: &Members,
-    began: Instant,
-    ids: &[String],
-    time: Option<Duration>,
-) -> Result<Outcome> {
-    if ids.is_empty() || time.is_some_and(|time| time.is_zero()) {
-        return Ok(Outcome::Unknown);
-    }
-    Restart { ids, began }.wait(client, members, time).await
+    print(context, action, &ids)?;
+    Restart { ids, began }.wait(&client, &members, wait).await
 }
 
 /// Restart the workers of a pool on all nodes. If `pool` is empty, restart all workers. Returns the ids of the workers, and

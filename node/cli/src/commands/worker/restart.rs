@@ -6,8 +6,8 @@ use snakepit_client::{Client, Worker};
 use tokio::time::{Instant, sleep};
 
 use super::Members;
-use crate::output::errors::warn;
-use crate::{Error, Result, failed, note};
+use crate::output::warn;
+use crate::{Result, failed, note};
 
 /// Time to wait if the user gives none.
 const WAIT: Duration = Duration::from_secs(10);
@@ -15,9 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What has become of the restarted workers.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// The user did not want to wait.
-    Unknown,
+enum Outcome {
     Replaced,
     /// This number of new workers is not ready yet.
     Starting(usize),
@@ -26,25 +24,20 @@ pub(super) enum Outcome {
 }
 
 /// Restarted workers, and when they were told to restart.
-pub(super) struct Restart<'a> {
-    pub ids: &'a [String],
+pub(super) struct Restart {
+    pub ids: Vec<String>,
     pub began: Instant,
 }
 
-impl Restart<'_> {
-    /// Wait for the new workers. `before` are the workers before the restart.
-    pub async fn wait(
-        &self,
-        client: &Client,
-        before: &Members,
-        time: Option<Duration>,
-    ) -> Result<Outcome> {
-        let places: Vec<_> = before
-            .workers
-            .values()
-            .filter(|worker| self.ids.contains(&worker.id))
-            .map(place)
-            .collect();
+impl Restart {
+    /// Wait for the new workers, and report them. `before` are the workers before the restart.
+    pub async fn wait(&self, client: &Client, before: &Members, time: Option<Duration>) -> Result {
+        if self.ids.is_empty() || time == Some(Duration::ZERO) {
+            return Ok(());
+        }
+        let is_restarted = |worker: &&Worker| self.ids.contains(&worker.id);
+        let restarted = before.workers.values().filter(is_restarted);
+        let places: Vec<_> = restarted.map(place).collect();
         let deadline = Instant::now() + time.unwrap_or(WAIT);
         let mut reported = before.silent.clone();
         loop {
@@ -59,7 +52,7 @@ impl Restart<'_> {
                 self.began.elapsed(),
             );
             if !matches!(outcome, Outcome::Starting(_)) || Instant::now() >= deadline {
-                return Ok(outcome);
+                return outcome.report(time.is_some());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -90,24 +83,15 @@ impl Restart<'_> {
 
 impl Outcome {
     /// Report what did not work. With `must_work`, a failure is an error, else a warning.
-    pub fn report(self, must_work: bool) -> Result {
+    fn report(self, must_work: bool) -> Result {
         match self {
-            Self::Unknown => {}
             Self::Replaced => note!("the new workers are ready"),
             Self::Starting(count) => note!(
                 "{count} new workers are still starting, and the old ones continue until then; check them with `snakepit pool ls`"
             ),
             Self::Failed(reason) => {
                 let error = failed!("a new worker does not start: {reason}");
-                let remedy = "until then, the old workers continue";
-                let hint = match &error.hint {
-                    Some(hint) => format!("{hint}; {remedy}"),
-                    None => remedy.to_owned(),
-                };
-                let error = Error {
-                    hint: Some(hint),
-                    ..error
-                };
+                let error = error.further_hint("until then, the old workers continue");
                 if must_work {
                     return Err(error);
                 }
@@ -129,9 +113,8 @@ mod tests {
 
     #[test]
     fn only_new_problems_and_new_workers_count() {
-        let ids = ["old".to_owned()];
         let restart = Restart {
-            ids: &ids,
+            ids: vec!["old".to_owned()],
             began: Instant::now(),
         };
         let outcome = |id: &str, state: &str, problem: &str, problem_age_ms| {

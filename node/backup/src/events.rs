@@ -11,7 +11,7 @@ use snakepit_machine::wording::without_hint;
 use snakepit_proto::hex;
 use snakepit_storage::backup::{BackupWriter, Folder, Manifest, Origin, Rereading};
 
-use crate::source::Source;
+use crate::source::Original;
 
 /// Each run rereads at least this many bytes of old files, and enough to read all of them in this many runs.
 const REREAD_BYTES: u64 = 1 << 30;
@@ -40,7 +40,7 @@ pub struct Copied {
 
 /// One run of a backup.
 pub(super) struct Run<'a> {
-    source: &'a Source,
+    source: &'a Original,
     dir: &'a Path,
     folder: Folder,
     copied: Copied,
@@ -49,7 +49,7 @@ pub(super) struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// `folder` must have been read before the source was opened. So a run with a higher number has later events.
-    pub fn new(source: &'a Source, dir: &'a Path, folder: Folder, notes: Notes) -> Self {
+    pub fn new(source: &'a Original, dir: &'a Path, folder: Folder, notes: Notes) -> Self {
         let copied = Copied::default();
         Self {
             source,

@@ -19,7 +19,7 @@ use snakepit_storage::History;
 
 /// Whose key a copy is.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owner {
+pub(crate) struct KeyOwner {
     pub subject: String,
     /// See [`History::founding`].
     pub founding: String,
@@ -78,11 +78,11 @@ impl KeyCopies {
     }
 
     /// `None` if an earlier release has made the copy.
-    pub(super) fn owner(&self, id: &KeyId) -> Option<Owner> {
+    pub(super) fn owner(&self, id: &KeyId) -> Option<KeyOwner> {
         serde_json::from_slice(&fs::read(self.path(id, "subject")).ok()?).ok()
     }
 
-    pub(super) fn set_owner(&self, id: &KeyId, owner: &Owner) -> io::Result<()> {
+    pub(super) fn set_owner(&self, id: &KeyId, owner: &KeyOwner) -> io::Result<()> {
         match self.owner(id) {
             Some(_) => Ok(()),
             None => write(&self.path(id, "subject"), &serde_json::to_vec(owner)?),

@@ -15,9 +15,9 @@ use snakepit_proto::files::sync;
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 
-use crate::key_copies::{KeyCopies, Owner};
+use crate::key_copies::{KeyCopies, KeyOwner};
 use crate::load_settings;
-use crate::source::Source;
+use crate::source::Original;
 
 /// The settings file of the packaged service.
 const DEFAULT_CONFIG: &str = "/etc/snakepit/node.toml";
@@ -39,7 +39,7 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
 /// Copy the keys of all subjects and the signing key, and destroy the copies for erased subjects. Returns the number of
 /// subjects that have a key.
 pub(super) async fn copy(
-    source: &Source,
+    source: &Original,
     settings: &Settings,
     folder: &Path,
     notes: Notes,
@@ -127,7 +127,7 @@ fn update(
             )),
         );
     }
-    let owner = Owner {
+    let owner = KeyOwner {
         subject: name.clone(),
         founding: history.founding().to_owned(),
         line: history.line.clone(),

@@ -8,7 +8,7 @@ use snakepit_machine::wording::without_hint;
 use snakepit_storage::backup::Folder;
 
 use crate::events::Copied;
-use crate::source::Source;
+use crate::source::Original;
 use crate::{events, keys};
 
 /// Copy the new events to `dir`, and the keys to `key_dir`. `config` is the settings file of the node that has the keys.
@@ -22,7 +22,7 @@ pub async fn back_up(
 ) -> Result<Copied> {
     let settings = key_dir.map(|_| keys::settings(config)).transpose()?;
     let folder = Folder::read(dir).map_err(Error::failed)?;
-    let source = Source::open(client).await?;
+    let source = Original::open(client).await?;
     let is_first = folder.latest().is_none();
     if is_first && source.status.backup_position > 0 {
         let dir = dir.display();

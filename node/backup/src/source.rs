@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const SEE_STATUS: &str = "see `snakepit cluster status`";
 
 /// A cluster, at the moment of a backup.
-pub(crate) struct Source {
+pub(crate) struct Original {
     pub client: Client,
     pub status: StatusResponse,
     /// The tree of all events up to this moment.
@@ -34,7 +34,7 @@ pub(crate) struct Source {
     pub unconfirmed: Option<String>,
 }
 
-impl Source {
+impl Original {
     pub async fn open(client: Client) -> Result<Self> {
         let (client, first) = away_from_leader(client).await?;
         let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);

@@ -21,7 +21,7 @@ use rand::distr::Alphanumeric;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value as Json, json};
 use snakepit_cli::load_generator::{
-    self, Caller, Connections, Operation, Plan, Row, measure_outage, median, run_load,
+    self, Connections, Operation, RepeatedCall, Row, Timing, measure_outage, median, run_load,
 };
 use snakepit_proto::transport::Security;
 use tokio::time::{Instant, sleep};
@@ -162,7 +162,7 @@ impl Flags {
 /// One client, which reads or writes its own key.
 struct Client {
     get: bool,
-    caller: Caller,
+    caller: RepeatedCall,
 }
 
 impl Client {
@@ -173,13 +173,13 @@ impl Client {
                 key,
                 serializable: false,
             };
-            Caller::new(channel, RANGE, &message)
+            RepeatedCall::new(channel, RANGE, &message)
         } else {
             let message = PutRequest {
                 key,
                 value: value.to_vec(),
             };
-            Caller::new(channel, PUT, &message)
+            RepeatedCall::new(channel, PUT, &message)
         };
         Self { get, caller }
     }
@@ -208,7 +208,7 @@ async fn measure(flags: &Flags) -> Result<Json, AnyError> {
         .get("--connections")
         .map(|text| text.parse())
         .transpose()?;
-    let plan = Plan {
+    let timing = Timing {
         warmup: flags.seconds("--warmup", "2")?,
         duration: flags.seconds("--duration", "10")?,
         timeout: OPERATION_TIMEOUT,
@@ -234,7 +234,7 @@ async fn measure(flags: &Flags) -> Result<Json, AnyError> {
                     Client::new(op == "get", connections.for_client(number), number, &value)
                 })
                 .collect();
-            let tally = run_load(clients, plan, std::future::pending()).await;
+            let tally = run_load(clients, timing, std::future::pending()).await;
             rows.push(Row::new(
                 op,
                 *count,
@@ -301,7 +301,7 @@ async fn failover(flags: &Flags) -> Result<Json, AnyError> {
 async fn status(address: &str) -> Option<StatusResponse> {
     let connections = Connections::new(&[address.to_owned()], 1, None, &Security::Plain).ok()?;
     let channel = connections.for_client(0);
-    let mut caller = Caller::new(channel, STATUS, &StatusRequest {});
+    let mut caller = RepeatedCall::new(channel, STATUS, &StatusRequest {});
     let response = tokio::time::timeout(Duration::from_secs(1), caller.call()).await;
     response.ok()?.ok()
 }

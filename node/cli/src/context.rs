@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Once;
 
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
-use snakepit_evidence::source::Source;
+use snakepit_evidence::source::LogSource;
 use snakepit_evidence::terminal::{Stream, is_control};
 use snakepit_local::{Record, is_starting};
 use snakepit_node::user;
@@ -70,8 +70,8 @@ impl Context {
     }
 
     /// The events in the directory of a stopped node or a backup, or those of the running cluster.
-    pub fn events_in(&self, dir: Option<&Path>) -> Result<Source> {
-        dir.map_or_else(|| Ok(Source::Cluster(self.client()?)), Source::open)
+    pub fn events_in(&self, dir: Option<&Path>) -> Result<LogSource> {
+        dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
     }
 
     /// A client for all nodes of a local cluster.

@@ -10,7 +10,7 @@ use crate::log::{EventLog, decode};
 
 /// The part of the log to read. Events of a session or a call are found with an index.
 #[derive(Clone, Debug)]
-enum Source {
+enum LogPart {
     Log,
     Session(String),
     Call(String),
@@ -19,7 +19,7 @@ enum Source {
 /// The events that a request selects, and how far they have been read.
 #[derive(Clone, Debug)]
 pub struct Selection {
-    source: Source,
+    source: LogPart,
     filter: EventFilter,
     /// First position that was not read yet.
     next: u64,
@@ -43,11 +43,11 @@ impl Selection {
         let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
         Ok(Self {
             source: if !request.journal_of.is_empty() {
-                Source::Call(request.journal_of)
+                LogPart::Call(request.journal_of)
             } else if !request.session_id.is_empty() {
-                Source::Session(request.session_id)
+                LogPart::Session(request.session_id)
             } else {
-                Source::Log
+                LogPart::Log
             },
             filter: event_filter,
             next: request.from_position.max(1),
@@ -79,9 +79,9 @@ impl Selection {
         }
         let from = self.next;
         let mut events = match &self.source {
-            Source::Log => log.read(from),
-            Source::Session(id) => log.read_session(id, from),
-            Source::Call(id) => log.read_call(id, from),
+            LogPart::Log => log.read(from),
+            LogPart::Session(id) => log.read_session(id, from),
+            LogPart::Call(id) => log.read_call(id, from),
         }?;
         // The positions of a session's events are not consecutive.
         self.next = events.last().map_or(end, |event| event.position) + 1;

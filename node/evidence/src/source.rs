@@ -20,7 +20,7 @@ use crate::{Error, Notes, Result, failed, selection, tell};
 pub type Events = Pin<Box<dyn Stream<Item = Result<StoredEvent>> + Send>>;
 
 /// A source of events.
-pub enum Source {
+pub enum LogSource {
     /// A running cluster.
     Cluster(Client),
     /// A stopped node, and its data directory.
@@ -29,7 +29,7 @@ pub enum Source {
     Backup(Backup),
 }
 
-impl Source {
+impl LogSource {
     /// Open the directory of a stopped node, or a backup.
     pub fn open(dir: &Path) -> Result<Self> {
         if is_backup(dir) {

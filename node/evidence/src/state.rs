@@ -10,7 +10,7 @@ use snakepit_proto::values;
 use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{Replay, StateStore};
 
-use crate::source::{Source, decode, for_replay};
+use crate::source::{LogSource, decode, for_replay};
 use crate::{Error, Result};
 
 /// The id of a session, and the name of one of its variables. A session itself has no name, and sorts before its
@@ -64,22 +64,22 @@ pub fn changes(before: &State, after: &State) -> Vec<Change> {
 }
 
 /// The state at a moment. Only the state of all sessions, and that of a backup, require a replay of the whole log.
-pub async fn state_at(source: &Source, session: Option<&str>, at: Moment) -> Result<State> {
+pub async fn state_at(source: &LogSource, session: Option<&str>, at: Moment) -> Result<State> {
     match (session, source) {
         (None, _) => replay_until(source, at).await,
-        (Some(session), Source::Node(state, _)) => {
+        (Some(session), LogSource::Node(state, _)) => {
             stored_session(state, session, at).map_err(Error::failed)
         }
-        (Some(session), Source::Backup(_)) => {
+        (Some(session), LogSource::Backup(_)) => {
             let mut state = replay_until(source, at).await?;
             state.retain(|(owner, _), _| owner == session);
             Ok(state)
         }
-        (Some(session), Source::Cluster(client)) => exported_session(client, session, at).await,
+        (Some(session), LogSource::Cluster(client)) => exported_session(client, session, at).await,
     }
 }
 
-async fn replay_until(source: &Source, moment: Moment) -> Result<State> {
+async fn replay_until(source: &LogSource, moment: Moment) -> Result<State> {
     let mut events = source.events(EventQuery::default())?;
     let mut replay = Replay::new();
     while let Some(stored) = events.next().await {

@@ -41,7 +41,7 @@ pub struct NodeState {
 
 /// A node whose log is verified.
 #[derive(Default)]
-pub struct Node {
+pub struct NodeLog {
     /// 0 if it is unknown.
     id: u64,
     /// Its number and address, or its directory.
@@ -86,7 +86,7 @@ pub async fn running_nodes(
     are_named: bool,
     has_checkpoint: bool,
     notes: Notes,
-) -> Result<Vec<Node>> {
+) -> Result<Vec<NodeLog>> {
     let members = match client.status().await {
         Ok(status) => status.members,
         Err(error) if !are_named => return Err(error.into()),
@@ -109,7 +109,7 @@ pub async fn running_nodes(
     };
     let requests = endpoints.iter().map(|endpoint| async {
         let node = async { running_node(client.at(endpoint)?, at_least_index).await };
-        node.await.unwrap_or_else(|error: Error| Node {
+        node.await.unwrap_or_else(|error: Error| NodeLog {
             name: endpoint.to_string(),
             fault: Some(error),
             ..Default::default()
@@ -135,7 +135,7 @@ pub async fn running_nodes(
     Ok(nodes)
 }
 
-async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {
+async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
     // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
     let timeout = client.options().timeout.min(PROBE_TIMEOUT);
     client.clone().with_timeout(timeout).status().await?;
@@ -147,7 +147,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {
     }));
     // The limit 0 would be none.
     let events = events.take(usize::try_from(position).unwrap_or(usize::MAX));
-    Ok(Node {
+    Ok(NodeLog {
         id: digest.node_id,
         name: format!("{} ({})", digest.node_id, client.endpoint()),
         state: NodeState {
@@ -163,11 +163,11 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<Node> {
 }
 
 /// A backup.
-fn backup(path: &Path, notes: Notes) -> Result<Node> {
+fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
     let backup = source::open_backup(path)?;
     source::warn_left_out(&backup, notes);
     let head = backup.log_head(0).map_err(Error::failed)?;
-    Ok(Node {
+    Ok(NodeLog {
         name: path.display().to_string(),
         state: NodeState {
             position: head.size,
@@ -181,7 +181,7 @@ fn backup(path: &Path, notes: Notes) -> Result<Node> {
 }
 
 /// The stopped nodes and the backups in these directories.
-pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<Node>> {
+pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
     let mut nodes = Vec::new();
     for dir in dirs {
         if is_backup(dir) {
@@ -202,7 +202,7 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<Node>> {
                     rows: digest.rows,
                 })
             });
-            nodes.push(Node {
+            nodes.push(NodeLog {
                 name: dir.display().to_string(),
                 state: state.map_err(Error::failed)?,
                 events: Some(source::offline(store, EventQuery::default())?),
@@ -214,7 +214,7 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<Node>> {
 }
 
 /// Verify the logs of these nodes, and set their faults.
-pub async fn verify_all(nodes: &mut [Node], checkpoint: Option<&Checkpoint>) {
+pub async fn verify_all(nodes: &mut [NodeLog], checkpoint: Option<&Checkpoint>) {
     let with_events = nodes.iter().filter(|node| node.events.is_some());
     let common = with_events.map(|node| node.state.position).min();
     let common = common.unwrap_or(0);
@@ -229,7 +229,7 @@ pub async fn verify_all(nodes: &mut [Node], checkpoint: Option<&Checkpoint>) {
 
 /// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`.
 async fn verify(
-    node: &mut Node,
+    node: &mut NodeLog,
     events: Events,
     common: u64,
     checkpoint: Option<&Checkpoint>,
@@ -321,7 +321,7 @@ fn compare_with_state(replay: &Replay, state: &NodeState) -> Result {
 }
 
 /// Check that all nodes have the same history up to event `common`. Its hash covers all events before it.
-fn compare(nodes: &mut [Node], common: u64) {
+fn compare(nodes: &mut [NodeLog], common: u64) {
     let first = nodes
         .iter()
         .find_map(|node| Some((node.name.clone(), node.common_hash?)));

@@ -22,7 +22,7 @@ use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
 };
 
-use self::owner::Owner;
+use self::owner::FileOwner;
 
 pub use self::rehearsal::rehearse;
 
@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An open source of events.
-pub struct Opened {
+pub struct OldEvents {
     /// The backup, or the stopped nodes.
     pub events: Source,
     /// The moment of a backup.
@@ -41,7 +41,7 @@ pub struct Opened {
     keys: Vec<PathBuf>,
 }
 
-impl Opened {
+impl OldEvents {
     /// Open a backup, or the data directories of stopped nodes. They may be in the directory of a local cluster.
     pub fn open(paths: &[PathBuf], notes: Notes) -> Result<Self> {
         if let Some(path) = paths.iter().find(|path| is_backup(path)) {
@@ -71,7 +71,7 @@ impl Opened {
 
 /// What to restore.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The last moment to restore; `None` for all events.
     pub at: Option<Moment>,
     /// A folder with copies of keys.
@@ -82,9 +82,14 @@ pub struct Plan {
     pub purpose: Purpose,
 }
 
-impl Plan {
+impl RestorePlan {
     /// Restore into the data directory of the node with these settings.
-    pub async fn run(self, source: Opened, settings: Settings, notes: Notes) -> Result<Restored> {
+    pub async fn run(
+        self,
+        source: OldEvents,
+        settings: Settings,
+        notes: Notes,
+    ) -> Result<Restored> {
         let options = RestoreOptions {
             until: self.at.and_then(until),
             without_pools: self.without_pools,
@@ -111,7 +116,7 @@ impl Plan {
     /// Also returns the number of subjects whose keys are missing.
     fn run_blocking(
         self,
-        source: Opened,
+        source: OldEvents,
         settings: &Settings,
         options: RestoreOptions,
         notes: Notes,
@@ -123,7 +128,7 @@ impl Plan {
             address: settings.address(""),
             machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
         };
-        let owner = Owner::of(&node.dir);
+        let owner = FileOwner::of(&node.dir);
         let folders: Vec<_> = source.keys.into_iter().chain(self.keys.clone()).collect();
         let mut missing_keys = 0;
         let mut progress = progress(source.events.position(), notes);

@@ -8,9 +8,9 @@ use snakepit_evidence::{Notes, tell};
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner(u32, u32);
+pub(crate) struct FileOwner(u32, u32);
 
-impl Owner {
+impl FileOwner {
     /// The owner of a data directory, or of the directory in which it will be created. `None` unless root runs this
     /// command and the owner is somebody else.
     pub fn of(data_dir: &Path) -> Option<Self> {

@@ -7,7 +7,7 @@ use snakepit_evidence::checkpoint::{Checkpoint, SigningKey};
 use snakepit_evidence::{Notes, tell};
 use snakepit_storage::restore::Source;
 
-use super::owner::Owner;
+use super::owner::FileOwner;
 use crate::keys::SIGNING_KEY;
 
 /// Whether a file has the key that has signed a backup. `None` if the source has no signature.
@@ -25,7 +25,7 @@ pub(super) fn provide(
     keys: Option<&Path>,
     source: &Source,
     target: &Path,
-    owner: Option<Owner>,
+    owner: Option<FileOwner>,
     notes: Notes,
 ) -> io::Result<()> {
     if target.as_os_str().is_empty() {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use snakepit_backup::load_settings;
-use snakepit_backup::restore::{Opened, Plan};
+use snakepit_backup::restore::{OldEvents, RestorePlan};
 use snakepit_evidence::format::{time, without_fraction};
 use snakepit_storage::restore::Purpose;
 
@@ -38,10 +38,10 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let settings = load_settings(args.config.as_deref())?;
-    let source = Opened::open(&args.sources, print_note)?;
+    let source = OldEvents::open(&args.sources, print_note)?;
     let cluster_id = settings.node.cluster_id.clone();
     let moment = source.moment.clone().filter(|_| args.at.is_none());
-    let plan = Plan {
+    let plan = RestorePlan {
         at: args.at.map(|at| at.0),
         keys: args.keys,
         without_pools: args.workers.is_some(),

@@ -70,7 +70,7 @@ pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Options {
+pub(crate) struct BlameOptions {
     /// Leave out versions that have the same value as the version before them
     #[arg(long)]
     pub changes: bool,

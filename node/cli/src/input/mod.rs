@@ -9,7 +9,7 @@ mod moment;
 pub(crate) mod parsing;
 pub(crate) mod signals;
 
-pub(crate) use self::arguments::{Options, duration, millis, pair, value};
+pub(crate) use self::arguments::{BlameOptions, duration, millis, pair, value};
 pub(crate) use self::cluster_dir::ClusterDir;
 pub(crate) use self::globals::{ConsistencyArg, Globals};
 pub(crate) use self::moment::{MomentArg, time_ms};

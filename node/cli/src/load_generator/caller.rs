@@ -60,7 +60,7 @@ fn default_count(endpoints: usize, clients: usize) -> usize {
 
 /// Sends the same request to one method, any number of times.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub struct RepeatedCall {
     grpc: Grpc<WholeRequests<Channel>>,
     path: PathAndQuery,
     body: Bytes,
@@ -68,7 +68,7 @@ pub struct Caller {
     pub metadata: MetadataMap,
 }
 
-impl Caller {
+impl RepeatedCall {
     /// Encode the request. `path` is the method, such as `/package.Service/Method`.
     pub fn new(channel: Channel, path: &'static str, message: &impl Message) -> Self {
         Self {

@@ -29,7 +29,7 @@ pub trait Operation: Send + 'static {
 
 /// Times of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct Timing {
     /// Time that the clients run before the measurement begins.
     pub warmup: Duration,
     /// Length of the measurement.
@@ -81,10 +81,10 @@ struct Window {
 /// Run all clients until the time is over or `stop` ends.
 pub async fn run_load<O: Operation>(
     clients: Vec<O>,
-    plan: Plan,
+    timing: Timing,
     stop: impl Future<Output = ()>,
 ) -> Tally {
-    let begin = Instant::now() + plan.warmup;
+    let begin = Instant::now() + timing.warmup;
     let window = Arc::new(Window {
         begin,
         is_over: AtomicBool::new(false),
@@ -92,11 +92,11 @@ pub async fn run_load<O: Operation>(
     });
     let mut running = JoinSet::new();
     for client in clients {
-        running.spawn(work(client, plan.timeout, Arc::clone(&window)));
+        running.spawn(work(client, timing.timeout, Arc::clone(&window)));
     }
     // Wait for operations that still run. Otherwise the slowest ones would be missing from the results.
     let grace = tokio::select! {
-        () = sleep_until(begin + plan.duration) => plan.timeout + STOP_GRACE,
+        () = sleep_until(begin + timing.duration) => timing.timeout + STOP_GRACE,
         () = stop => STOP_GRACE,
     };
     window.is_over.store(true, Ordering::Relaxed);
@@ -220,15 +220,15 @@ mod tests {
 
     #[tokio::test]
     async fn operations_in_the_warmup_are_not_measured() {
-        let plan = Plan {
+        let timing = Timing {
             warmup: Duration::from_millis(200),
             duration: Duration::from_millis(800),
             timeout: Duration::from_secs(10),
         };
         let nap = Duration::from_millis(20);
         let clients = (0..4).map(|_| Nap(nap, 0)).collect();
-        let tally = run_load(clients, plan, std::future::pending()).await;
-        assert!(tally.elapsed >= plan.duration);
+        let tally = run_load(clients, timing, std::future::pending()).await;
+        assert!(tally.elapsed >= timing.duration);
         // Without the warm-up, no more than four clients can do in the time; a slow machine does fewer.
         let most = 4 * (tally.elapsed.as_millis() / nap.as_millis() + 1);
         assert!((1..=most).contains(&u128::from(tally.operations)));
@@ -239,13 +239,13 @@ mod tests {
     #[tokio::test]
     async fn stop_ends_the_load() {
         let hour = Duration::from_secs(3_600);
-        let plan = Plan {
+        let timing = Timing {
             warmup: Duration::ZERO,
             duration: hour,
             timeout: hour,
         };
         let clients = vec![Nap(Duration::from_millis(20), 0), Nap(hour, 0)];
-        let tally = run_load(clients, plan, sleep(Duration::from_millis(300))).await;
+        let tally = run_load(clients, timing, sleep(Duration::from_millis(300))).await;
         assert!(tally.elapsed < hour && tally.operations > 0);
     }
 }

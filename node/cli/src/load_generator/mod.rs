@@ -5,8 +5,8 @@ mod caller;
 mod load;
 mod outage;
 
-pub use caller::{Caller, Connections};
-pub use load::{Operation, Plan, Row, Tally, run_load};
+pub use caller::{Connections, RepeatedCall};
+pub use load::{Operation, Row, Tally, Timing, run_load};
 pub use outage::{Outage, measure_outage, median};
 
 /// Default number of threads for a number of clients: at most one per client and one per processor. A single client is

@@ -8,11 +8,11 @@ use snakepit_machine::{CallRecord, Event, Payload};
 use snakepit_proto::bridge::ExecuteToolRequest;
 
 use super::{Cell, Column, Tone, reads};
-use crate::input::Options;
+use crate::input::BlameOptions;
 use crate::{Context, Result, failed, note};
 
 /// An event that wrote a variable.
-struct Write {
+struct BlamedWrite {
     event: Event,
     /// Journal data of the call that wrote it. Empty if the call was not journaled.
     call: CallRecord,
@@ -22,7 +22,7 @@ struct Write {
     reads: Vec<Json>,
 }
 
-const COLUMNS: &[Column<Write>] = &[
+const COLUMNS: &[Column<BlamedWrite>] = &[
     ("variable", "variable", |w| {
         Cell::text(variable(&w.event.payload).0)
     }),
@@ -98,7 +98,7 @@ pub(crate) async fn blame(
     session: &str,
     variable: Option<&str>,
     version: Option<u64>,
-    options: &Options,
+    options: &BlameOptions,
 ) -> Result {
     let client = context.client()?;
     let events = match variable {
@@ -123,7 +123,7 @@ pub(crate) async fn blame(
             true => reads::with_values(&client, &call, event.position, journaled).await?,
             false => Vec::new(),
         };
-        writes.push(Write {
+        writes.push(BlamedWrite {
             event,
             call,
             arguments: request.as_ref().map(arguments),

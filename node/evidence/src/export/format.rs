@@ -25,12 +25,12 @@ static FIRST_FIELDS: LazyLock<BTreeMap<&str, Vec<RangeInclusive<u32>>>> = LazyLo
 
 /// The format of an export and of its manifest. The lines are the same in both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum ExportFormat {
     First,
     Second,
 }
 
-impl Format {
+impl ExportFormat {
     /// The format of an export without events.
     pub fn of(form: Form) -> Self {
         match form {
@@ -92,10 +92,13 @@ mod tests {
     fn one_later_field_at_any_depth_needs_the_second_format() {
         let recorded_call = |number| field(73, &field(1, &field(number, b"x")));
         let (list_changed, committed_answer) = (field(39, b""), field(9, &field(18, b"")));
-        assert_eq!(Format::First.with(&recorded_call(1)), Format::First);
+        assert_eq!(
+            ExportFormat::First.with(&recorded_call(1)),
+            ExportFormat::First
+        );
         for later in [recorded_call(99), list_changed, committed_answer] {
-            let format = Format::First.with(&later).with(&recorded_call(1));
-            assert_eq!(format, Format::Second, "{later:?}");
+            let format = ExportFormat::First.with(&later).with(&recorded_call(1));
+            assert_eq!(format, ExportFormat::Second, "{later:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use snakepit_storage::file_digest;
 use tempfile::TempDir;
 
 use self::writer::ExportWriter;
-use crate::source::Source;
+use crate::source::LogSource;
 use crate::{Error, Result, failed, file};
 
 pub use self::form::{Form, Line};
@@ -26,7 +26,7 @@ pub use self::writer::decode_whole;
 /// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file
 /// has, and that it will have. Returns the path and the content of the manifest.
 pub async fn write_file(
-    source: &Source,
+    source: &LogSource,
     query: EventQuery,
     form: Form,
     path: &Path,

@@ -11,7 +11,7 @@ use snakepit_proto::{events, hex};
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
-use super::format::Format;
+use super::format::ExportFormat;
 use crate::source::decode;
 use crate::{Error, Result, failed};
 
@@ -31,7 +31,7 @@ pub(crate) struct ExportWriter {
     path: PathBuf,
     form: Form,
     /// The oldest format whose verifiers accept all events in the file.
-    pub format: Format,
+    pub format: ExportFormat,
     /// Origin of the log.
     origin: String,
     out: BufWriter<File>,
@@ -69,7 +69,7 @@ impl ExportWriter {
         let mut writer = Self {
             path: path.to_owned(),
             form,
-            format: Format::of(form),
+            format: ExportFormat::of(form),
             origin: origin.to_owned(),
             out: BufWriter::new(file),
             sha256: Sha256::new(),

@@ -53,8 +53,8 @@ fn log() -> (Vec<StoredEvent>, NodeState) {
 }
 
 /// Verify a node with this log and state. Returns the node and the fault.
-async fn verified(events: &[StoredEvent], state: &NodeState) -> (Node, String) {
-    let mut node = Node {
+async fn verified(events: &[StoredEvent], state: &NodeState) -> (NodeLog, String) {
+    let mut node = NodeLog {
         state: state.clone(),
         ..Default::default()
     };
@@ -95,12 +95,12 @@ async fn every_difference_is_found() {
 
 #[test]
 fn a_node_with_a_different_history_is_reported() {
-    let node = |name: &str, hash: u8| Node {
+    let node = |name: &str, hash: u8| NodeLog {
         name: name.into(),
         common_hash: Some([hash; 32]),
         ..Default::default()
     };
-    let mut nodes = [node("a", 1), node("b", 1), node("c", 2), Node::default()];
+    let mut nodes = [node("a", 1), node("b", 1), node("c", 2), NodeLog::default()];
     compare(&mut nodes, 9);
     let faults = nodes.map(|node| node.fault.map(|fault| fault.message));
     let fault = "its history up to event 9 differs from that of a".to_owned();

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 use super::workload::Workload;
 use super::{Args, Op, workload};
-use crate::load_generator::{Caller, Operation};
+use crate::load_generator::{Operation, RepeatedCall};
 
 const SET: &str = "/snakepit.bridge.BridgeService/SetVariable";
 const GET: &str = "/snakepit.bridge.BridgeService/GetVariable";
@@ -29,7 +29,7 @@ pub(super) fn request_id() -> MetadataValue<Ascii> {
 #[derive(Debug)]
 pub(super) struct BenchClient {
     op: Op,
-    caller: Caller,
+    caller: RepeatedCall,
     /// Number of variables or versions that a response must have.
     items: usize,
     /// The session of `list`.
@@ -50,7 +50,7 @@ impl BenchClient {
                     value: Some(value),
                     ..Default::default()
                 };
-                Caller::new(channel, SET, &message)
+                RepeatedCall::new(channel, SET, &message)
             }
             Op::Get => {
                 let message = bridge::GetVariableRequest {
@@ -59,7 +59,7 @@ impl BenchClient {
                     bypass_cache: false,
                     ..Default::default()
                 };
-                Caller::new(channel, GET, &message)
+                RepeatedCall::new(channel, GET, &message)
             }
             Op::BatchSet => {
                 let names = Workload::names(op, args).into_iter();
@@ -69,7 +69,7 @@ impl BenchClient {
                     atomic: true,
                     ..Default::default()
                 };
-                Caller::new(channel, SET_MANY, &message)
+                RepeatedCall::new(channel, SET_MANY, &message)
             }
             Op::BatchGet => {
                 let message = bridge::BatchGetVariablesRequest {
@@ -77,9 +77,9 @@ impl BenchClient {
                     variable_identifiers: Workload::names(op, args),
                     ..Default::default()
                 };
-                Caller::new(channel, GET_MANY, &message)
+                RepeatedCall::new(channel, GET_MANY, &message)
             }
-            Op::List => Caller::new(channel, LIST, &bridge::ListVariablesRequest::default()),
+            Op::List => RepeatedCall::new(channel, LIST, &bridge::ListVariablesRequest::default()),
             Op::History => {
                 let message = bridge::GetVariableHistoryRequest {
                     session_id: workload.client_variable(0).0,
@@ -87,7 +87,7 @@ impl BenchClient {
                     limit: op.items(args) as i32,
                     ..Default::default()
                 };
-                Caller::new(channel, HISTORY, &message)
+                RepeatedCall::new(channel, HISTORY, &message)
             }
             Op::Call => {
                 let message = bridge::ExecuteToolRequest {
@@ -95,7 +95,7 @@ impl BenchClient {
                     parameters: BTreeMap::from([("value".to_owned(), value)]),
                     ..Default::default()
                 };
-                Caller::new(channel, CALL, &message)
+                RepeatedCall::new(channel, CALL, &message)
             }
         };
         if matches!(op, Op::Get | Op::BatchGet | Op::List | Op::History) {

@@ -7,7 +7,7 @@ use super::client::BenchClient;
 use super::workload::Workload;
 use super::{Args, Op, Target, watch};
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::load_generator::{Connections, Plan, Row, run_load};
+use crate::load_generator::{Connections, Row, Timing, run_load};
 use crate::output::{Cell, Column, Tone};
 use crate::{Context, Error, Result, note};
 
@@ -49,7 +49,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         std::process::exit(130);
     });
     let workload = Workload::create(&client, args, args.clients_max()).await?;
-    let plan = Plan {
+    let timing = Timing {
         warmup: args.warmup,
         duration: args.duration,
         timeout: client.options().timeout,
@@ -74,9 +74,9 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             let stopped = stop_requested(stop.clone(), 1);
             let tally = match op {
                 Op::Watch => {
-                    watch::run(&client, &connections, &workload, (args, plan), stopped).await?
+                    watch::run(&client, &connections, &workload, (args, timing), stopped).await?
                 }
-                _ => run_load(clients.collect(), plan, stopped).await,
+                _ => run_load(clients.collect(), timing, stopped).await,
             };
             let name = op.to_possible_value().unwrap_or_default();
             let bytes = workload.value.len();

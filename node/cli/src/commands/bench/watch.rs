@@ -16,7 +16,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::Args;
 use super::workload::Workload;
-use crate::load_generator::{Connections, Plan, Tally};
+use crate::load_generator::{Connections, Tally, Timing};
 use crate::{Result, failed};
 
 /// What the writer and the watchers share.
@@ -36,13 +36,13 @@ pub(super) async fn run(
     client: &Client,
     connections: &Connections,
     workload: &Workload,
-    (args, plan): (&Args, Plan),
+    (args, timing): (&Args, Timing),
     stop: impl Future<Output = ()>,
 ) -> Result<Tally> {
     let (session, name) = workload.create_watched(client).await?;
     let watches = (0..args.watchers as usize)
         .map(|number| open(client, connections.for_client(number), &session, &name));
-    let watches = timeout(plan.timeout, join_all(watches)).await;
+    let watches = timeout(timing.timeout, join_all(watches)).await;
     let (shared, mut watchers) = (Shared::default(), JoinSet::new());
     for watch in watches.map_err(|_| failed!("the watches did not begin within --timeout"))? {
         match watch {
@@ -51,7 +51,7 @@ pub(super) async fn run(
         }
     }
     let value = Json::String(workload.value.clone());
-    let begin = Instant::now() + plan.warmup;
+    let begin = Instant::now() + timing.warmup;
     let mut ticks = interval(Duration::from_secs(1) / args.rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stop = std::pin::pin!(stop);
@@ -59,7 +59,7 @@ pub(super) async fn run(
         let has_ended = tokio::select! {
             biased;
             () = &mut stop => true,
-            () = sleep_until(begin + plan.duration) => true,
+            () = sleep_until(begin + timing.duration) => true,
             _ = ticks.tick() => false,
         };
         let now = Instant::now();
@@ -75,7 +75,7 @@ pub(super) async fn run(
             break now.saturating_duration_since(begin);
         }
     };
-    if timeout(plan.timeout, watchers.join_all()).await.is_err() {
+    if timeout(timing.timeout, watchers.join_all()).await.is_err() {
         shared.lock().tally.fail("late");
     }
     let tally = shared.lock().tally.clone();

@@ -17,7 +17,7 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use tokio::time::sleep;
 
 use super::runs;
-use super::selection::{FORK_PREFIX, Selection};
+use super::selection::{CallOptions, FORK_PREFIX};
 use crate::input::duration;
 use crate::output::difference::{self, is_short};
 use crate::output::{Cell, FAILED};
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
     #[command(flatten)]
-    selection: Selection,
+    selection: CallOptions,
     /// Only list the calls that would run
     #[arg(long)]
     dry_run: bool,
@@ -65,7 +65,7 @@ struct Recorded {
 }
 
 /// The result of a replay.
-struct Replayed {
+struct Comparison {
     is_equal: bool,
     /// For people.
     lines: Vec<String>,
@@ -112,7 +112,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
                     "not_run": error.message,
                     "hint": error.hint,
                 });
-                Replayed {
+                Comparison {
                     is_equal: false,
                     json: merged(json, more),
                     lines: vec![error.message],
@@ -171,7 +171,7 @@ async fn plan(client: &Client, id: &str) -> Result<Json> {
 }
 
 /// Call a tool again, and compare the results.
-async fn replay(context: &Context, reader: &Client, id: &str, args: &Args) -> Result<Replayed> {
+async fn replay(context: &Context, reader: &Client, id: &str, args: &Args) -> Result<Comparison> {
     let recorded = read(reader, id).await?;
     let mut request = recorded.request;
     for key in IDENTIFYING {
@@ -216,7 +216,7 @@ async fn replay(context: &Context, reader: &Client, id: &str, args: &Args) -> Re
         "replayed": replayed,
         "differences": differences,
     });
-    Ok(Replayed {
+    Ok(Comparison {
         is_equal,
         lines: match is_equal {
             true => vec!["the results are equal".to_owned()],

@@ -15,7 +15,7 @@ pub(super) const FORK_PREFIX: &str = "replay-";
 
 /// Selects the newest calls that match all options.
 #[derive(Debug, clap::Args)]
-pub(super) struct Selection {
+pub(super) struct CallOptions {
     /// Replay the calls of this session
     #[arg(short, long, value_name = "ID", conflicts_with = "calls")]
     session: Option<String>,
@@ -30,7 +30,7 @@ pub(super) struct Selection {
     limit: u32,
 }
 
-impl Selection {
+impl CallOptions {
     /// The ids of the calls, in the order of the log. Calls of other replays are left out, and so are calls whose
     /// arguments are not in the log.
     pub async fn find(&self, client: &Client) -> Result<Vec<String>> {

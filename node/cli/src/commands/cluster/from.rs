@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use snakepit_admin::change;
 use snakepit_backup::load_settings;
-use snakepit_backup::restore::{Opened, Plan};
+use snakepit_backup::restore::{OldEvents, RestorePlan};
 use snakepit_client::{Client, Member};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
 use snakepit_storage::restore::Source;
@@ -17,14 +17,14 @@ use crate::{Error, Result, note};
 
 /// The data of the new cluster.
 pub(super) struct OldData {
-    source: Opened,
+    source: OldEvents,
     /// The stopped cluster, if it was a local one.
     cluster: Option<(Layout, Record)>,
 }
 
 impl OldData {
     pub fn open(path: &Path) -> Result<Self> {
-        let source = Opened::open(&[path.to_owned()], print_note)?;
+        let source = OldEvents::open(&[path.to_owned()], print_note)?;
         let mut cluster = None;
         if let Source::Nodes(_) = source.events {
             let layout = Layout::new(Some(path))?;
@@ -53,7 +53,7 @@ impl OldData {
     }
 
     /// Restore the data on the first node.
-    pub async fn restore(self, layout: &Layout, record: &Record, plan: Plan) -> Result {
+    pub async fn restore(self, layout: &Layout, record: &Record, plan: RestorePlan) -> Result {
         if let Some((old, _)) = &self.cluster {
             // Checkpoints of the old cluster stay valid.
             for (from, to) in [

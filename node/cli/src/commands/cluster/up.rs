@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_admin::pools::PoolStatus;
 use snakepit_admin::status;
-use snakepit_backup::restore::Plan;
+use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
 use snakepit_local::spawn::{self, Started, Unready};
 use snakepit_local::{
@@ -174,7 +174,7 @@ async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
         .try_for_each(check_ports)
         .map_err(|error| error.hint(hint))?;
     if let Some(old_data) = old_data {
-        let plan = Plan {
+        let plan = RestorePlan {
             at: args.at.map(|at| at.0),
             keys: args.keys.clone(),
             without_pools: args.pool.workers == Some(0),

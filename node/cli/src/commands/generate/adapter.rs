@@ -28,7 +28,7 @@ const IMPORTED_MODULES: &[&str] = &[
 
 /// Form of an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum Template {
     /// Plain functions
     Tools,
     /// A class, with an instance for each request
@@ -47,20 +47,20 @@ pub(crate) struct Args {
     dir: PathBuf,
     /// Form of the adapter
     #[arg(long, value_enum, default_value = "tools", value_name = "KIND")]
-    kind: Kind,
+    kind: Template,
 }
 
 pub(super) fn run(context: &Context, args: &Args) -> Result {
     let (module, tests) = match args.kind {
-        Kind::Tools => (
+        Template::Tools => (
             include_str!("templates/tools.py"),
             include_str!("templates/test_tools.py"),
         ),
-        Kind::Class => (
+        Template::Class => (
             include_str!("templates/class.py"),
             include_str!("templates/test_class.py"),
         ),
-        Kind::Bridge => (
+        Template::Bridge => (
             include_str!("templates/bridge.py"),
             include_str!("templates/test_bridge.py"),
         ),
@@ -118,10 +118,10 @@ fn module_name(name: &str) -> Result<String, String> {
 }
 
 /// The value for `--adapter`.
-fn adapter_path(name: &str, kind: Kind) -> String {
+fn adapter_path(name: &str, kind: Template) -> String {
     match kind {
-        Kind::Tools => name.to_owned(),
-        Kind::Class | Kind::Bridge => format!("{name}.{}", class_name(name)),
+        Template::Tools => name.to_owned(),
+        Template::Class | Template::Bridge => format!("{name}.{}", class_name(name)),
     }
 }
 
@@ -160,9 +160,9 @@ mod tests {
     fn templates_are_filled_in_and_files_are_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         for (name, kind) in [
-            ("plain", Kind::Tools),
-            ("word_count", Kind::Class),
-            ("old", Kind::Bridge),
+            ("plain", Template::Tools),
+            ("word_count", Template::Class),
+            ("old", Template::Bridge),
         ] {
             let args = Args {
                 name: name.into(),
@@ -187,7 +187,7 @@ mod tests {
         }
         assert_eq!(class_name("word_count"), "WordCount");
         assert_eq!(
-            adapter_path("word_count", Kind::Bridge),
+            adapter_path("word_count", Template::Bridge),
             "word_count.WordCount"
         );
     }

@@ -7,17 +7,17 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use snakepit_client::EventQuery;
 use snakepit_evidence::export::{Form, Line, decode_whole, write_file, write_raw};
-use snakepit_evidence::source::Source;
+use snakepit_evidence::source::LogSource;
 
 use super::printing;
-use super::selection::Selection;
+use super::selection::EventOptions;
 use crate::input::files;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    selection: Selection,
+    selection: EventOptions,
     /// Write the events to FILE, and a manifest for `python -m snakepit.verify` to FILE.manifest.json. An interrupted
     /// export continues where it stopped
     #[arg(long, value_name = "FILE", conflicts_with = "raw")]
@@ -62,7 +62,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
 
 async fn to_file(
     context: &Context,
-    source: &Source,
+    source: &LogSource,
     query: EventQuery,
     form: Form,
     path: &Path,

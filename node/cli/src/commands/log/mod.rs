@@ -16,11 +16,11 @@ use futures_util::StreamExt as _;
 use snakepit_client::EventQuery;
 use snakepit_evidence::event::{self, EventJson};
 use snakepit_evidence::format::{cut_middle, without_fraction};
-use snakepit_evidence::source::{Events, Source, decode};
+use snakepit_evidence::source::{Events, LogSource, decode};
 
 use self::long_values::{Compared, LongValues};
-use self::selection::Selection;
-use crate::input::{MomentArg, Options};
+use self::selection::EventOptions;
+use crate::input::{BlameOptions, MomentArg};
 use crate::output::blame;
 use crate::{Context, Result, note};
 
@@ -30,7 +30,7 @@ const CHANGE_CHARS: usize = 60;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
     /// Print events: who changed what, through which tool call, on which worker
-    Replay(Selection),
+    Replay(EventOptions),
     /// Replay the log of each node, and compare the result with the node's current state
     Verify(verify::Args),
     /// Write events as JSON lines
@@ -67,7 +67,7 @@ pub(crate) enum Verb {
         #[arg(long, hide = true, value_name = "N", requires = "variable")]
         at_version: Option<u64>,
         #[command(flatten)]
-        options: Options,
+        options: BlameOptions,
     },
     /// Print a signed checkpoint: the size of the log, and the root of its Merkle tree
     Checkpoint(tree::Checkpoint),
@@ -113,7 +113,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     }
 }
 
-async fn replay(context: &Context, selection: Selection) -> Result {
+async fn replay(context: &Context, selection: EventOptions) -> Result {
     let source = context.events_in(selection.dir.as_deref())?;
     let session = selection.session.clone();
     let mut events = source.events(selection.query()?)?.peekable();
@@ -126,7 +126,7 @@ async fn replay(context: &Context, selection: Selection) -> Result {
 }
 
 /// Say why a session has no events: the filters exclude them all, or the session has never existed.
-async fn explain_missing(source: &Source, session: String) -> Result {
+async fn explain_missing(source: &LogSource, session: String) -> Result {
     let mut events = source.events(EventQuery {
         session: session.clone(),
         limit: 1,

@@ -10,7 +10,7 @@ use crate::{Error, Result};
 
 /// Selects events, and the source to read them from.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Selection {
+pub(crate) struct EventOptions {
     /// Only events of this session
     #[arg(short, long, value_name = "ID")]
     pub session: Option<String>,
@@ -85,7 +85,7 @@ impl Filters {
     }
 }
 
-impl Selection {
+impl EventOptions {
     pub fn query(self) -> Result<EventQuery> {
         Ok(EventQuery {
             from: self.from.max(1),

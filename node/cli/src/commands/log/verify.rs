@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use snakepit_evidence::verify::{Node, read_checkpoint, running_nodes, stopped_nodes, verify_all};
+use snakepit_evidence::verify::{
+    NodeLog, read_checkpoint, running_nodes, stopped_nodes, verify_all,
+};
 use snakepit_evidence::{Kind, export};
 use snakepit_local::python;
 
@@ -27,7 +29,7 @@ pub(crate) struct Args {
     key: Option<String>,
 }
 
-const COLUMNS: &[Column<Node>] = &[
+const COLUMNS: &[Column<NodeLog>] = &[
     ("node", "node", |n| Cell::text(&n.name)),
     ("events", "events", |n| Cell::number(n.state.position)),
     ("chain head", "chain_head", |n| {

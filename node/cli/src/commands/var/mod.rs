@@ -10,7 +10,7 @@ use snakepit_client::{Client, Dependency, Variable};
 use snakepit_evidence::format::time;
 
 use crate::bulk::Targets;
-use crate::input::Options;
+use crate::input::BlameOptions;
 use crate::output::blame::blame;
 use crate::output::{Cell, Column, line, object};
 use crate::{Context, Result, bulk, failed, note};
@@ -62,7 +62,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "N")]
         at_version: Option<u64>,
         #[command(flatten)]
-        options: Options,
+        options: BlameOptions,
     },
     /// Restore the value of an old version, as a new version
     Rollback(write::Rollback),

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What has become of the restarted workers.
 #[derive(Debug, PartialEq, Eq)]
-enum Outcome {
+enum Replacement {
     Replaced,
     /// This number of new workers is not ready yet.
     Starting(usize),
@@ -51,7 +51,7 @@ impl Restart {
                 current.filter(|worker| places.contains(&place(worker))),
                 self.began.elapsed(),
             );
-            if !matches!(outcome, Outcome::Starting(_)) || Instant::now() >= deadline {
+            if !matches!(outcome, Replacement::Starting(_)) || Instant::now() >= deadline {
                 return outcome.report(time.is_some());
             }
             sleep(POLL_INTERVAL).await;
@@ -59,7 +59,11 @@ impl Restart {
     }
 
     /// The outcome, from the workers that are in the places of the restarted ones now.
-    fn outcome<'a>(&self, workers: impl Iterator<Item = &'a Worker>, elapsed: Duration) -> Outcome {
+    fn outcome<'a>(
+        &self,
+        workers: impl Iterator<Item = &'a Worker>,
+        elapsed: Duration,
+    ) -> Replacement {
         let mut starting = 0;
         for worker in workers {
             let is_new = !self.ids.contains(&worker.id);
@@ -70,18 +74,18 @@ impl Restart {
             // Nodes kill only workers that were ready, so this is no failed start.
             let was_killed = worker.problem.starts_with("killed by its node");
             if !worker.problem.is_empty() && !was_killed && age < elapsed {
-                return Outcome::Failed(worker.problem.clone());
+                return Replacement::Failed(worker.problem.clone());
             }
             starting += 1;
         }
         match starting {
-            0 => Outcome::Replaced,
-            starting => Outcome::Starting(starting),
+            0 => Replacement::Replaced,
+            starting => Replacement::Starting(starting),
         }
     }
 }
 
-impl Outcome {
+impl Replacement {
     /// Report what did not work. With `must_work`, a failure is an error, else a warning.
     fn report(self, must_work: bool) -> Result {
         match self {
@@ -127,10 +131,13 @@ mod tests {
             };
             restart.outcome([&worker].into_iter(), Duration::from_secs(1))
         };
-        assert_eq!(outcome("new", "ready", "", 0), Outcome::Replaced);
-        assert_eq!(outcome("old", "ready", "", 0), Outcome::Starting(1));
-        assert_eq!(outcome("new", "starting", "", 0), Outcome::Starting(1));
-        assert_eq!(outcome("old", "busy", "x", 5_000), Outcome::Starting(1));
-        assert_eq!(outcome("old", "busy", "x", 10), Outcome::Failed("x".into()));
+        assert_eq!(outcome("new", "ready", "", 0), Replacement::Replaced);
+        assert_eq!(outcome("old", "ready", "", 0), Replacement::Starting(1));
+        assert_eq!(outcome("new", "starting", "", 0), Replacement::Starting(1));
+        assert_eq!(outcome("old", "busy", "x", 5_000), Replacement::Starting(1));
+        assert_eq!(
+            outcome("old", "busy", "x", 10),
+            Replacement::Failed("x".into())
+        );
     }
 }

@@ -136,12 +136,12 @@ mod tests {
 
     #[test]
     fn the_login_works_in_all_folders() {
-        let string = "snakepit://sp_a@a:1/?ca=src/login.rs";
+        let string = "snakepit://sp_a@a:1/?ca=src/main.rs";
         let expected = format!(
-            "snakepit://sp_a@a:1/?ca={}/src/login.rs",
+            "snakepit://sp_a@a:1/?ca={}/src/main.rs",
             env!("CARGO_MANIFEST_DIR")
         );
-        let changed = with_whole_path(string, Some(Path::new("src/login.rs"))).unwrap();
+        let changed = with_whole_path(string, Some(Path::new("src/main.rs"))).unwrap();
         assert_eq!(changed, expected);
         let other = with_whole_path("snakepit://a:1", None).unwrap();
         assert_eq!(other, "snakepit://a:1");

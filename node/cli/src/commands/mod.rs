@@ -27,7 +27,7 @@ use crate::{Context, Result};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run and manage a cluster on this machine
+    /// Run a cluster on this machine, and manage the nodes of any cluster
     #[command(subcommand)]
     Cluster(cluster::Verb),
     /// Run one node

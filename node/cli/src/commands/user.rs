@@ -49,7 +49,7 @@ pub(crate) enum Verb {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rights {
     /// What the user may do: use sessions and tools, read the event log, offer tools, or everything; repeat for more
-    /// [default: client]
+    /// [default for a new user: client]
     // Without a value from clap, `set` knows whether the option was given.
     #[arg(
         long = "role",

@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// Host name or IP address at which the other nodes reach this machine [default: the one that it uses to reach them]
     #[arg(long, value_parser = settings::host, value_name = "HOST")]
     address: Option<String>,
-    /// Port for clients. The port between nodes is 100 higher, the HTTP port 200 higher
+    /// Port for clients. The ports for nodes, for HTTP, and for MCP clients and browsers are 100, 200 and 300 higher
     #[arg(long, default_value_t = BASE_PORT, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: u16,
     #[command(flatten)]

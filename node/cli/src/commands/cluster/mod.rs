@@ -1,5 +1,4 @@
-//! `snakepit cluster`: runs and manages a cluster on this machine. The cluster's directory records the nodes, so that
-//! later commands can manage them.
+//! `snakepit cluster`: runs a cluster on this machine, and manages the nodes of any cluster.
 
 mod add;
 mod from;
@@ -52,7 +51,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         cluster: ClusterDir,
     },
-    /// Stop all nodes
+    /// Stop all nodes of the cluster in the directory
     Down(ClusterDir),
     /// Transfer the leadership to another node
     Transfer {
@@ -71,7 +70,7 @@ pub(crate) enum Verb {
     Add(add::Args),
     /// Print a command with which other machines can join for a while
     Invite(invite::Args),
-    /// Start a node on this machine that joins the cluster of an invitation
+    /// Start a node on this machine that joins the cluster of an invitation, and run it until Ctrl-C
     Join(join::Args),
     /// Remove nodes, which then stop
     Remove(remove::Args),

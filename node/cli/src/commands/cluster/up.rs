@@ -32,7 +32,7 @@ const TITLES: [&str; 5] = ["node", "role", "workers", "client", "http"];
 pub(crate) struct Args {
     #[command(flatten)]
     cluster: ClusterDir,
-    /// Number of nodes [default: 3]
+    /// Number of nodes of a new cluster [default: 3; 1 with --address; with --from, as in the stopped cluster]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=99), value_name = "N")]
     nodes: Option<u16>,
     /// Client port of the first node; the next nodes use the next ports. Ports between nodes are 100 higher, HTTP ports

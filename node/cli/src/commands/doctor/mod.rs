@@ -21,7 +21,7 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Python interpreter for workers [default: that of the local cluster, SNAKEPIT_PYTHON or python3]
+    /// Python interpreter for workers [default: that of the local cluster, or as in `snakepit cluster up`]
     #[arg(long, value_name = "PROGRAM")]
     python: Option<String>,
     /// Adapter for workers [default: that of the local cluster, or snakepit.demo.showcase]

@@ -31,7 +31,7 @@ const CHANGE_CHARS: usize = 60;
 pub(crate) enum Verb {
     /// Print events: who changed what, through which tool call, on which worker
     Replay(EventOptions),
-    /// Replay the log of each node, and compare the result with the node's current state
+    /// Replay the log of each node, and compare the result with the node's current state; or verify an export
     Verify(verify::Args),
     /// Write events as JSON lines
     Export(export::Args),

@@ -23,7 +23,7 @@ pub(crate) enum Verb {
         /// List only workers of this pool
         #[arg(long, value_name = "POOL")]
         pool: Option<String>,
-        /// Also show place, generation, Python, concurrency, taint, who offers the tools, and the last problem
+        /// Also show restarts, place, generation, Python, concurrency, taint, who offers the tools, and the last problem
         #[arg(short, long)]
         wide: bool,
     },

@@ -1,0 +1,116 @@
+//! Tests of the whole command line.
+
+mod imports;
+mod references;
+
+use clap::CommandFactory as _;
+
+use super::*;
+
+#[test]
+fn command_line_definition_is_valid() {
+    Cli::command().debug_assert();
+}
+
+#[test]
+fn global_options_work_after_any_subcommand() {
+    let parse = |line: &str| Cli::try_parse_from(line.split(' '));
+    let cli = parse("snakepit session ls -o json --endpoints 127.0.0.1:1,2").unwrap();
+    assert_eq!(cli.globals.endpoints.as_deref(), Some("127.0.0.1:1,2"));
+    assert!(parse("snakepit var set x 1").is_err(), "no session given");
+    assert!(
+        parse("snakepit var set x -5 -s a").is_ok(),
+        "negative numbers are values"
+    );
+    assert!(parse("snakepit cluster up --nodes 0").is_err());
+    assert!(parse("snakepit log replay --from 5 --limit 2 --dir d").is_ok());
+    assert!(parse("snakepit call add a=1 b=-2 --deadline 5s").is_ok());
+    assert!(parse("snakepit var watch -s a --after 5 x y").is_ok());
+    assert!(parse("snakepit var access x {} -s a").is_ok());
+    assert!(parse("snakepit var access x {} --clear -s a").is_err());
+    assert!(parse("snakepit var rollback x 0 -s a").is_err());
+    assert!(parse("snakepit var add x -0.5 -s a").is_ok());
+    assert!(parse("snakepit var append x -1 text -s a").is_ok());
+    assert!(parse("snakepit var append x -s a").is_err());
+    assert!(parse("snakepit var set x -1 --new -s a").is_ok());
+    assert!(parse("snakepit var set x 1 --new --type float -s a").is_err());
+    assert!(parse("snakepit session rollback a --at 10m --dry-run").is_ok());
+    assert!(parse("snakepit session create --cache=5s a").is_ok());
+    assert!(parse("snakepit session create --cache a").is_ok());
+    assert!(parse("snakepit program put p 1 --file f").is_err());
+    assert!(parse("snakepit program put p").is_err());
+    assert!(parse("snakepit --timeout x cluster status").is_err());
+}
+
+#[test]
+fn pool_worker_and_call_arguments_are_parsed() {
+    let parse = |line: &str| Cli::try_parse_from(line.split(' '));
+    for good in [
+        "snakepit backup d",
+        "snakepit backup d --keys k --config f -o json",
+        "snakepit restore a b --config f --at 2026-11-26T12:00:00Z --keys k --workers 0",
+        "snakepit cluster up --dir new --from old --keys k --at 10m",
+        "snakepit bench",
+        "snakepit cluster add",
+        "snakepit cluster add --nodes 2",
+        "snakepit cluster add a:1 b:1 --no-vote",
+        "snakepit cluster remove 4 5",
+        "snakepit cluster up --address 10.0.0.1",
+        "snakepit cluster invite --for 2h",
+        "snakepit cluster join snakepit://t@h:1/?key=k --address ::1 --workers 0 --detach",
+        "snakepit pool ls -o json",
+        "snakepit pool add a --adapter m --size 0 --env A=-1 --set x=-1",
+        "snakepit pool set a size=4 env.A=1 venv=",
+        "snakepit pool resize a 3",
+        "snakepit pool rm a b",
+        "snakepit pool stats",
+        "snakepit worker ls --wide --pool a",
+        "snakepit worker restart --pool a",
+        "snakepit worker restart --all",
+        "snakepit worker restart w-1",
+        "snakepit tool show add",
+        "snakepit call count to=3 --stream --pool a --idempotent",
+        "snakepit call count --resume c-1 --from 4",
+        "snakepit call replay c-1 c-2 --pool a",
+        "snakepit call replay --tool t --session s --since 2026-11-26T12:00:00Z --limit 3 --dry-run",
+        "snakepit call -- replay",
+        "snakepit user add ann",
+        "snakepit user add ann --role worker --role auditor --for never",
+        "snakepit user add ann --sessions a/* --sessions b --for 1h",
+        "snakepit user set ann --role admin",
+        "snakepit user renew ann --for 30d",
+        "snakepit user rm ann bob",
+        "snakepit gen adapter mine --kind bridge --dir d",
+        "snakepit doctor --python p --adapter a --dir d",
+    ] {
+        assert!(parse(good).is_ok(), "{good}");
+    }
+    for bad in [
+        "snakepit backup",
+        "snakepit backup d --config f",
+        "snakepit cluster add a:1 --nodes 2",
+        "snakepit cluster remove",
+        "snakepit cluster up --address 10.0.0.1:7001",
+        "snakepit cluster join",
+        "snakepit restore --config f",
+        "snakepit restore d --config f --workers 2",
+        "snakepit cluster up --keys k",
+        "snakepit pool set a",
+        "snakepit pool set a size",
+        "snakepit pool resize a -1",
+        "snakepit worker restart",
+        "snakepit worker restart w-1 --all",
+        "snakepit worker restart --pool a --all",
+        "snakepit worker kill",
+        "snakepit call",
+        "snakepit call replay",
+        "snakepit call replay c-1 --tool t",
+        "snakepit call count --from 4",
+        "snakepit user add ann --role root",
+        "snakepit user add ann --for 0",
+        "snakepit user rm",
+        "snakepit gen adapter mine --kind x",
+    ] {
+        assert!(parse(bad).is_err(), "{bad}");
+    }
+}

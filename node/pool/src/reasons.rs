@@ -16,7 +16,7 @@ pub(crate) enum KillReason {
 }
 
 impl KillReason {
-    /// What the callers of lost calls read.
+    /// What the callers of lost calls read. `wording::is_kill_by_node` must recognise it.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Asked | Self::TooManyChunks => "killed by its node",

@@ -51,6 +51,11 @@ pub fn without_hint(text: &str) -> &str {
     split_hint(text).0
 }
 
+/// Whether the problem of a worker is that its node has killed it. Lists of workers have only this text.
+pub fn is_kill_by_node(problem: &str) -> bool {
+    problem.starts_with("killed by its node")
+}
+
 /// The name of the setting whose limit an error reports. Only for the kinds `invalid` and `exhausted`.
 pub fn limit(text: &str) -> Option<&'static str> {
     let message = without_hint(text);

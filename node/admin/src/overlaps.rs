@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value as Json;
+
 use crate::pools::PoolStatus;
 
 /// For each tool, the pools that offer it.
@@ -20,15 +22,10 @@ pub fn pools_by_tool(pools: &[PoolStatus]) -> BTreeMap<&str, BTreeSet<&str>> {
 /// for groups with this pool.
 pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
     let adapters = pools.iter().map(|pool| {
-        let adapter = pool
-            .definition
-            .get("adapter")
-            .and_then(|name| name.as_str());
+        let adapter = pool.definition.get("adapter").and_then(Json::as_str);
         // Processes that offer tools have no adapter. Each name stands for other code.
-        let adapter = adapter
-            .filter(|name| !name.is_empty())
-            .unwrap_or(&pool.name);
-        (pool.name.as_str(), adapter)
+        let adapter = adapter.filter(|name| !name.is_empty());
+        (pool.name.as_str(), adapter.unwrap_or(&pool.name))
     });
     let adapters: BTreeMap<_, _> = adapters.collect();
     let mut groups: BTreeMap<BTreeSet<&str>, Vec<&str>> = BTreeMap::new();

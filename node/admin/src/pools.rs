@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, Pool};
 use snakepit_evidence::format::human_ms;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use tokio::time::{Instant, sleep};
 
 /// Origin of a pool that `snakepit pool add` created. Other pools come from a node's settings file, or from a process
 /// that offers its tools.
-const CLUSTER_ORIGIN: &str = "cluster";
+pub const CLUSTER_ORIGIN: &str = "cluster";
 /// Pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for nodes to learn of a new pool. A pool that no node runs after this time is not placed.
@@ -45,18 +45,16 @@ pub enum Readiness {
     NotPlaced,
 }
 
-/// Get all pools, ordered by name, and a message for each node that does not answer.
-pub async fn fetch(client: &Client) -> Result<(Vec<PoolStatus>, Vec<String>)> {
-    let (mut found, mut messages) = (Vec::new(), Vec::new());
+/// Get all pools, ordered by name, with a note for each node that does not answer.
+pub async fn fetch(client: &Client, notes: Notes) -> Result<Vec<PoolStatus>> {
+    let mut found = Vec::new();
     for (member, pools) in client.list_pools_of_members().await? {
         match pools {
             Ok(pools) => found.extend(pools),
-            Err(error) => {
-                messages.push(format!("no answer from {}: {error}", member.client_address))
-            }
+            Err(error) => tell!(notes, "no answer from {}: {error}", member.client_address),
         }
     }
-    Ok((merge(found)?, messages))
+    merge(found)
 }
 
 /// Get a pool from one node, to change it. An error if it was not created with `snakepit pool add`.
@@ -115,11 +113,6 @@ fn merge(pools: Vec<Pool>) -> Result<Vec<PoolStatus>> {
 }
 
 impl PoolStatus {
-    /// Whether `snakepit pool` can change this pool.
-    pub fn is_cluster_pool(&self) -> bool {
-        self.origin == CLUSTER_ORIGIN
-    }
-
     /// Add up a number over all nodes.
     pub fn sum(&self, number: impl Fn(&Pool) -> u32) -> u64 {
         self.nodes.iter().map(|pool| u64::from(number(pool))).sum()

@@ -39,9 +39,7 @@ impl NewFile {
             // A file that the user may not write is refused, not replaced.
             File::options().write(true).open(&path)?;
         }
-        let mut temporary = path.clone().into_os_string();
-        temporary.push(format!(".{}.new", std::process::id()));
-        let temporary = PathBuf::from(temporary);
+        let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
         let file = match File::create(&temporary) {
             Err(error) if error.kind() == PermissionDenied => {
                 return Self::direct(path);

@@ -53,7 +53,9 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         && event.time_ms >= *since_ms
         && (*until_ms == 0 || event.time_ms < *until_ms)
         && (unset(variable) || event.payload.variables().contains(&variable.as_str()))
-        && (unset(principal) || has_principal(event, principal))
+        && (unset(principal)
+            || event.principal.name == *principal
+            || concerns_call(&event.payload, |call| call.principal == principal))
         && (unset(tool)
             || cause.tool == *tool
             || concerns_call(&event.payload, |call| call.tool == tool))
@@ -65,11 +67,6 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
             || cause.call_id == *call_id
             || concerns_call(&event.payload, |call| call.id == call_id))
         && (unset(request_id) || cause.request_id == *request_id)
-}
-
-fn has_principal(event: &Event, principal: &str) -> bool {
-    event.principal.name == principal
-        || concerns_call(&event.payload, |call| call.principal == principal)
 }
 
 fn concerns_call(payload: &Payload, matches: impl Fn(&EventCall<'_>) -> bool) -> bool {

@@ -33,7 +33,7 @@ impl LogSource {
     /// Open the directory of a stopped node, or a backup.
     pub fn open(dir: &Path) -> Result<Self> {
         if is_backup(dir) {
-            return Ok(Self::Backup(open_backup(dir)?));
+            return Ok(Self::Backup(Backup::open(dir).map_err(Error::failed)?));
         }
         let dir = data_dirs(dir)?.swap_remove(0);
         Ok(Self::Node(open(&dir)?, dir))
@@ -154,11 +154,6 @@ pub(crate) fn open(dir: &Path) -> Result<StateStore> {
             _ => failure,
         }
     })
-}
-
-/// Open the latest backup in a folder, or the one with this manifest.
-pub fn open_backup(path: &Path) -> Result<Backup> {
-    Backup::open(path).map_err(Error::failed)
 }
 
 /// Find the data directories of a node or of a local cluster. If `path` contains none, the result is `path` itself.

@@ -9,9 +9,9 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use snakepit_client::{Client, EventQuery};
 use snakepit_proto::hex;
-use snakepit_storage::Replay;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::replay::{Replayed, in_threads};
+use snakepit_storage::{Backup, Replay};
 use tokio::runtime::Handle;
 
 use crate::checkpoint::{Checkpoint, VerifyingKey};
@@ -164,7 +164,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
 
 /// A backup.
 fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
-    let backup = source::open_backup(path)?;
+    let backup = Backup::open(path).map_err(Error::failed)?;
     source::warn_left_out(&backup, notes);
     let head = backup.log_head(0).map_err(Error::failed)?;
     Ok(NodeLog {

@@ -12,9 +12,11 @@ use snakepit_evidence::{Error, Result, failed, file};
 use crate::layout::Layout;
 use crate::record::{NodeRecord, POOL, Record};
 
-/// Write the settings of all nodes.
+/// Write the settings of all nodes, and create the key that signs checkpoints unless it exists.
 pub fn write(layout: &Layout, record: &Record) -> Result {
-    create_keys(layout, record)?;
+    if !layout.signing_key().exists() {
+        save_keys(layout, SigningKey::generate(&origin(&record.cluster_id)))?;
+    }
     let mut nodes = record.nodes.iter();
     nodes.try_for_each(|node| write_node(layout, record, node))
 }
@@ -77,16 +79,6 @@ fn with_new_paths(text: &str, layout: &Layout, id: u64) -> Option<String> {
 
 fn quoted(text: &str) -> String {
     toml::Value::from(text).to_string()
-}
-
-/// Create the key pair that signs and verifies checkpoints, unless it exists.
-fn create_keys(layout: &Layout, record: &Record) -> Result {
-    let path = layout.signing_key();
-    if path.exists() {
-        return Ok(());
-    }
-    let key = SigningKey::generate(&origin(&record.cluster_id));
-    save_keys(layout, key)
 }
 
 /// Write a key that signs checkpoints, and the public key that verifies them.

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use snakepit_client::Moment;
 use snakepit_evidence::format::{counted, time, without_fraction};
-use snakepit_evidence::source::{data_dirs, open_backup, warn_left_out};
+use snakepit_evidence::source::{data_dirs, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_node::config::Settings;
 use snakepit_node::keys::KeyStore;
-use snakepit_storage::DataDir;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
 };
+use snakepit_storage::{Backup, DataDir};
 
 use self::owner::FileOwner;
 
@@ -51,7 +51,7 @@ impl OldEvents {
                     path.display()
                 )));
             }
-            let backup = open_backup(path)?;
+            let backup = Backup::open(path).map_err(Error::failed)?;
             warn_left_out(&backup, notes);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),

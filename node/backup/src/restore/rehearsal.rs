@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use snakepit_evidence::format::counted;
-use snakepit_evidence::source::{open_backup, warn_left_out};
+use snakepit_evidence::source::warn_left_out;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
-use snakepit_storage::NodeAddress;
 use snakepit_storage::backup::Manifest;
 use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step};
+use snakepit_storage::{Backup, NodeAddress};
 
 use super::{keys, progress, signing_key};
 use crate::keys::SIGNING_KEY;
@@ -24,7 +24,7 @@ pub async fn rehearse(
     interrupted: impl Future<Output = ()>,
     notes: Notes,
 ) -> Result<(Manifest, Restored, u64)> {
-    let backup = open_backup(path)?;
+    let backup = Backup::open(path).map_err(Error::failed)?;
     warn_left_out(&backup, notes);
     if let Some(name) = backup.damaged_later().next().filter(|_| path.is_dir()) {
         return Err(

@@ -84,7 +84,7 @@ const PARAMETERS: &[Column<ParameterSpec>] = &[
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = context.client()?;
     let tools = client.list_tools().await?.value;
-    let (pools, _) = pools::fetch(&client).await.unwrap_or_default();
+    let pools = pools::fetch(&client, |_| {}).await.unwrap_or_default();
     let by_tool = pools_by_tool(&pools);
     let tools = tools.into_iter().map(|Tool { spec, nodes, .. }| {
         let pools = by_tool.get(spec.name.as_str()).into_iter().flatten();

@@ -33,8 +33,7 @@ fn content(change: &Change, side: usize) -> Cell {
         [Some(before), Some(after)]
             if before != after && !(is_short(before) && is_short(after)) =>
         {
-            let [before, after] = difference::parts(before, after);
-            [before, after][side].clone()
+            difference::parts(before, after)[side].clone()
         }
         values => values[side].map_or(String::new(), Json::to_string),
     };

@@ -10,12 +10,9 @@ use snakepit_evidence::format::cut_middle;
 use snakepit_evidence::terminal::{Keep, escape};
 use tokio::time::timeout;
 
-use super::table::{LONG_MIN, WIDTH, is_marked};
+use super::table::{GAP, LONG_MIN, VERIFIED_MARK, WIDTH};
 use super::{VERIFIED, print};
 use crate::{Result, note};
-
-/// Space between two columns.
-const GAP: usize = 2;
 
 /// Number of rows that set the initial column widths.
 const FIRST_ROWS: usize = 200;
@@ -117,7 +114,7 @@ impl Columns {
             for (index, (end, width)) in rows.cells.iter().enumerate() {
                 let (cell, column) = (&rows.text[start..*end], index % columns);
                 start = *end;
-                self.has_mark |= is_marked(cell);
+                self.has_mark |= cell.ends_with(VERIFIED_MARK);
                 let (cell, width) = match self.widths[column] {
                     widest if *width > widest => (&*cut_middle(cell, widest), widest),
                     _ => (cell, *width),

@@ -12,9 +12,9 @@ const LONG_MAX: usize = 60;
 /// A long text always has at least this length.
 pub(crate) const LONG_MIN: usize = 20;
 /// Space between two columns.
-const GAP: usize = 2;
+pub(crate) const GAP: usize = 2;
 /// Marks the names of verified callers.
-const VERIFIED_MARK: &str = " ✓";
+pub(crate) const VERIFIED_MARK: &str = " ✓";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Style {
@@ -44,11 +44,6 @@ impl Cell {
     }
 }
 
-/// Whether a text ends with the mark of a verified caller.
-pub(crate) fn is_marked(text: &str) -> bool {
-    text.ends_with(VERIFIED_MARK)
-}
-
 /// Render a table. Also returns whether it marks verified callers.
 pub(crate) fn render(titles: &[&str], rows: Vec<Vec<Cell>>, style: Style) -> (String, bool) {
     let mut table = Table::new();
@@ -69,7 +64,7 @@ pub(crate) fn render(titles: &[&str], rows: Vec<Vec<Cell>>, style: Style) -> (St
     let long_max = long_max(titles, &rows, style.is_wide);
     let mut has_mark = false;
     for row in rows {
-        has_mark |= row.iter().any(|cell| is_marked(&cell.text));
+        has_mark |= row.iter().any(|cell| cell.text.ends_with(VERIFIED_MARK));
         table.add_row(
             row.into_iter()
                 .map(|cell| styled_cell(cell, style.is_wide, long_max)),

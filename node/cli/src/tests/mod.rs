@@ -4,8 +4,10 @@ mod imports;
 mod references;
 
 use clap::CommandFactory as _;
+use snakepit_client::ClientError;
+use snakepit_raft::{ReadError, TransferError};
 
-use super::*;
+use crate::*;
 
 #[test]
 fn command_line_definition_is_valid() {
@@ -113,4 +115,17 @@ fn pool_worker_and_call_arguments_are_parsed() {
     ] {
         assert!(parse(bad).is_err(), "{bad}");
     }
+}
+
+#[test]
+fn the_hints_of_nodes_name_options_and_not_requests() {
+    let hint = |text: String| {
+        Error::from(ClientError::Unavailable(text.into()))
+            .hint
+            .unwrap()
+    };
+    let read = hint(ReadError::NoLeader { leader: None }.to_string());
+    assert!(read.ends_with("use --consistency stale"), "{read}");
+    let transfer = hint(TransferError::NotLeader { leader: None }.to_string());
+    assert!(transfer.ends_with("with --endpoints"), "{transfer}");
 }

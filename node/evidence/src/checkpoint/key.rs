@@ -69,11 +69,8 @@ impl SigningKey {
 
     /// Write a new key file that only its owner may read (mode 0600); an existing one is never replaced.
     pub fn save(&self, path: &Path) -> Result<(), KeyError> {
-        Ok(create(
-            path,
-            (self.to_text() + "\n").as_bytes(),
-            Readers::Owner,
-        )?)
+        let text = self.to_text() + "\n";
+        Ok(create(path, text.as_bytes(), Readers::Owner)?)
     }
 
     /// Parse a secret key, `PRIVATE+KEY+name+id+secret`.

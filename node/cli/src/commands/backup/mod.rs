@@ -57,11 +57,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
 /// Let nodes on this machine use the processor first.
 fn lower_priority() {
     // The priority belongs to each thread. New ones inherit it.
-    for thread in fs::read_dir("/proc/self/task")
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
+    for thread in threads.flatten() {
         let id = thread.file_name().to_string_lossy().parse().ok();
         if let Some(id) = id.and_then(Pid::from_raw) {
             let _ = setpriority_process(Some(id), PRIORITY);

@@ -66,12 +66,7 @@ pub(super) async fn run(
 pub(super) fn complete(journal: &mut Journal, session: &str, answer: &CallAnswer) {
     let call = &mut journal.call;
     if call.outcome.is_empty() {
-        call.outcome = if answer.outcome.is_ok() {
-            "ok"
-        } else {
-            "raised"
-        }
-        .to_owned();
+        call.outcome = answer.outcome.as_ref().map_or("raised", |_| "ok").into();
         call.duration_us = answer.execution_time_ms * 1_000;
     }
     (call.call_id, call.session_id) = (answer.call_id.clone(), session.to_owned());

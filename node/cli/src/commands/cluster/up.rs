@@ -192,12 +192,8 @@ async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
 
 /// Say so if the user's only cluster was created in another folder, because it may belong to another project.
 fn note_other_folder(record: &Record) {
-    let current = std::env::current_dir().ok();
-    if let Some(folder) = record
-        .folder
-        .as_ref()
-        .filter(|folder| Some(*folder) != current.as_ref())
-    {
+    let is_other = record.folder != std::env::current_dir().ok();
+    if let Some(folder) = record.folder.as_ref().filter(|_| is_other) {
         note!(
             "this cluster was created for {}, and has its sessions and pools\nhint: for a cluster of your own here, stop this one, and use --dir or SNAKEPIT_CLUSTER_DIR",
             folder.display()

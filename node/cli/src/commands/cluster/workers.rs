@@ -1,9 +1,10 @@
 //! Waits for the workers of a cluster that was just started. Broken pools are reported, but do not stop the cluster.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
+use snakepit_admin::pools::{
+    CLUSTER_ORIGIN, PoolStatus, Readiness, broken_pool, fetch, wait_for_workers,
+};
 use snakepit_client::Client;
 use snakepit_local::POOL;
 use tokio::time::Instant;
@@ -18,13 +19,13 @@ const NEXT_NOTE: Duration = Duration::from_secs(15);
 
 /// Wait until each pool has a worker on each of its nodes, or a problem. The nodes limit the time of a start.
 pub(super) async fn wait(client: &Client) -> Result<Vec<PoolStatus>> {
-    let next = Cell::new(Instant::now() + FIRST_NOTE);
-    let fetch_pools = || async { Ok(fetch(client).await?.0) };
+    let mut next = Instant::now() + FIRST_NOTE;
+
     let progress = |pools: &[PoolStatus]| {
-        if Instant::now() < next.get() {
+        if Instant::now() < next {
             return;
         }
-        next.set(Instant::now() + NEXT_NOTE);
+        next = Instant::now() + NEXT_NOTE;
         for pool in pools {
             if let Readiness::Starting(time) = pool.readiness() {
                 let name = &pool.name;
@@ -34,7 +35,7 @@ pub(super) async fn wait(client: &Client) -> Result<Vec<PoolStatus>> {
             }
         }
     };
-    wait_for_workers(fetch_pools, None, progress).await
+    wait_for_workers(|| fetch(client, |_| {}), None, progress).await
 }
 
 /// Print a warning for each pool without workers. If the command line configures the default pool, return the error of
@@ -46,7 +47,7 @@ pub(super) fn report_broken(pools: &[PoolStatus], is_configured: bool) -> Option
             continue;
         };
         let name = &pool.name;
-        let remedy = match pool.is_cluster_pool() {
+        let remedy = match pool.origin == CLUSTER_ORIGIN {
             true => format!(
                 "change it with `snakepit pool set {name} …`, or remove it with `snakepit pool rm {name}`"
             ),

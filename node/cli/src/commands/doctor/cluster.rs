@@ -59,12 +59,12 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
     completeness(&mut checks, &nodes);
     clocks(&mut checks, &live);
     chain(&mut checks, &client, &nodes).await;
-    match pools::fetch(&client).await {
-        Ok((pools, _)) if pools.is_empty() => {
+    match pools::fetch(&client, |_| {}).await {
+        Ok(pools) if pools.is_empty() => {
             let remedy = "to call tools, add a pool with `snakepit pool add`";
             checks.warn("pools", "there are no pools", remedy);
         }
-        Ok((pools, _)) => {
+        Ok(pools) => {
             pools.iter().for_each(|pool| check_pool(&mut checks, pool));
             for overlap in overlaps(&pools, None) {
                 checks.warn("tools", overlap, REMEDY);

@@ -57,14 +57,8 @@ fn names(argument: &Arg) -> Vec<String> {
     if let Some(index) = argument.get_index() {
         return vec![format!("argument {index}")];
     }
-    let long = argument
-        .get_long_and_visible_aliases()
-        .into_iter()
-        .flatten();
     let aliases = argument.get_all_aliases().into_iter().flatten();
-    let long = long.chain(aliases).map(|name| format!("--{name}"));
+    let long = argument.get_long().into_iter().chain(aliases);
     let short = argument.get_short().map(|letter| format!("-{letter}"));
-    let mut names: Vec<_> = long.chain(short).collect();
-    names.dedup();
-    names
+    long.map(|name| format!("--{name}")).chain(short).collect()
 }

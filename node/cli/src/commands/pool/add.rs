@@ -72,7 +72,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let mut pool = None;
     if !wait.is_zero() {
         let fetch_pool = || async {
-            let (mut pools, _) = fetch(&client).await?;
+            let mut pools = fetch(&client, |_| {}).await?;
             pools.retain(|pool| pool.name == name);
             Ok(pools)
         };
@@ -80,7 +80,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         pool = pools.into_iter().next();
     }
     if pool.is_some() {
-        let (pools, _) = fetch(&client).await?;
+        let pools = fetch(&client, |_| {}).await?;
         for overlap in overlaps(&pools, Some(&name)) {
             note!("warning: {overlap}\nhint: {REMEDY}");
         }

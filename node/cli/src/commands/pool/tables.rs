@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value as Json, json};
-use snakepit_admin::pools::{self, PoolStatus, Readiness};
-use snakepit_client::{Circuit, Client, Pool};
+use snakepit_admin::pools::{PoolStatus, Readiness, fetch, find};
+use snakepit_client::{Circuit, Pool};
 use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
 
-use crate::output::{Cell, Column, Tone, line, object, objects};
-use crate::{Context, Result, note};
+use crate::output::{Cell, Column, Tone, line, object, objects, print_note};
+use crate::{Context, Result};
 
 const POOLS: &[Column<PoolStatus>] = &[
     ("pool", "name", |p| Cell::text(&p.name)),
@@ -168,21 +168,13 @@ fn setting(value: Option<&Json>) -> Cell {
     }
 }
 
-/// Get all pools. Print a message for each node that does not answer.
-pub(super) async fn fetch(client: &Client) -> Result<Vec<PoolStatus>> {
-    let (pools, messages) = pools::fetch(client).await?;
-    for message in messages {
-        note!("{message}");
-    }
-    Ok(pools)
-}
-
 pub(super) async fn list(context: &Context) -> Result {
-    context.table_of(&LISTED, POOLS, &fetch(&context.client()?).await?)
+    let pools = fetch(&context.client()?, print_note).await?;
+    context.table_of(&LISTED, POOLS, &pools)
 }
 
 pub(super) async fn show(context: &Context, name: &str) -> Result {
-    let pool = pools::find(fetch(&context.client()?).await?, name)?;
+    let pool = find(fetch(&context.client()?, print_note).await?, name)?;
     if context.is_json() {
         return context.json(&object(POOLS, &pool));
     }
@@ -212,9 +204,9 @@ pub(super) async fn show(context: &Context, name: &str) -> Result {
 }
 
 pub(super) async fn stats(context: &Context, name: Option<&str>) -> Result {
-    let mut pools = fetch(&context.client()?).await?;
+    let mut pools = fetch(&context.client()?, print_note).await?;
     if let Some(name) = name {
-        pools = vec![pools::find(pools, name)?];
+        pools = vec![find(pools, name)?];
     }
     // Nodes that do not run a pool have no statistics of it.
     let nodes = pools.iter().flat_map(|pool| &pool.nodes);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use snakepit_client::{Client, Worker};
+use snakepit_machine::wording::is_kill_by_node;
 use tokio::time::{Instant, sleep};
 
 use super::Members;
@@ -72,7 +73,7 @@ impl Restart {
             }
             let age = Duration::from_millis(worker.problem_age_ms);
             // Nodes kill only workers that were ready, so this is no failed start.
-            let was_killed = worker.problem.starts_with("killed by its node");
+            let was_killed = is_kill_by_node(&worker.problem);
             if !worker.problem.is_empty() && !was_killed && age < elapsed {
                 return Replacement::Failed(worker.problem.clone());
             }

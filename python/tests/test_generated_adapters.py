@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-TEMPLATES = Path(__file__).parents[2] / "node/cli/src/generate/templates"
+TEMPLATES = Path(__file__).parents[2] / "node/cli/src/commands/generate/templates"
 
 
 @pytest.mark.skipif(not TEMPLATES.exists(), reason="the templates are only in the repository")

@@ -49,7 +49,7 @@ def test_each_name_needs_a_test_that_has_run(runner, tmp_path, capsys):
         ("members::a_node_without_a_vote", "snakepit-cluster-tests", "--test=cluster"),
         ("acknowledged_writes_survive", "snakepit-storage", "--test=storage"),
         ("json::tests", "snakepit-machine", "--lib"),
-        ("a_port_in_use_is_reported", "snakepit-cli", "--lib"),
+        ("a_port_in_use_is_reported", "snakepit-local", "--lib"),
         ("its_seed_passes", "snakepit-simulation", "--bin=snakepit-simulation"),
     ],
 )

@@ -45,7 +45,8 @@ mod tests {
         assert_eq!(missing_features(u32::MAX), None);
         // The model `qemu64`.
         let problem = missing_features(1 | 1 << 13).unwrap();
-        let expected = "this processor has no PCLMULQDQ, SSSE3, SSE4.1, SSE4.2, POPCNT; hint: ";
-        assert!(problem.starts_with(expected), "{problem}");
+        let expected = "this processor has no PCLMULQDQ, SSSE3, SSE4.1, SSE4.2, POPCNT";
+        let error = crate::Error::failed(problem);
+        assert_eq!((&*error.message, error.hint.is_some()), (expected, true));
     }
 }

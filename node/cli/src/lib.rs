@@ -1,45 +1,24 @@
-//! The `snakepit` command: one file or directory per subcommand. This file lists them.
+//! The `snakepit` command: it reads arguments, calls the libraries, and prints their results.
 
-mod arguments;
-mod backup;
-mod bench;
 mod bulk;
-mod call;
-mod cluster;
-mod console;
-mod difference;
-mod doctor;
-mod error;
-mod files;
-mod generate;
-mod globals;
+mod commands;
+mod context;
+mod input;
 pub mod load_generator;
-mod log;
-mod login;
-mod node;
 mod output;
-mod parsing;
-mod pool;
 mod processor;
-mod program;
-mod restore;
-mod session;
-mod subject;
-mod table;
-mod tool;
-mod user;
-mod var;
-mod worker;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use snakepit_evidence::terminal::is_control;
+use snakepit_evidence::{Error, Result, failed};
 
-use self::error::{CliError, Result, failed};
-use self::globals::{Context, Globals};
-use self::output::note;
+use self::commands::Verb;
+use self::context::Context;
+use self::input::{Globals, parsing};
+use self::output::{USAGE, note, report};
 
 /// Maximum time that the process waits for running threads before it exits.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
@@ -60,66 +39,10 @@ struct Cli {
     verb: Verb,
 }
 
-#[derive(Debug, Subcommand)]
-enum Verb {
-    /// Run and manage a cluster on this machine
-    #[command(subcommand)]
-    Cluster(cluster::Verb),
-    /// Run one node
-    Node(node::Args),
-    /// Manage sessions
-    #[command(subcommand)]
-    Session(session::Verb),
-    /// List the subjects of sealed (encrypted) sessions, and erase their data
-    #[command(subcommand)]
-    Subject(subject::Verb),
-    /// Manage the variables of a session: values, history, dependencies, locks and access rules
-    #[command(subcommand)]
-    Var(var::Verb),
-    /// Manage programs: named documents of a session or of the cluster
-    #[command(subcommand)]
-    Program(program::Verb),
-    /// Call a tool and print its result as JSON
-    Call(call::Args),
-    /// List and describe tools
-    #[command(subcommand)]
-    Tool(tool::Verb),
-    /// Manage pools of workers
-    #[command(subcommand)]
-    Pool(pool::Verb),
-    /// List, restart, drain and kill workers
-    #[command(subcommand)]
-    Worker(worker::Verb),
-    /// Let other people and services use the cluster, and take their access back
-    #[command(subcommand)]
-    User(user::Verb),
-    /// Replay, verify, export and follow the event log
-    #[command(subcommand)]
-    Log(log::Verb),
-    /// Show the cluster in a browser: sessions at any moment, who changed what, and the live log
-    Console(console::Args),
-    /// Copy the events of a running cluster to a folder, from which it can be restored
-    Backup(backup::Args),
-    /// Begin a cluster with the events of a backup, or of old data directories
-    Restore(restore::Args),
-    /// Measure the throughput, latency and failover time of a cluster
-    Bench(bench::Args),
-    /// Generate adapters, shell completions and manual pages
-    #[command(subcommand, name = "gen")]
-    Generate(generate::Verb),
-    /// Check the installation: Python, the machine, the disk, the ports and the cluster
-    Doctor(doctor::Args),
-    /// Keep a connection string, so that all commands and Python programs use it; it is read from the terminal or from
-    /// standard input
-    Login,
-    /// Remove the connection string of the last login
-    Logout,
-}
-
 /// Run the command line and return the exit code.
 pub fn main() -> ExitCode {
     if let Some(problem) = processor::problem() {
-        return failed!("{problem}").report();
+        return report(&failed!("{problem}"));
     }
     let cli = match parsing::parse(std::env::args_os()) {
         Ok(cli) => cli,
@@ -132,7 +55,7 @@ pub fn main() -> ExitCode {
             } else {
                 let _ = error.print();
             }
-            return ExitCode::from(if error.use_stderr() { error::USAGE } else { 0 });
+            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
         }
     };
     // The runtime is started here and not in main.rs, so that generic code is compiled only once, in this crate.
@@ -147,153 +70,16 @@ pub fn main() -> ExitCode {
     }
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed!("cannot start threads: {error}").report(),
+        Err(error) => return report(&failed!("cannot start threads: {error}")),
     };
-    let result = runtime.block_on(run(cli));
+    let Cli { globals, verb } = cli;
+    let result = runtime.block_on(commands::run(&Context { globals }, verb));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => error.report(),
-    }
-}
-
-async fn run(cli: Cli) -> Result {
-    let context = Context::new(cli.globals);
-    match cli.verb {
-        Verb::Cluster(verb) => cluster::run(&context, verb).await,
-        Verb::Node(args) => node::run(args).await,
-        Verb::Session(verb) => session::run(&context, verb).await,
-        Verb::Subject(verb) => subject::run(&context, verb).await,
-        Verb::Var(verb) => var::run(&context, verb).await,
-        Verb::Program(verb) => program::run(&context, verb).await,
-        Verb::Call(args) => call::run(&context, args).await,
-        Verb::Tool(verb) => tool::run(&context, verb).await,
-        Verb::Pool(verb) => pool::run(&context, verb).await,
-        Verb::Worker(verb) => worker::run(&context, verb).await,
-        Verb::User(verb) => user::run(&context, verb).await,
-        Verb::Log(verb) => log::run(&context, verb).await,
-        Verb::Console(args) => console::run(&context, args).await,
-        Verb::Backup(args) => backup::run(&context, args).await,
-        Verb::Restore(args) => restore::run(&context, args).await,
-        Verb::Bench(args) => bench::run(&context, args).await,
-        Verb::Generate(verb) => generate::run(&context, verb),
-        Verb::Doctor(args) => doctor::run(&context, args).await,
-        Verb::Login => login::login(&context).await,
-        Verb::Logout => login::logout(&context),
+        Err(error) => report(&error),
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::CommandFactory as _;
-
-    use super::*;
-
-    #[test]
-    fn command_line_definition_is_valid() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn global_options_work_after_any_subcommand() {
-        let parse = |line: &str| Cli::try_parse_from(line.split(' '));
-        let cli = parse("snakepit session ls -o json --endpoints 127.0.0.1:1,2").unwrap();
-        assert_eq!(cli.globals.endpoints.as_deref(), Some("127.0.0.1:1,2"));
-        assert!(parse("snakepit var set x 1").is_err(), "no session given");
-        assert!(
-            parse("snakepit var set x -5 -s a").is_ok(),
-            "negative numbers are values"
-        );
-        assert!(parse("snakepit cluster up --nodes 0").is_err());
-        assert!(parse("snakepit log replay --from 5 --limit 2 --dir d").is_ok());
-        assert!(parse("snakepit call add a=1 b=-2 --deadline 5s").is_ok());
-        assert!(parse("snakepit var watch -s a --after 5 x y").is_ok());
-        assert!(parse("snakepit var access x {} -s a").is_ok());
-        assert!(parse("snakepit var access x {} --clear -s a").is_err());
-        assert!(parse("snakepit var rollback x 0 -s a").is_err());
-        assert!(parse("snakepit var add x -0.5 -s a").is_ok());
-        assert!(parse("snakepit var append x -1 text -s a").is_ok());
-        assert!(parse("snakepit var append x -s a").is_err());
-        assert!(parse("snakepit var set x -1 --new -s a").is_ok());
-        assert!(parse("snakepit var set x 1 --new --type float -s a").is_err());
-        assert!(parse("snakepit session rollback a --at 10m --dry-run").is_ok());
-        assert!(parse("snakepit session create --cache=5s a").is_ok());
-        assert!(parse("snakepit session create --cache a").is_ok());
-        assert!(parse("snakepit program put p 1 --file f").is_err());
-        assert!(parse("snakepit program put p").is_err());
-        assert!(parse("snakepit --timeout x cluster status").is_err());
-    }
-
-    #[test]
-    fn pool_worker_and_call_arguments_are_parsed() {
-        let parse = |line: &str| Cli::try_parse_from(line.split(' '));
-        for good in [
-            "snakepit backup d",
-            "snakepit backup d --keys k --config f -o json",
-            "snakepit restore a b --config f --at 2026-11-26T12:00:00Z --keys k --workers 0",
-            "snakepit cluster up --dir new --from old --keys k --at 10m",
-            "snakepit bench",
-            "snakepit cluster add",
-            "snakepit cluster add --nodes 2",
-            "snakepit cluster add a:1 b:1 --no-vote",
-            "snakepit cluster remove 4 5",
-            "snakepit cluster up --address 10.0.0.1",
-            "snakepit cluster invite --for 2h",
-            "snakepit cluster join snakepit://t@h:1/?key=k --address ::1 --workers 0 --detach",
-            "snakepit pool ls -o json",
-            "snakepit pool add a --adapter m --size 0 --env A=-1 --set x=-1",
-            "snakepit pool set a size=4 env.A=1 venv=",
-            "snakepit pool resize a 3",
-            "snakepit pool rm a b",
-            "snakepit pool stats",
-            "snakepit worker ls --wide --pool a",
-            "snakepit worker restart --pool a",
-            "snakepit worker restart --all",
-            "snakepit worker restart w-1",
-            "snakepit tool show add",
-            "snakepit call count to=3 --stream --pool a --idempotent",
-            "snakepit call count --resume c-1 --from 4",
-            "snakepit call replay c-1 c-2 --pool a",
-            "snakepit call replay --tool t --session s --since 2026-11-26T12:00:00Z --limit 3 --dry-run",
-            "snakepit call -- replay",
-            "snakepit user add ann",
-            "snakepit user add ann --role worker --role auditor --for never",
-            "snakepit user add ann --sessions a/* --sessions b --for 1h",
-            "snakepit user set ann --role admin",
-            "snakepit user renew ann --for 30d",
-            "snakepit user rm ann bob",
-            "snakepit gen adapter mine --kind bridge --dir d",
-            "snakepit doctor --python p --adapter a --dir d",
-        ] {
-            assert!(parse(good).is_ok(), "{good}");
-        }
-        for bad in [
-            "snakepit backup",
-            "snakepit backup d --config f",
-            "snakepit cluster add a:1 --nodes 2",
-            "snakepit cluster remove",
-            "snakepit cluster up --address 10.0.0.1:7001",
-            "snakepit cluster join",
-            "snakepit restore --config f",
-            "snakepit restore d --config f --workers 2",
-            "snakepit cluster up --keys k",
-            "snakepit pool set a",
-            "snakepit pool set a size",
-            "snakepit pool resize a -1",
-            "snakepit worker restart",
-            "snakepit worker restart w-1 --all",
-            "snakepit worker restart --pool a --all",
-            "snakepit worker kill",
-            "snakepit call",
-            "snakepit call replay",
-            "snakepit call replay c-1 --tool t",
-            "snakepit call count --from 4",
-            "snakepit user add ann --role root",
-            "snakepit user add ann --for 0",
-            "snakepit user rm",
-            "snakepit gen adapter mine --kind x",
-        ] {
-            assert!(parse(bad).is_err(), "{bad}");
-        }
-    }
-}
+mod tests;

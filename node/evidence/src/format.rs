@@ -1,5 +1,7 @@
 //! Hashes, times and durations as text.
 
+use snakepit_proto::hex;
+
 /// Units of durations with their length in milliseconds, longest first.
 pub const UNITS: &[(&str, u64)] = &[
     ("d", 86_400_000),
@@ -8,15 +10,6 @@ pub const UNITS: &[(&str, u64)] = &[
     ("s", 1_000),
     ("ms", 1),
 ];
-
-/// Bytes in hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let mut text = String::with_capacity(bytes.len() * 2);
-    text.extend(digits.map(|digit| char::from(DIGITS[usize::from(digit)])));
-    text
-}
 
 /// Milliseconds since 1970 as a date and time in UTC; empty for 0.
 pub fn time(ms: u64) -> String {
@@ -33,13 +26,7 @@ pub fn human_ms(ms: u64) -> String {
         return format!("{ms}ms");
     }
     if ms < 60_000 {
-        let tenths = ms / 100;
-        let (whole, tenth) = (tenths / 10, tenths % 10);
-        return if tenth == 0 {
-            format!("{whole}s")
-        } else {
-            format!("{whole}.{tenth}s")
-        };
+        return format!("{}s", (ms / 100) as f64 / 10.0);
     }
     let mut rest = ms;
     let mut text = String::new();
@@ -98,6 +85,28 @@ pub fn last_chars(text: &str, count: usize) -> &str {
         rest.nth_back(last);
     }
     &text[rest.as_str().len()..]
+}
+
+/// A time in seconds.
+pub fn without_fraction(time: &str) -> String {
+    time.split_once('.')
+        .map_or(String::new(), |(seconds, _)| format!("{seconds}Z"))
+}
+
+/// The first 6 bytes of a hash in hexadecimal.
+pub fn short_hash(hash: &[u8]) -> String {
+    hex(&hash[..hash.len().min(6)])
+}
+
+/// A number with its noun: `1 event`, or `2 events`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first names of a list, and an ellipsis if there are more.
+pub fn first_names(names: &[String], count_max: usize) -> String {
+    let more = if names.len() > count_max { ", …" } else { "" };
+    names[..names.len().min(count_max)].join(", ") + more
 }
 
 #[cfg(test)]

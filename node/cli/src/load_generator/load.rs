@@ -1,12 +1,12 @@
 //! A closed loop: each client starts its next operation when the previous one has ended.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -29,7 +29,7 @@ pub trait Operation: Send + 'static {
 
 /// Times of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct Timing {
     /// Time that the clients run before the measurement begins.
     pub warmup: Duration,
     /// Length of the measurement.
@@ -64,6 +64,13 @@ impl Default for Tally {
     }
 }
 
+impl Tally {
+    /// Count a failed operation.
+    pub fn fail(&mut self, kind: &str) {
+        *self.errors.entry(kind.to_owned()).or_default() += 1;
+    }
+}
+
 /// What the clients share.
 struct Window {
     begin: Instant,
@@ -71,19 +78,13 @@ struct Window {
     tally: Mutex<Tally>,
 }
 
-impl Window {
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Run all clients until the time is over or `stop` ends.
 pub async fn run_load<O: Operation>(
     clients: Vec<O>,
-    plan: Plan,
+    timing: Timing,
     stop: impl Future<Output = ()>,
 ) -> Tally {
-    let begin = Instant::now() + plan.warmup;
+    let begin = Instant::now() + timing.warmup;
     let window = Arc::new(Window {
         begin,
         is_over: AtomicBool::new(false),
@@ -91,18 +92,18 @@ pub async fn run_load<O: Operation>(
     });
     let mut running = JoinSet::new();
     for client in clients {
-        running.spawn(work(client, plan.timeout, Arc::clone(&window)));
+        running.spawn(work(client, timing.timeout, Arc::clone(&window)));
     }
     // Wait for operations that still run. Otherwise the slowest ones would be missing from the results.
     let grace = tokio::select! {
-        () = sleep_until(begin + plan.duration) => plan.timeout + STOP_GRACE,
+        () = sleep_until(begin + timing.duration) => timing.timeout + STOP_GRACE,
         () = stop => STOP_GRACE,
     };
     window.is_over.store(true, Ordering::Relaxed);
     let elapsed = Instant::now().saturating_duration_since(begin);
     let ended = async { while running.join_next().await.is_some() {} };
     let _ = timeout(grace, ended).await;
-    let tally = window.tally().clone();
+    let tally = window.tally.lock().clone();
     Tally { elapsed, ..tally }
 }
 
@@ -115,7 +116,7 @@ async fn work<O: Operation>(mut client: O, limit: Duration, window: Arc<Window>)
         let is_measured = began >= window.begin;
         match result {
             Ok(()) if is_measured => {
-                let mut tally = window.tally();
+                let mut tally = window.tally.lock();
                 // If it ended after the measurement, only its latency counts.
                 tally.operations += u64::from(!window.is_over.load(Ordering::Relaxed));
                 tally.latency_ns.saturating_record(latency_ns);
@@ -123,7 +124,7 @@ async fn work<O: Operation>(mut client: O, limit: Duration, window: Arc<Window>)
             Ok(()) => {}
             Err(kind) => {
                 if is_measured {
-                    *window.tally().errors.entry(kind).or_default() += 1;
+                    window.tally.lock().fail(&kind);
                 }
                 sleep(PAUSE_AFTER_FAILURE).await;
             }
@@ -165,6 +166,7 @@ impl Row {
         clients: usize,
         value_bytes: usize,
         connections: usize,
+        items: usize,
         tally: Tally,
     ) -> Self {
         let latency = &tally.latency_ns;
@@ -190,21 +192,10 @@ impl Row {
             elapsed_s,
             operations: tally.operations,
             operations_per_s,
-            items: 1,
-            items_per_s: operations_per_s,
+            items,
+            items_per_s: operations_per_s * items as f64,
             latency_us: latency_ns.map(|(name, ns)| (name, ns / 1_000.0)).into(),
             errors: tally.errors,
-        }
-    }
-
-    /// The same for an operation with several items.
-    #[must_use]
-    pub fn with_items(self, items: usize) -> Self {
-        let items_per_s = self.operations_per_s * items as f64;
-        Self {
-            items,
-            items_per_s,
-            ..self
         }
     }
 }
@@ -229,15 +220,15 @@ mod tests {
 
     #[tokio::test]
     async fn operations_in_the_warmup_are_not_measured() {
-        let plan = Plan {
+        let timing = Timing {
             warmup: Duration::from_millis(200),
             duration: Duration::from_millis(800),
             timeout: Duration::from_secs(10),
         };
         let nap = Duration::from_millis(20);
         let clients = (0..4).map(|_| Nap(nap, 0)).collect();
-        let tally = run_load(clients, plan, std::future::pending()).await;
-        assert!(tally.elapsed >= plan.duration);
+        let tally = run_load(clients, timing, std::future::pending()).await;
+        assert!(tally.elapsed >= timing.duration);
         // Without the warm-up, no more than four clients can do in the time; a slow machine does fewer.
         let most = 4 * (tally.elapsed.as_millis() / nap.as_millis() + 1);
         assert!((1..=most).contains(&u128::from(tally.operations)));
@@ -248,13 +239,13 @@ mod tests {
     #[tokio::test]
     async fn stop_ends_the_load() {
         let hour = Duration::from_secs(3_600);
-        let plan = Plan {
+        let timing = Timing {
             warmup: Duration::ZERO,
             duration: hour,
             timeout: hour,
         };
         let clients = vec![Nap(Duration::from_millis(20), 0), Nap(hour, 0)];
-        let tally = run_load(clients, plan, sleep(Duration::from_millis(300))).await;
+        let tally = run_load(clients, timing, sleep(Duration::from_millis(300))).await;
         assert!(tally.elapsed < hour && tally.operations > 0);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::error::FailedAttempt;
+use crate::attempt::FailedAttempt;
 use crate::{Client, ClientError};
 
 /// A node opens its ports when its process starts. So if they refuse connections for this long, no node is starting.

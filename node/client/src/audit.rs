@@ -9,8 +9,9 @@ use snakepit_proto::cluster::{
 };
 use tonic::Streaming;
 
+use crate::attempt::FailedAttempt;
 use crate::call::rpc;
-use crate::error::{FailedAttempt, Result};
+use crate::error::Result;
 use crate::resumable::{ItemStream, Source, stream_of};
 use crate::{Client, Moment};
 

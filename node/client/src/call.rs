@@ -13,7 +13,8 @@ use tracing::debug;
 use uuid::Uuid;
 
 use crate::absence::Absence;
-use crate::error::{FailedAttempt, Result, is_timeout, join, rounded};
+use crate::attempt::{FailedAttempt, is_timeout, join};
+use crate::error::{Result, rounded};
 use crate::progress::{AttemptChannel, Progress};
 use crate::{Client, ClientError, Indexed, backoff};
 

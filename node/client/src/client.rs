@@ -1,10 +1,11 @@
 //! The client handle, which is cheap to clone.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::attempt::FailedAttempt;
 use crate::connections::{Connections, Node};
-use crate::error::{FailedAttempt, Result};
+use crate::error::Result;
 use crate::{ClientOptions, Consistency, Endpoint};
 
 /// A client of a cluster. It can use any node. Clones share their connections. It must be used within a tokio runtime.
@@ -116,6 +117,28 @@ impl Client {
         if self.pinned.is_none() {
             self.connections.switch(failed, failure.leader.as_ref());
         }
+    }
+
+    /// Ask a node that has just responded for the addresses of all nodes, in the background. This is useful after a
+    /// failover, or if the client knows only this node.
+    pub(crate) fn find_nodes(&self, node: &Endpoint, is_failover: bool) {
+        let is_useful = is_failover || self.connections.len() == 1;
+        if !self.options.finds_nodes
+            || self.pinned.is_some()
+            || !is_useful
+            || !self.options.access.trusts_other_addresses()
+            || !self.connections.discovery.begin(Instant::now())
+        {
+            return;
+        }
+        let (client, node) = (self.clone(), node.clone());
+        tokio::spawn(async move {
+            if let Ok(status) = client.status_at(&node).await {
+                let members = status.members.iter();
+                let endpoints = members.filter_map(|member| member.client_address.parse().ok());
+                client.connections.discovery.set(endpoints.collect());
+            }
+        });
     }
 
     /// The settings of the client.

@@ -12,6 +12,7 @@
 
 mod absence;
 mod access;
+mod attempt;
 mod audit;
 mod backoff;
 mod call;

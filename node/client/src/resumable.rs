@@ -7,7 +7,8 @@ use futures_util::{Stream, stream};
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
 
-use crate::error::{FailedAttempt, Result};
+use crate::attempt::FailedAttempt;
+use crate::error::Result;
 use crate::{Client, ClientError};
 
 /// Wait before a stream is reopened, multiplied by the number of earlier failures without a message in between.

@@ -4,8 +4,9 @@ use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient as Bridge
 use tokio::time::Instant;
 use tonic::Streaming;
 
+use crate::attempt::FailedAttempt;
 use crate::call::{Retry, Timeout, rpc};
-use crate::error::{FailedAttempt, Result};
+use crate::error::Result;
 use crate::resumable::{ItemStream, Source, stream_of};
 use crate::tool::StreamPosition;
 use crate::{CallRequest, Client, ClientError};

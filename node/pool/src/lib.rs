@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `settings`, `settings_struct` | settings of a pool, and the macro that declares settings |
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
-//! | `shared` | what all pools of a node use |
+//! | `pool::shared` | what all pools of a node use |
 //! | `call`, `values`, `error` | input, result and errors of a call |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
@@ -44,7 +44,6 @@ mod reasons;
 mod selection;
 mod settings;
 mod settings_struct;
-mod shared;
 mod state;
 mod status;
 mod stop;
@@ -54,6 +53,7 @@ mod throttle;
 mod values;
 mod watchdog;
 
+pub use self::metrics::describe_metrics;
 pub use assignment::{Assigned, Assignment};
 pub use call::{
     CallContext, CallOutcome, CallResult, ChainLink, PoolReadiness, ToolCall, ValueSource,

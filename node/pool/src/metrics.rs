@@ -14,7 +14,10 @@ use crate::state::Effects;
 use crate::state::circuit::{Circuit, Phase};
 
 /// Register the help texts.
-pub(crate) fn describe() {
+pub fn describe_metrics() {
+    describe_counter!(events::EVENTS_TOTAL, "Events of pools, workers and calls");
+    describe_counter!(events::FORWARDED_TOTAL, "Events that workers sent");
+    describe_counter!(events::DROPPED_TOTAL, "Events that were dropped");
     describe_gauge!("snakepit_worker_ready", "Workers that accept calls");
     describe_counter!(
         "snakepit_worker_starts_total",

@@ -16,9 +16,8 @@ use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
 
 use super::node_certificate::certify;
-use super::node_tls::peer_client_config;
 use super::public_key::PublicKey;
-use super::tls::provider;
+use super::tls::{peer_client_config, provider};
 
 /// The keys of a node, with a certificate for each. There is at least one.
 pub struct NodeKeys {

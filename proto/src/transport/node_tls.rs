@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
@@ -73,20 +73,6 @@ impl NodeKeys {
         }
         Arc::new(roots)
     }
-}
-
-/// The configuration of a node that connects to nodes with the same key.
-pub(super) fn peer_client_config(
-    roots: RootCertStore,
-    certificate: Arc<CertifiedKey>,
-) -> Arc<ClientConfig> {
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .expect("the provider supports this version")
-        .with_root_certificates(roots)
-        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate)));
-    config.alpn_protocols = vec![HTTP2.to_vec()];
-    Arc::new(config)
 }
 
 /// Chooses a certificate by the name that the client asks for.

@@ -3,6 +3,8 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore};
 
 /// The protocol of gRPC, as TLS names it.
@@ -21,6 +23,20 @@ pub(super) fn client_config(roots: RootCertStore) -> Arc<ClientConfig> {
         .expect("the provider supports all versions")
         .with_root_certificates(roots)
         .with_no_client_auth();
+    config.alpn_protocols = vec![HTTP2.to_vec()];
+    Arc::new(config)
+}
+
+/// The configuration of a node that connects to nodes with the same key.
+pub(super) fn peer_client_config(
+    roots: RootCertStore,
+    certificate: Arc<CertifiedKey>,
+) -> Arc<ClientConfig> {
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider supports this version")
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate)));
     config.alpn_protocols = vec![HTTP2.to_vec()];
     Arc::new(config)
 }

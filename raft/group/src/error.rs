@@ -92,3 +92,31 @@ pub enum StartError {
     #[error("raft cannot run: {0}")]
     Raft(String),
 }
+
+/// Why leadership was not transferred.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// Only the leader can transfer leadership.
+    #[error("this node is not the leader; hint: send the request to the leader")]
+    NotLeader {
+        /// Leader, if it is known.
+        leader: Option<u64>,
+    },
+    /// The requested node is not another voter, does not respond, or lacks too many entries.
+    #[error(
+        "node {node} cannot lead: it is not another voter, does not respond, or is not up to date; hint: see `snakepit cluster status`"
+    )]
+    Unsuitable {
+        /// The requested node.
+        node: u64,
+    },
+    /// No other voter can become the leader.
+    #[error("no other voter responds and is up to date; hint: see `snakepit cluster status`")]
+    NoCandidate,
+    /// The other node did not become the leader in time.
+    #[error("node {node} did not become the leader in time; hint: see `snakepit cluster status`")]
+    Timeout {
+        /// The other node.
+        node: u64,
+    },
+}

@@ -13,9 +13,10 @@
 //! | `network` | Messages that openraft sends to other nodes |
 //! | `server` | Messages that openraft receives from other nodes |
 //! | `copies` | Copies of snapshots and archived events for nodes that replace their data |
-//! | `runtime`, `simulation` | Time, tasks and connections, real or simulated |
+//! | `runtime`, `simulation`, `bugs` | Time, tasks and connections, real or simulated, and known bugs to find |
 //! | `types` | The type parameters of openraft |
 
+mod bugs;
 mod copies;
 mod error;
 mod group;
@@ -33,19 +34,20 @@ mod store;
 mod types;
 
 pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
-pub use error::{ProposeError, Proposed, ReadError, StartError};
+pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
-pub use members::introduction::{Guard, Introducer, LocalNode};
+pub use members::introduction::Guard;
+pub use members::local_node::{Introducer, LocalNode};
 pub use members::membership::MembershipError;
-pub use members::transfer::TransferError;
 pub use members::trust::Trust;
 pub use network::PeerChannel;
 pub use options::{PEER_MESSAGE_BYTES_MAX, RaftOptions};
 pub use propose::clock::{CLOCKS_AGREE_MS, Clocks, SystemClocks, wall_clock_ms};
+pub use read::Barrier;
 pub use read::applied::{AppliedIndex, ApplyDemandGuard, Stopped};
-pub use read::reads::{Barrier, Consistency};
+pub use read::reads::Consistency;
 pub use runtime::Instant;
 pub use status::{GroupStatus, MemberStatus, Role};
 pub use store::log::RaftLog;

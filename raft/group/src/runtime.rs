@@ -22,58 +22,9 @@ pub(crate) async fn next_interval(interval: Duration, stop: &CancellationToken) 
     stop.run_until_cancelled(sleep(interval)).await.is_some()
 }
 
-/// Known bugs that can be enabled, to prove that the simulation finds them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "simulation"),
-    expect(dead_code, reason = "some bugs are only used by the simulation itself")
-)]
-pub enum Bug {
-    /// Reads do not wait for acknowledged writes.
-    ReadWithoutBarrier,
-    /// A repeated request takes effect again.
-    ForgetRequests,
-    /// A repeated request takes effect again in a later session with the same id.
-    ForgetEnds,
-    /// A write whose outcome is unknown is reported as not done.
-    DenyUnknown,
-    /// A leader continues in its old term after a restart.
-    RestoreLeader,
-    /// The leader's wall clock is the cluster's time.
-    TrustWallClock,
-    /// Nodes accept calls from any data directory, so that an id can be used twice.
-    AnyDirectory,
-    /// Writes are acknowledged before they are on disk.
-    AcknowledgeEarly,
-    /// A vote is lost in a power cut.
-    ForgetVote,
-    /// The last write before a power cut is lost, although it was synced.
-    LoseSynced,
-    /// The time in which all nodes were down ends sessions.
-    CountOutages,
-    /// The time without a majority ends sessions.
-    CountLostMajorities,
-    /// Nodes refuse messages from each other that are above their own limit.
-    RefuseLargeMessages,
-    /// Commands of several clients are refused together if one of them needs disk space.
-    RefuseTogether,
-    /// Only the number of entries limits the log, not their size.
-    IgnoreLogSize,
-    /// A commit takes effect although variables that it depends on have changed.
-    IgnoreSeen,
-    /// The leader changes the voters although no majority of the new ones responds.
-    IgnoreMajority,
-    /// A removed node stops although it still has a vote.
-    StopEarly,
-    /// A follower votes for a new leader although the old one has announced a lease.
-    IgnoreLease,
-    /// The leader answers reads from a lease that no majority has promised.
-    ReadWithoutPromises,
-}
-
 /// Whether a known bug is enabled. Always false outside the simulation.
 #[cfg(not(feature = "simulation"))]
-pub(crate) const fn is_planted(_: Bug) -> bool {
+pub(crate) const fn is_planted(_: crate::bugs::Bug) -> bool {
     false
 }
 #[cfg(feature = "simulation")]
@@ -83,7 +34,7 @@ pub(crate) use crate::simulation::is_planted;
 /// the code around them.
 macro_rules! planted {
     ($bug:ident => $code:expr) => {
-        if $crate::runtime::is_planted($crate::runtime::Bug::$bug) {
+        if $crate::runtime::is_planted($crate::bugs::Bug::$bug) {
             $code
         }
     };

@@ -19,7 +19,7 @@ use tonic::codegen::{Service, http};
 
 pub(crate) use openraft_rt_sim::SimSleep as Sleep;
 
-pub use crate::runtime::Bug;
+pub use crate::bugs::Bug;
 
 /// A simulated process.
 #[derive(Clone, Debug, Default)]

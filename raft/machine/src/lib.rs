@@ -16,7 +16,9 @@ pub mod json;
 mod lifetime;
 mod limits;
 mod list;
+mod list_items;
 mod memory;
+mod origin;
 mod overlay;
 pub mod prepare;
 mod proposal;
@@ -49,16 +51,19 @@ pub use limits::{
     RECORDED_READS_MAX, REJECTION_BYTES_MAX, SEALED_EXTRA_BYTES, SEALED_PREFIX, SEEN_MAX,
     USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, WORKER_ID_BYTES_MAX,
 };
-pub use list::{ChunkRow, ListEnd, ListItems, ListKey, ListSpan, ListStart};
+pub use list::ListKey;
+pub use list_items::ListItems;
 pub use memory::MemoryRows;
+pub use origin::Origin;
 pub use overlay::{Changes, Overlay};
-pub use proposal::{Command, Origin, Proposal};
+pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};
 pub use row::{
-    BackupRow, Binding, HeadRow, Kept, Lock, NodeRow, NodesRow, PoolRow, ProgramRow, Row, RowKey,
-    RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    BackupRow, Binding, ChunkRow, HeadRow, Kept, Lock, NodeRow, NodesRow, PoolRow, ProgramRow, Row,
+    RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
+    VariableRow,
 };
 pub use rows::{Rows, RowsError, RowsExt, RowsMut};
 pub use step::{LogPoint, StepResult, replay, step};
-pub use value::{Sealed, Value};
+pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{CHAINS_SINCE, COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

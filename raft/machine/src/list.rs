@@ -4,10 +4,11 @@
 //! So a list can be read from both ends, and both can be changed without reading the rest. Dropping the oldest items does
 //! not renumber the others.
 
-use serde::{Deserialize, Serialize};
-
 use crate::rows::wrong_type;
-use crate::{Row, RowKey, RowPrefix, Rows, RowsError, RowsMut, Sealed, Value};
+use crate::{
+    ChunkRow, ListEnd, ListItems, ListSpan, ListStart, Row, RowKey, RowPrefix, Rows, RowsError,
+    RowsMut,
+};
 
 /// Size of the items in one chunk, in bytes. A larger item has a chunk of its own.
 const CHUNK_BYTES: u64 = 16 << 10;
@@ -15,138 +16,6 @@ const CHUNK_BYTES: u64 = 16 << 10;
 /// decide the bytes of rows, so they never change.
 const DROP_CHUNKS_MAX: usize = 64;
 pub(crate) const DROP_BYTES_MAX: u64 = 1 << 20;
-
-/// Items of a list. In a sealed session, all are encrypted. Otherwise, none is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListItems {
-    /// Each item as JSON text, as in [`Value::List`](crate::Value::List).
-    pub json: Vec<String>,
-    /// Encrypted items.
-    pub sealed: Vec<Sealed>,
-}
-
-impl ListItems {
-    /// The items of a list that is stored as one text.
-    pub fn of_text(text: &str) -> Self {
-        let items = crate::json::items(text).into_iter();
-        Self {
-            json: items.map(str::to_owned).collect(),
-            sealed: Vec::new(),
-        }
-    }
-
-    /// Number of items.
-    pub fn len(&self) -> usize {
-        self.json.len() + self.sealed.len()
-    }
-
-    /// Whether there are no items.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Size of each item, in bytes.
-    pub fn sizes(&self) -> impl Iterator<Item = u64> {
-        let json = self.json.iter().map(String::len);
-        let sealed = self.sealed.iter().map(|item| item.data.len());
-        json.chain(sealed).map(|bytes| bytes as u64)
-    }
-
-    /// Size of all items, with a byte for the comma after each.
-    pub fn bytes(&self) -> u64 {
-        self.sizes().map(|bytes| bytes + 1).sum()
-    }
-
-    /// Remove all items from this one on, and return them.
-    #[must_use]
-    pub fn split_off(&mut self, index: usize) -> Self {
-        // Only a damaged event has both kinds. Its replay must still end.
-        let of_json = index.min(self.json.len());
-        let of_sealed = (index - of_json).min(self.sealed.len());
-        Self {
-            json: self.json.split_off(of_json),
-            sealed: self.sealed.split_off(of_sealed),
-        }
-    }
-
-    /// Add the items of another list.
-    pub fn extend(&mut self, other: Self) {
-        self.json.extend(other.json);
-        self.sealed.extend(other.sealed);
-    }
-
-    /// Reverse the order.
-    pub fn reverse(&mut self) {
-        self.json.reverse();
-        self.sealed.reverse();
-    }
-}
-
-/// What the row of a variable has instead of the items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListEnd {
-    /// Number of items, including dropped ones.
-    pub length: u64,
-    /// Size of the items, see [`ListItems::bytes`]. It can be too high if items were dropped.
-    pub bytes: u64,
-    /// Index of the first item in the last chunk.
-    pub last_chunk: u64,
-}
-
-/// Where a list begins.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListStart {
-    /// Index of its first item: the number of dropped ones.
-    pub item: u64,
-    /// Index of the first item in its first chunk, which can be a dropped one.
-    pub chunk: u64,
-}
-
-/// Both ends of a list.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListSpan {
-    /// Its start.
-    pub start: ListStart,
-    /// Its end.
-    pub end: ListEnd,
-}
-
-impl ListSpan {
-    /// Number of items.
-    pub fn length(&self) -> u64 {
-        self.end.length.saturating_sub(self.start.item)
-    }
-
-    /// Whether the items certainly have more than this many bytes.
-    pub fn is_larger_than(&self, bytes: u64) -> bool {
-        self.start.item == 0 && self.end.bytes > bytes
-    }
-}
-
-impl From<ListEnd> for ListSpan {
-    fn from(end: ListEnd) -> Self {
-        let start = ListStart::default();
-        Self { start, end }
-    }
-}
-
-impl From<ListSpan> for Value {
-    fn from(span: ListSpan) -> Self {
-        match span.start.item {
-            0 => Self::Items(span.end),
-            _ => Self::TrimmedItems(span),
-        }
-    }
-}
-
-/// Consecutive items of a list.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkRow {
-    /// Index of the first item in the chunk before this one.
-    pub previous: u64,
-    /// At least one item.
-    pub items: ListItems,
-}
 
 /// The rows of one list.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::stored::Token;
-use crate::{Answer, ChunkRow, Origin, Past, Value};
+use crate::{Answer, ListItems, Origin, Past, Value};
 
 /// Key of a row. Except for deadlines, keys of a session begin with its id, so that sessions can be spread over several
 /// Raft groups.
@@ -519,4 +519,13 @@ pub struct BackupRow {
     pub position: u64,
     /// When it was complete, milliseconds since 1970.
     pub time_ms: u64,
+}
+
+/// Consecutive items of a list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkRow {
+    /// Index of the first item in the chunk before this one.
+    pub previous: u64,
+    /// At least one item.
+    pub items: ListItems,
 }

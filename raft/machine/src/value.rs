@@ -3,7 +3,7 @@
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
-use crate::{Array, ListEnd, ListSpan, SEALED_EXTRA_BYTES};
+use crate::{Array, SEALED_EXTRA_BYTES};
 
 /// A value, either as a client sent it, or converted to the type of its variable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -110,3 +110,60 @@ impl PartialEq for Value {
 }
 
 impl Eq for Value {}
+
+/// What the row of a variable has instead of the items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListEnd {
+    /// Number of items, including dropped ones.
+    pub length: u64,
+    /// Size of the items, see [`crate::ListItems::bytes`]. It can be too high if items were dropped.
+    pub bytes: u64,
+    /// Index of the first item in the last chunk.
+    pub last_chunk: u64,
+}
+
+/// Where a list begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListStart {
+    /// Index of its first item: the number of dropped ones.
+    pub item: u64,
+    /// Index of the first item in its first chunk, which can be a dropped one.
+    pub chunk: u64,
+}
+
+/// Both ends of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSpan {
+    /// Its start.
+    pub start: ListStart,
+    /// Its end.
+    pub end: ListEnd,
+}
+
+impl ListSpan {
+    /// Number of items.
+    pub fn length(&self) -> u64 {
+        self.end.length.saturating_sub(self.start.item)
+    }
+
+    /// Whether the items certainly have more than this many bytes.
+    pub fn is_larger_than(&self, bytes: u64) -> bool {
+        self.start.item == 0 && self.end.bytes > bytes
+    }
+}
+
+impl From<ListEnd> for ListSpan {
+    fn from(end: ListEnd) -> Self {
+        let start = ListStart::default();
+        Self { start, end }
+    }
+}
+
+impl From<ListSpan> for Value {
+    fn from(span: ListSpan) -> Self {
+        match span.start.item {
+            0 => Self::Items(span.end),
+            _ => Self::TrimmedItems(span),
+        }
+    }
+}

@@ -6,8 +6,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use super::file::{check_size, hex, open, open_checked};
 use super::manifest::{End, Manifest, position_in_name};
-use super::reader::{check_size, hex, open, open_checked};
 use super::{unreadable, unusable};
 use crate::history::History;
 use crate::segment::SegmentFile;

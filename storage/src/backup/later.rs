@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use super::file::{READ_BYTES, READ_EVENTS, hex};
 use super::manifest::{End, Manifest, position_in_name};
-use super::reader::{READ_BYTES, READ_EVENTS, hex};
 use super::{Backup, Folder};
 use crate::segment::SegmentFile;
 use crate::stored_event::StoredEvent;

@@ -10,6 +10,7 @@
 //!
 //! Hashes link the files, not names. So a damaged file is repaired by writing another one with the same events.
 
+mod file;
 mod folder;
 mod later;
 mod manifest;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
+use super::file::{check_file, event_ms, hex};
 use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
-use super::reader::{check_file, event_ms, hex};
 use crate::codec::meta::ChainMeta;
 use crate::error::{file_error, invalid_input};
 use crate::history::History;

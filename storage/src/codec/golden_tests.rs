@@ -297,6 +297,6 @@ fn the_applied_state_of_the_first_release_is_read() {
         membership,
         machine_version: 0,
     };
-    let decoded = meta::decode_first_applied(&golden_bytes("first_applied"));
+    let decoded = first_applied::decode(&golden_bytes("first_applied"));
     assert_eq!(decoded, Ok(expected));
 }

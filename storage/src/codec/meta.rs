@@ -1,12 +1,8 @@
 //! The records in the `meta` columns.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 
-use super::frame;
 use crate::error::CodecError;
-use crate::records::{AppliedState, EntryId, MembershipRecord, NodeAddress};
 use crate::stored_event::StoredEvent;
 use crate::tree::{Frontier, Hash, Subtree, leaf_hash};
 
@@ -40,36 +36,6 @@ impl ChainMeta {
         self.hash = event.hash;
         self.tree.push(leaf_hash(&event.bytes), completed);
     }
-}
-
-/// The applied state in the first release. Its nodes had an address for clients, for other nodes and for HTTP.
-#[derive(Deserialize)]
-struct FirstAppliedState {
-    last: Option<EntryId>,
-    membership_id: Option<EntryId>,
-    configs: Vec<BTreeSet<u64>>,
-    nodes: BTreeMap<u64, [String; 3]>,
-}
-
-/// Decode an applied state of the first release.
-pub(crate) fn decode_first_applied(bytes: &[u8]) -> Result<AppliedState, CodecError> {
-    let first: FirstAppliedState = frame::decode_as::<AppliedState, _>(bytes)?;
-    let node = |[client, peer, http]: [String; 3]| NodeAddress {
-        incarnation: String::new(),
-        client,
-        peer,
-        http,
-    };
-    let nodes = first.nodes.into_iter();
-    Ok(AppliedState {
-        last: first.last,
-        membership_id: first.membership_id,
-        membership: MembershipRecord {
-            configs: first.configs,
-            nodes: nodes.map(|(id, addresses)| (id, node(addresses))).collect(),
-        },
-        machine_version: 0,
-    })
 }
 
 pub(crate) fn check_format(what: &str, record: &[u8]) -> Result<(), CodecError> {

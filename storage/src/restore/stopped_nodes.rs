@@ -55,7 +55,7 @@ impl StoppedNode {
         let applied = match db.meta(meta::APPLIED_KEY)? {
             None => AppliedState::default(),
             Some(bytes) if identity.format_version == FIRST_FORMAT_VERSION => {
-                meta::decode_first_applied(&bytes)?
+                crate::codec::first_applied::decode(&bytes)?
             }
             Some(bytes) => codec::decode(&bytes)?,
         };

@@ -6,7 +6,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use super::SegmentId;
+use snakepit_machine::SegmentRow;
+
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
 use crate::error::{damaged, file_error};
@@ -167,4 +168,23 @@ fn read_index(handle: &File, bytes: u64) -> io::Result<Index> {
         return Err(damaged("its index is inconsistent"));
     }
     Ok(index)
+}
+
+/// Identifies the events of a segment. Positions are not enough, because other histories have the same ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SegmentId {
+    pub first: u64,
+    pub last: u64,
+    /// Chain hash of the last event.
+    pub hash: [u8; 32],
+}
+
+impl From<&SegmentRow> for SegmentId {
+    fn from(row: &SegmentRow) -> Self {
+        Self {
+            first: row.first,
+            last: row.last,
+            hash: row.hash.as_slice().try_into().unwrap_or_default(),
+        }
+    }
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
-use snakepit_machine::SegmentRow;
 
-use super::SegmentFile;
+use super::{SegmentFile, SegmentId};
 use crate::error::{damaged, file_error};
 use crate::history::History;
 use crate::identity::{make_dir, sync_dir};
@@ -23,25 +22,6 @@ const OPEN_MAX: usize = 32;
 const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 const SUFFIX: &str = ".segment";
-
-/// Identifies the events of a segment. Positions are not enough, because other histories have the same ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SegmentId {
-    pub first: u64,
-    pub last: u64,
-    /// Chain hash of the last event.
-    pub hash: [u8; 32],
-}
-
-impl From<&SegmentRow> for SegmentId {
-    fn from(row: &SegmentRow) -> Self {
-        Self {
-            first: row.first,
-            last: row.last,
-            hash: row.hash.as_slice().try_into().unwrap_or_default(),
-        }
-    }
-}
 
 /// The segment files of a node. The log names most of them. An interrupted archiving may leave others, with events that
 /// are in another segment too.

@@ -16,6 +16,6 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::file::SegmentFile;
-pub(crate) use self::folder::{SegmentFolder, SegmentId};
+pub(crate) use self::file::{SegmentFile, SegmentId};
+pub(crate) use self::folder::SegmentFolder;
 pub(crate) use self::writer::SegmentWriter;

@@ -11,7 +11,7 @@ mod tests;
 
 use std::time::Duration;
 
-use metrics::{counter, describe_counter};
+use metrics::counter;
 
 pub use self::bus::{
     EVENT_BYTES_MAX, Subscription, close, dropped_by_worker, forward, listened, subscribe,
@@ -23,14 +23,6 @@ pub const EVENTS_TOTAL: &str = "snakepit_telemetry_events_total";
 pub const FORWARDED_TOTAL: &str = "snakepit_telemetry_forwarded_total";
 /// Counts dropped events, by `reason`.
 pub const DROPPED_TOTAL: &str = "snakepit_telemetry_dropped_total";
-
-/// Register the descriptions of this crate's metrics.
-pub fn describe() {
-    crate::metrics::describe();
-    describe_counter!(EVENTS_TOTAL, "Events of pools, workers and calls");
-    describe_counter!(FORWARDED_TOTAL, "Events that workers sent");
-    describe_counter!(DROPPED_TOTAL, "Events that were dropped");
-}
 
 /// A measurement that can be sent as an integer.
 trait Measure {

@@ -16,8 +16,8 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
 
+use crate::pool::shared::Shared;
 use crate::settings::MESSAGE_BYTES_MAX;
-use crate::shared::Shared;
 use crate::stream::messages::{read_hello, read_messages};
 use crate::stream::outgoing::Outgoing;
 use crate::stream::socket::OwnProcesses;

@@ -8,25 +8,13 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::pool::Pool;
+use crate::pool::shared::{ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
-use crate::shared::Shared;
 use crate::state::Worker;
-use crate::stream::connection::{Connection, WorkerKey};
+use crate::stream::connection::Connection;
 
 /// Maximum number of new connections of one worker that its supervisor has not processed yet.
 const CONNECTIONS_MAX: usize = 4;
-
-/// A worker that was started. It may connect with its token, and connect again if its stream breaks.
-pub(crate) struct ExpectedWorker {
-    token: String,
-    pool: Arc<Pool>,
-    /// The settings with which it was started.
-    settings: Arc<PoolSettings>,
-    tainted_until: Option<Instant>,
-    connections: mpsc::Sender<Arc<Connection>>,
-    key: WorkerKey,
-    has_connected: bool,
-}
 
 /// Lets a worker connect. Dropping it makes the worker unknown.
 pub(crate) struct Registration {

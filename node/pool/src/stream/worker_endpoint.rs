@@ -7,9 +7,9 @@ use snakepit_proto::worker::FromWorker;
 use snakepit_proto::worker::worker_service_server::{WorkerService, WorkerServiceServer};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::pool::shared::Shared;
 use crate::pools::Pools;
 use crate::settings::MESSAGE_BYTES_MAX;
-use crate::shared::Shared;
 use crate::stream::messages::{read_hello, read_messages};
 use crate::stream::outgoing::Outgoing;
 

@@ -12,7 +12,8 @@ use snakepit_storage::{LogStorage as _, NodeAddress, StateStorage as _};
 use tonic::Status;
 
 use crate::group::Group;
-use crate::members::introduction::{LocalNode, REMOVED, old_copy};
+use crate::members::introduction::{REMOVED, old_copy};
+use crate::members::local_node::LocalNode;
 use crate::members::next_step::{is_majority, voters};
 use crate::members::reports::is_complete;
 use crate::network::{PeerChannel, new_channel};

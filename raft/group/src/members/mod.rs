@@ -3,7 +3,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `addresses`, `announce` | Where the nodes are, also if they move |
-//! | `introduction` | Which nodes and data directories may take part |
+//! | `local_node`, `introduction`, `refusals` | Which nodes and data directories may take part |
 //! | `admission`, `change`, `next_step`, `membership` | How the members change |
 //! | `inquiry` | Whether this node may run, or stop |
 //! | `leadership`, `transfer`, `failover` | The leader, and how another one takes over |
@@ -18,9 +18,11 @@ pub(crate) mod failover;
 pub(crate) mod inquiry;
 pub(crate) mod introduction;
 pub(crate) mod leadership;
+pub(crate) mod local_node;
 pub(crate) mod membership;
 mod next_step;
 pub(crate) mod recovery;
+pub(crate) mod refusals;
 pub(crate) mod reports;
 pub(crate) mod stalled;
 pub(crate) mod transfer;

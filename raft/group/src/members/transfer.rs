@@ -2,40 +2,13 @@
 
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::error::TransferError;
 use crate::group::Group;
 use crate::runtime;
 use crate::status::Role;
 
 /// Maximum number of entries that a new leader may lack when leadership is transferred to it.
 const TRANSFER_LAG_MAX: u64 = 10_000;
-
-/// Why leadership was not transferred.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    /// Only the leader can transfer leadership.
-    #[error("this node is not the leader; hint: send the request to the leader")]
-    NotLeader {
-        /// Leader, if it is known.
-        leader: Option<u64>,
-    },
-    /// The requested node is not another voter, does not respond, or lacks too many entries.
-    #[error(
-        "node {node} cannot lead: it is not another voter, does not respond, or is not up to date; hint: see `snakepit cluster status`"
-    )]
-    Unsuitable {
-        /// The requested node.
-        node: u64,
-    },
-    /// No other voter can become the leader.
-    #[error("no other voter responds and is up to date; hint: see `snakepit cluster status`")]
-    NoCandidate,
-    /// The other node did not become the leader in time.
-    #[error("node {node} did not become the leader in time; hint: see `snakepit cluster status`")]
-    Timeout {
-        /// The other node.
-        node: u64,
-    },
-}
 
 impl Group {
     /// Transfer leadership to the voter `target`, or to the voter with the most complete log. Returns the new leader.

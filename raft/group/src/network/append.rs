@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
     use crate::members::addresses::Addresses;
-    use crate::members::introduction::LocalNode;
+    use crate::members::local_node::LocalNode;
     use crate::members::reports::Reports;
     use crate::network::{Channels, Network, Purpose};
     use crate::propose::clock::{ClusterClock, SystemClocks};

@@ -15,7 +15,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
 use crate::members::addresses::Addresses;
-use crate::members::introduction::{Introducer, LocalNode, Refusals};
+use crate::members::local_node::{Introducer, LocalNode};
+use crate::members::refusals::Refusals;
 use crate::members::reports::Reports;
 use crate::runtime::lock;
 

@@ -5,3 +5,12 @@ pub(crate) mod applied;
 pub(crate) mod lease;
 pub(crate) mod reads;
 pub(crate) mod voted_term;
+
+/// The log index and the time at which a read is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Barrier {
+    /// A log index that this node has applied.
+    pub index: u64,
+    /// The cluster's time, by which sessions expire, milliseconds since 1970.
+    pub time_ms: u64,
+}

@@ -13,6 +13,7 @@ use crate::ReadError;
 use crate::members::leadership::Leadership;
 use crate::propose::clock::ClusterClock;
 use crate::propose::forward::{Forwarder, ReadIndexes};
+use crate::read::Barrier;
 use crate::read::applied::AppliedIndex;
 use crate::read::lease::Leases;
 use crate::read::voted_term::VotedTerm;
@@ -32,15 +33,6 @@ pub enum Consistency {
     Lease,
     /// The current state of this node, which may be old.
     Stale,
-}
-
-/// The log index and the time at which a read is answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Barrier {
-    /// A log index that this node has applied.
-    pub index: u64,
-    /// The cluster's time, by which sessions expire, milliseconds since 1970.
-    pub time_ms: u64,
 }
 
 type BarrierSender = oneshot::Sender<Result<Barrier, ReadError>>;

@@ -63,11 +63,3 @@ fn change_items<R: RowsMut>(
     key.drop_first(fold.rows, &mut span, body.dropped)?;
     Ok(span)
 }
-
-/// Delete the items of a value that is replaced.
-pub(super) fn replace<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str, value: &Value) {
-    if value.list_span().is_some() {
-        let session_id = &fold.event.session_id;
-        ListKey { session_id, name }.clear(fold.rows);
-    }
-}

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Fold, list};
-use crate::{RowKey, RowsError, RowsExt, RowsMut, Value, VariableRow, stored};
+use super::Fold;
+use crate::{ListKey, RowKey, RowsError, RowsExt, RowsMut, Value, VariableRow, stored};
 
 pub(super) fn registered<R: RowsMut>(
     fold: &mut Fold<'_, R>,
@@ -15,7 +15,7 @@ pub(super) fn registered<R: RowsMut>(
         None => create(fold, &body.id, &body.name, &body.r#type)?,
     };
     let row = Arc::make_mut(&mut variable);
-    list::replace(fold, &body.name, &row.value);
+    clear_items(fold, &body.name, &row.value);
     row.value = value;
     if !body.r#type.is_empty() {
         row.type_name.clone_from(&body.r#type);
@@ -68,7 +68,7 @@ pub(super) fn set<R: RowsMut>(
     fold.session()?.updates += 1;
     let mut variable = fold.variable(name)?;
     let row = Arc::make_mut(&mut variable);
-    list::replace(fold, name, &row.value);
+    clear_items(fold, name, &row.value);
     row.value = value;
     row.metadata.extend(metadata.clone());
     set_version(fold, row, version)?;
@@ -118,7 +118,7 @@ pub(super) fn deleted<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<
         Arc::make_mut(&mut row).depends_on.remove(name);
         fold.put_variable(row);
     }
-    list::replace(fold, name, &deleted_row.value);
+    clear_items(fold, name, &deleted_row.value);
     let key = RowKey::Variable(fold.event.session_id.clone(), name.to_owned());
     fold.rows.delete(key);
     fold.record_use()
@@ -134,4 +134,12 @@ pub(super) fn access_set<R: RowsMut>(
     row.rules_position = fold.event.position;
     fold.put_variable(variable);
     fold.record_use()
+}
+
+/// Delete the items of a value that is replaced.
+fn clear_items<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str, value: &Value) {
+    if value.list_span().is_some() {
+        let session_id = &fold.event.session_id;
+        ListKey { session_id, name }.clear(fold.rows);
+    }
 }

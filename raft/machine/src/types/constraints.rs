@@ -7,7 +7,6 @@ use num_traits::FromPrimitive;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value as Json};
 
-use super::float::nearest;
 use crate::{NUMBER_DIGITS_MAX, Rejection, Value, json};
 
 /// Parsed constraints.
@@ -191,5 +190,14 @@ impl std::fmt::Display for Bound {
             Self::Whole(bound) => write!(f, "{bound}"),
             Self::Real(bound) => write!(f, "{bound:?}"),
         }
+    }
+}
+
+/// The nearest float, which can be infinite. Every release of the standard library rounds in the same way, so the state
+/// machine can use this while it applies a command.
+pub(super) fn nearest(integer: &BigInt) -> f64 {
+    match i64::try_from(integer) {
+        Ok(small) => small as f64,
+        Err(_) => integer.to_string().parse().unwrap_or(f64::NAN),
     }
 }

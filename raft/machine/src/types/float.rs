@@ -2,6 +2,7 @@
 
 use num_bigint::BigInt;
 
+use super::constraints::nearest;
 use super::{Constraints, VariableType};
 use crate::Value;
 
@@ -34,15 +35,6 @@ impl VariableType for Float {
             Value::Float(_) => constraints.bounds()?.check(value),
             _ => Err("must be a number".into()),
         }
-    }
-}
-
-/// The nearest float, which can be infinite. Every release of the standard library rounds in the same way, so the state
-/// machine can use this while it applies a command.
-pub(super) fn nearest(integer: &BigInt) -> f64 {
-    match i64::try_from(integer) {
-        Ok(small) => small as f64,
-        Err(_) => integer.to_string().parse().unwrap_or(f64::NAN),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Adds to numbers while a command is applied. The amount and the bounds were converted before, so that this takes no
 //! time and does not depend on the release.
 
-use super::float::nearest;
+use super::constraints::nearest;
 use super::{ANY, Bounds, Constraints, VariableType, float, integer};
 use crate::{Rejection, Value, VariableRow};
 

@@ -1,5 +1,7 @@
 //! One pool: its state behind a lock, its children, and the side effects of each change.
 
+pub(crate) mod shared;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::shared::Shared;
 use crate::child::{Child, ChildStatus};
 use crate::error::CallError;
 use crate::events;
@@ -17,7 +20,6 @@ use crate::problem::Problem;
 use crate::process::zygote::Zygote;
 use crate::reasons::RetireReason;
 use crate::settings::PoolSettings;
-use crate::shared::Shared;
 use crate::state::{CallKey, State, Worker};
 use crate::stream::connection::WorkerKey;
 use crate::throttle::Throttle;

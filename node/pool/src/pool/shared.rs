@@ -4,13 +4,16 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
+use super::Pool;
 use crate::process::spawn::Spawner;
+use crate::settings::PoolSettings;
 use crate::stop::Stop;
-use crate::stream::registration::ExpectedWorker;
+use crate::stream::connection::{Connection, WorkerKey};
 
 pub(crate) struct Shared {
     pub(crate) node_id: u64,
@@ -44,4 +47,16 @@ impl Shared {
     pub(crate) fn new_key(&self) -> u64 {
         self.next_key.fetch_add(1, Ordering::Relaxed)
     }
+}
+
+/// A worker that was started. It may connect with its token, and connect again if its stream breaks.
+pub(crate) struct ExpectedWorker {
+    pub(crate) token: String,
+    pub(crate) pool: Arc<Pool>,
+    /// The settings with which it was started.
+    pub(crate) settings: Arc<PoolSettings>,
+    pub(crate) tainted_until: Option<Instant>,
+    pub(crate) connections: mpsc::Sender<Arc<Connection>>,
+    pub(crate) key: WorkerKey,
+    pub(crate) has_connected: bool,
 }

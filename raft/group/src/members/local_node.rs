@@ -1,0 +1,132 @@
+//! How this node introduces itself on each call to another node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prost::Message as _;
+use snakepit_proto::transport::Security;
+use snakepit_proto::{headers, peer};
+use snakepit_storage::{Identity, NodeAddress};
+use tonic::metadata::MetadataValue;
+use tonic::service::Interceptor;
+use tonic::{Request, Status};
+
+/// This node and its data directory, as other nodes know them.
+#[derive(Clone, Debug)]
+pub struct LocalNode {
+    pub(super) identity: Arc<Identity>,
+    /// A random number that distinguishes processes with copies of the same data directory.
+    run: u64,
+    /// Where other nodes reach this one; empty if it never moves.
+    address: NodeAddress,
+    security: Security,
+    is_visitor: bool,
+}
+
+impl LocalNode {
+    /// The node that this process runs.
+    pub fn new(identity: Identity) -> Self {
+        Self::with_run(identity, rand::random())
+    }
+
+    /// Like [`LocalNode::new`], but with a given number that must be unique to this process.
+    pub fn with_run(identity: Identity, run: u64) -> Self {
+        Self {
+            identity: Arc::new(identity),
+            run,
+            address: NodeAddress::default(),
+            security: Security::Plain,
+            is_visitor: false,
+        }
+    }
+
+    /// The same node at these addresses. It announces them if the cluster knows others.
+    #[must_use]
+    pub fn with_address(self, address: NodeAddress) -> Self {
+        Self { address, ..self }
+    }
+
+    pub(crate) fn address(&self) -> &NodeAddress {
+        &self.address
+    }
+
+    /// The same node, with this protection of its connections to other nodes.
+    #[must_use]
+    pub fn with_security(self, security: Security) -> Self {
+        Self { security, ..self }
+    }
+
+    /// The same node for calls that leave no trace. Earlier releases also ignore an empty address, and no start.
+    pub(crate) fn as_visitor(&self) -> Self {
+        Self {
+            address: NodeAddress::default(),
+            is_visitor: true,
+            ..self.clone()
+        }
+    }
+
+    /// How connections to other nodes are protected.
+    pub fn security(&self) -> &Security {
+        &self.security
+    }
+
+    /// The id of the node.
+    pub fn id(&self) -> u64 {
+        self.identity.node_id
+    }
+
+    /// The id of its data directory, see [`Identity::incarnation`].
+    pub fn incarnation(&self) -> &str {
+        &self.identity.incarnation
+    }
+
+    /// An interceptor that introduces this node on each call to another node.
+    pub(crate) fn introduce_to(
+        &self,
+        node: u64,
+        address: &NodeAddress,
+        acknowledged: Arc<AtomicU64>,
+    ) -> Introducer {
+        let identity = &self.identity;
+        let introduction = peer::Introduction {
+            cluster_id: identity.cluster_id.clone(),
+            from: identity.node_id,
+            from_incarnation: identity.incarnation.clone(),
+            from_starts: if self.is_visitor { 0 } else { identity.starts },
+            is_visitor: self.is_visitor,
+            from_run: self.run,
+            to: node,
+            to_incarnation: address.incarnation.clone(),
+            acknowledged: 0,
+            from_client: self.address.client.clone(),
+            from_peer: self.address.peer.clone(),
+            from_http: self.address.http.clone(),
+        };
+        Introducer {
+            introduction: Arc::new(introduction),
+            acknowledged,
+        }
+    }
+}
+
+/// Adds an introduction to each call.
+#[derive(Clone, Debug)]
+pub struct Introducer {
+    introduction: Arc<peer::Introduction>,
+    /// Last committed entry that the other node has acknowledged to this one.
+    acknowledged: Arc<AtomicU64>,
+}
+
+impl Interceptor for Introducer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let introduction = peer::Introduction {
+            acknowledged: self.acknowledged.load(Ordering::Relaxed),
+            ..(*self.introduction).clone()
+        };
+        let value = MetadataValue::from_bytes(&introduction.encode_to_vec());
+        request
+            .metadata_mut()
+            .insert_bin(headers::INTRODUCTION, value);
+        Ok(request)
+    }
+}

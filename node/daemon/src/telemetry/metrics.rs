@@ -98,7 +98,7 @@ impl Metrics {
 /// Register the descriptions of metrics, and record the metrics that never change.
 pub(super) fn describe() {
     help::describe();
-    snakepit_pool::events::describe();
+    snakepit_pool::describe_metrics();
     let profile = if cfg!(debug_assertions) {
         "debug"
     } else {

@@ -12,7 +12,7 @@ use tonic::Streaming;
 use crate::attempt::FailedAttempt;
 use crate::call::rpc;
 use crate::error::Result;
-use crate::resumable::{ItemStream, Source, stream_of};
+use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::{Client, Moment};
 
 /// A filter for events. An event must match all given fields.
@@ -189,7 +189,7 @@ impl From<EventQuery> for ReadEventsRequest {
     }
 }
 
-impl Source for EventQuery {
+impl Resumable for EventQuery {
     type Message = StoredEvent;
     type Item = StoredEvent;
 

@@ -22,7 +22,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(5);
 pub type ItemStream<T> = Pin<Box<dyn Stream<Item = Result<T, ClientError>> + Send>>;
 
 /// The position in a stream, and how to continue there.
-pub(crate) trait Source: Send + 'static {
+pub(crate) trait Resumable: Send + 'static {
     /// The messages of a node.
     type Message: Send + 'static;
     type Item: Send + 'static;
@@ -45,7 +45,7 @@ pub(crate) trait Source: Send + 'static {
     }
 }
 
-struct Reader<S: Source> {
+struct Reader<S: Resumable> {
     client: Client,
     source: S,
     open: Option<OpenStream<S::Message>>,
@@ -60,7 +60,7 @@ struct OpenStream<M> {
 }
 
 /// All items of a source. To cancel the request, drop the stream.
-pub(crate) fn stream_of<S: Source>(client: &Client, source: S) -> ItemStream<S::Item> {
+pub(crate) fn stream_of<S: Resumable>(client: &Client, source: S) -> ItemStream<S::Item> {
     let reader = Reader {
         client: client.clone(),
         source,
@@ -72,7 +72,7 @@ pub(crate) fn stream_of<S: Source>(client: &Client, source: S) -> ItemStream<S::
     }))
 }
 
-impl<S: Source> Reader<S> {
+impl<S: Resumable> Reader<S> {
     async fn next(&mut self) -> Result<Option<S::Item>> {
         loop {
             let mut open = match self.open.take() {

@@ -7,7 +7,7 @@ use tonic::Streaming;
 use crate::attempt::FailedAttempt;
 use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
-use crate::resumable::{ItemStream, Source, stream_of};
+use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::tool::StreamPosition;
 use crate::{CallRequest, Client, ClientError};
 
@@ -44,7 +44,7 @@ impl Client {
     }
 }
 
-impl Source for Chunks {
+impl Resumable for Chunks {
     type Message = Chunk;
     type Item = Chunk;
 

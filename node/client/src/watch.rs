@@ -11,7 +11,7 @@ use tonic::Streaming;
 
 use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
-use crate::resumable::{ItemStream, Source, stream_of};
+use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::{Client, Variable};
 
 /// The origin of a change: the caller, and the tool call or request.
@@ -105,7 +105,7 @@ impl Client {
     }
 }
 
-impl Source for Watch {
+impl Resumable for Watch {
     type Message = VariableUpdate;
     type Item = VariableUpdate;
 

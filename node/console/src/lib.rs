@@ -5,7 +5,7 @@
 //!
 //! | Module | |
 //! |---|---|
-//! | `screens` | one file for each page that shows something |
+//! | `pages` | one file for each page that shows something |
 //! | `changes` | one file for each form that changes something |
 //! | `html` | the parts of pages; only their templates write HTML |
 //! | `links` | the addresses of all pages |
@@ -16,8 +16,8 @@ mod events;
 mod html;
 mod links;
 mod live;
+mod pages;
 mod request;
-mod screens;
 
 use std::sync::Arc;
 
@@ -54,14 +54,14 @@ pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -
         host,
     };
     Router::new()
-        .route("/", get(screens::home::page))
-        .route("/session", get(screens::session::page))
-        .route("/variable", get(screens::variable::page))
-        .route("/value", get(screens::variable::whole_value))
-        .route("/call", get(screens::call::page))
-        .route("/log", get(screens::log::page))
-        .route("/event", get(screens::log::event))
-        .route("/tools", get(screens::tools::page))
+        .route("/", get(pages::home::page))
+        .route("/session", get(pages::session::page))
+        .route("/variable", get(pages::variable::page))
+        .route("/value", get(pages::variable::whole_value))
+        .route("/call", get(pages::call::page))
+        .route("/log", get(pages::log::page))
+        .route("/event", get(pages::log::event))
+        .route("/tools", get(pages::tools::page))
         .route(
             "/tool",
             get(changes::tool::form).post(changes::tool::submit),

@@ -24,7 +24,7 @@ pub use self::folder::{Defect, Folder, Rereading, is_backup};
 pub(crate) use self::later::Branch;
 pub use self::manifest::Manifest;
 pub use self::reader::Backup;
-pub use self::writer::{BackupWriter, Origin};
+pub use self::writer::{BackupRun, BackupWriter};
 
 /// An error for a file that is missing or damaged.
 fn unusable(path: &Path, reason: impl std::fmt::Display) -> io::Error {

@@ -34,11 +34,11 @@ fn event(position: u64, previous: &[u8; 32]) -> StoredEvent {
 fn back_up(dir: &Path, before: Option<&Manifest>, through: u64, time: &str) -> Manifest {
     let mut writer = BackupWriter::create(dir, before).unwrap();
     push(&mut writer, through);
-    let origin = Origin {
+    let origin = BackupRun {
         cluster_id: "c".into(),
         time: time.into(),
         sequence: Folder::read(dir).unwrap().next_sequence(),
-        ..Origin::default()
+        ..BackupRun::default()
     };
     writer.finish(origin).unwrap()
 }
@@ -237,7 +237,7 @@ fn old_files_are_reread_in_turn_and_repaired_with_new_ones() {
 
     let mut writer = BackupWriter::create(dir.path(), Some(&first)).unwrap();
     push(&mut writer, 5_000);
-    writer.finish(Origin::default()).unwrap();
+    writer.finish(BackupRun::default()).unwrap();
     let backup = Backup::open(dir.path()).unwrap();
     assert_eq!(
         (&backup.manifest().name, backup.left_out()),

@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// Where the events come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
+pub struct BackupRun {
     /// Id of the cluster.
     pub cluster_id: String,
     /// The moment of the backup in UTC, for example `2026-12-22T02:00:07.120Z`.
@@ -108,7 +108,7 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     ///
     /// If something cannot be written, or is different when it is read again.
-    pub fn finish(self, origin: Origin) -> io::Result<Manifest> {
+    pub fn finish(self, origin: BackupRun) -> io::Result<Manifest> {
         let head = self.head();
         let mut file = self.segment.end()?;
         file.sync()?;
@@ -154,7 +154,7 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     ///
     /// If it cannot be written.
-    pub fn repeat(dir: &Path, last: &Manifest, origin: Origin) -> io::Result<Manifest> {
+    pub fn repeat(dir: &Path, last: &Manifest, origin: BackupRun) -> io::Result<Manifest> {
         let time = origin.time.max(last.time.clone());
         let manifest = Manifest {
             name: manifest_name(&time, last.position, &random_id()),

@@ -10,7 +10,7 @@ use snakepit_machine::{
     step, stored,
 };
 
-use super::{BATCH_EVENTS, RestoreOptions, Restored, Source, StoppedNodes};
+use super::{BATCH_EVENTS, RestoreOptions, RestoreSource, Restored, StoppedNodes};
 use crate::backup::Branch;
 use crate::error::{damaged, rows_error};
 use crate::records::EntryPayload;
@@ -37,7 +37,7 @@ pub(super) struct Later {
 impl Later {
     /// Search everything after the last event of the state.
     pub(super) fn find(
-        source: &Source,
+        source: &RestoreSource,
         state: &StateStore,
         options: &RestoreOptions,
     ) -> io::Result<Self> {
@@ -48,7 +48,7 @@ impl Later {
         };
         let head = state.head();
         match source {
-            Source::Backup(backup) => {
+            RestoreSource::Backup(backup) => {
                 let (own_users, mut is_other_history) = (this.users.clone(), false);
                 let unread =
                     backup.visit_later(head.position, &head.chain_head, |branch, event| {
@@ -67,7 +67,7 @@ impl Later {
                 this.unread
                     .extend(unread.into_iter().map(|(_, reason)| reason));
             }
-            Source::Nodes(nodes) => {
+            RestoreSource::Nodes(nodes) => {
                 let result = this.search_events(source, head.position);
                 this.unread.extend(result.err().map(|e| e.to_string()));
                 let result = this.search_log(nodes, state);
@@ -77,7 +77,7 @@ impl Later {
         Ok(this)
     }
 
-    fn search_events(&mut self, source: &Source, mut position: u64) -> io::Result<()> {
+    fn search_events(&mut self, source: &RestoreSource, mut position: u64) -> io::Result<()> {
         while position < source.position() {
             let events = source.events(position + 1, BATCH_EVENTS)?;
             let missing = || damaged(format_args!("event {} is missing", position + 1));

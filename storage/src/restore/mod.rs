@@ -18,7 +18,7 @@ use snakepit_machine::{
 };
 
 pub use self::founding::{Founding, Step, restores_before};
-pub use self::source::{Moment, Source};
+pub use self::source::{Moment, RestoreSource};
 pub use self::stopped_nodes::StoppedNodes;
 
 use self::later::Later;
@@ -106,7 +106,7 @@ pub struct Restored {
 /// `InvalidInput` if the new directory is not empty or the moment does not exist; `InvalidData` if an event is damaged or
 /// missing; `Unsupported` if another release has to finish its work first.
 pub fn restore(
-    source: &Source,
+    source: &RestoreSource,
     node: &FirstNode,
     options: RestoreOptions,
     on_step: OnStep<'_>,
@@ -123,7 +123,7 @@ pub fn restore(
     load(source, last, &state, on_step)?;
     let mut later = Later::find(source, &state, &options)?;
     let mut restored = Restored::default();
-    if let Source::Nodes(nodes) = source {
+    if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(&state)?;
         restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
     }
@@ -172,7 +172,12 @@ fn check_version(node: &FirstNode) -> io::Result<()> {
 }
 
 /// Replay events up to a position.
-fn load(source: &Source, last: u64, state: &StateStore, on_step: OnStep<'_>) -> io::Result<()> {
+fn load(
+    source: &RestoreSource,
+    last: u64,
+    state: &StateStore,
+    on_step: OnStep<'_>,
+) -> io::Result<()> {
     while state.head().position < last {
         let position = state.head().position;
         let missing = usize::try_from(last - position).unwrap_or(usize::MAX);
@@ -218,7 +223,7 @@ fn apply_log(nodes: &StoppedNodes, until: Option<Moment>, state: &StateStore) ->
 
 /// The event that begins the new history.
 fn first_event(
-    source: &Source,
+    source: &RestoreSource,
     node: &FirstNode,
     options: &RestoreOptions,
     identity: &Identity,

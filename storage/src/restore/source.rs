@@ -14,7 +14,7 @@ use crate::state_store::past::{continues, last_at};
 use crate::stored_event::StoredEvent;
 
 /// All events of a cluster.
-pub enum Source {
+pub enum RestoreSource {
     /// A backup.
     Backup(Backup),
     /// Data directories of stopped nodes.
@@ -30,7 +30,7 @@ pub enum Moment {
     TimeMs(u64),
 }
 
-impl Source {
+impl RestoreSource {
     /// Id of the cluster.
     pub fn cluster_id(&self) -> &str {
         match self {

@@ -10,7 +10,8 @@ use snakepit_machine::{
 use snakepit_storage::codec::keys::RowColumn;
 use snakepit_storage::identity::IdentityError;
 use snakepit_storage::restore::{
-    FirstNode, Moment, RestoreOptions, Restored, Source, StoppedNodes, restore, restores_before,
+    FirstNode, Moment, RestoreOptions, RestoreSource, Restored, StoppedNodes, restore,
+    restores_before,
 };
 use snakepit_storage::state_store::RowBytes;
 use snakepit_storage::{
@@ -50,9 +51,9 @@ fn encode(payload: &EntryPayload) -> Vec<u8> {
     }
 }
 
-fn open(dirs: &[TempDir]) -> Source {
+fn open(dirs: &[TempDir]) -> RestoreSource {
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| dir.path().to_owned()).collect();
-    Source::Nodes(StoppedNodes::open(&dirs).unwrap())
+    RestoreSource::Nodes(StoppedNodes::open(&dirs).unwrap())
 }
 
 fn first_node(dir: &Path) -> FirstNode {
@@ -65,7 +66,7 @@ fn first_node(dir: &Path) -> FirstNode {
     }
 }
 
-fn restore_all(source: &Source, dir: &Path, options: RestoreOptions) -> Restored {
+fn restore_all(source: &RestoreSource, dir: &Path, options: RestoreOptions) -> Restored {
     restore(source, &first_node(dir), options, &mut |_, _| Ok(())).unwrap()
 }
 

@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 use crate::call::rpc;
 use crate::error::Result;
-use crate::resumable::{Source, stream_of};
+use crate::resumable::{Resumable, stream_of};
 use crate::{Client, ClientError, Indexed};
 
 /// Maximum size of an export that is imported with one request, in bytes. Nodes accept requests up to 64 MiB, unless their
@@ -45,7 +45,7 @@ struct Parts {
     received: Option<SessionExport>,
 }
 
-impl Source for Parts {
+impl Resumable for Parts {
     type Message = SessionExport;
     type Item = SessionExport;
 

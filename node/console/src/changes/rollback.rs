@@ -6,8 +6,8 @@ use snakepit_client::Rollback;
 use crate::events::author;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
 use crate::links;
+use crate::pages::values::{self, VALUE_CHARS};
 use crate::request::Request;
-use crate::screens::values::{self, VALUE_CHARS};
 
 pub(crate) async fn form(request: Request) -> Result {
     let (session, name) = (request.required("session")?, request.required("name")?);

@@ -11,8 +11,8 @@ use super::arguments::{Parameter, parameters};
 use crate::events::call_link;
 use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text, plural};
 use crate::links;
+use crate::pages::{call, values};
 use crate::request::Request;
-use crate::screens::{call, values};
 
 /// Maximum number of chunks of a stream that the page shows. These are the last ones.
 const CHUNKS_MAX: usize = 100;

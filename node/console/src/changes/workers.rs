@@ -8,8 +8,8 @@ use snakepit_evidence::format::human_ms;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
 use crate::links::{redirect, url};
 use crate::live::{self, Subject};
+use crate::pages::nodes;
 use crate::request::Request;
-use crate::screens::nodes;
 
 /// The fields that select workers.
 const SELECTION: [&str; 3] = ["node", "pool", "worker"];

@@ -8,7 +8,7 @@ use crate::events;
 use crate::reasons::RetireReason;
 use crate::settings::Affinity;
 use crate::state::ticket::Dispatched;
-use crate::state::worker::{RunningCall, Worker};
+use crate::state::worker::{HeldCall, Worker};
 use crate::state::{CHAINS_MAX, CallKey, CancelResult, QUICK_US_MAX, ResultSender, State, Ticket};
 
 impl State {
@@ -191,7 +191,7 @@ impl State {
         }
         worker.calls_assigned += 1;
         worker.slow_calls += usize::from(!quick);
-        let running = RunningCall {
+        let running = HeldCall {
             ticket,
             order: worker.calls_assigned,
             queue_time,
@@ -323,7 +323,7 @@ impl State {
     /// A cancelled call has not ended in time. Its worker is killed when only such calls are left, and is replaced until
     /// then.
     pub(crate) fn give_up_cancelled(&mut self, key: CallKey) {
-        let is_cancelled = |running: &&mut RunningCall| running.cancelled;
+        let is_cancelled = |running: &&mut HeldCall| running.cancelled;
         for worker in &mut self.workers {
             if let Some(running) = worker.running.get_mut(&key).filter(is_cancelled) {
                 running.overdue = true;

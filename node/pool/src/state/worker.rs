@@ -21,7 +21,7 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The first revision of the protocol with values and chains.
 const VALUES_SINCE: u32 = 2;
 
-pub(super) struct RunningCall {
+pub(super) struct HeldCall {
     pub(super) ticket: Ticket,
     /// Position in the order in which the worker got its calls.
     pub(super) order: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Worker {
     credits: usize,
     /// Who offers the tools; empty for the node's own workers.
     pub(crate) principal: String,
-    pub(super) running: HashMap<CallKey, RunningCall>,
+    pub(super) running: HashMap<CallKey, HeldCall>,
     /// Assigned calls that were not sent yet.
     pub(super) unsent: VecDeque<CallKey>,
     pub(super) control: VecDeque<Message>,
@@ -214,7 +214,7 @@ impl Worker {
         self.running.len()
     }
 
-    pub(super) fn remove(&mut self, key: CallKey) -> Option<RunningCall> {
+    pub(super) fn remove(&mut self, key: CallKey) -> Option<HeldCall> {
         let running = self.running.remove(&key)?;
         self.slow_calls -= usize::from(!running.quick);
         self.blocking_calls -= usize::from(running.blocks_worker);
@@ -224,8 +224,8 @@ impl Worker {
     /// Remove all calls that match.
     pub(super) fn remove_calls(
         &mut self,
-        matches: impl Fn(CallKey, &RunningCall) -> bool,
-    ) -> Vec<(CallKey, RunningCall)> {
+        matches: impl Fn(CallKey, &HeldCall) -> bool,
+    ) -> Vec<(CallKey, HeldCall)> {
         let mut keys: Vec<_> = self.running.keys().copied().collect();
         keys.retain(|key| matches(*key, &self.running[key]));
         let calls = keys.into_iter().map(|key| Some((key, self.remove(key)?)));

@@ -9,7 +9,7 @@ use snakepit_proto::worker::to_worker::Message;
 
 use crate::call::CallResult;
 use crate::error::CallError;
-use crate::state::worker::{RunningCall, ToolSet, Worker};
+use crate::state::worker::{HeldCall, ToolSet, Worker};
 use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Tool};
 use crate::stream::connection::{Connection, WorkerKey};
 use crate::values::DueValues;
@@ -188,7 +188,7 @@ impl State {
     pub(super) fn requeue_or_fail(
         &mut self,
         key: CallKey,
-        running: RunningCall,
+        running: HeldCall,
         error: CallError,
         now: Instant,
     ) {
@@ -239,7 +239,7 @@ impl State {
         let calls = worker
             .into_iter()
             .flat_map(|worker| worker.running.values());
-        let time = |call: &RunningCall| call.ticket.deadline.saturating_duration_since(now);
+        let time = |call: &HeldCall| call.ticket.deadline.saturating_duration_since(now);
         calls.map(time).max().unwrap_or_default()
     }
 

@@ -241,7 +241,7 @@ mod tests {
         for event in state.events(1, usize::MAX, usize::MAX).unwrap() {
             writer.push(&event).unwrap();
         }
-        writer.finish(backup::Origin::default()).unwrap();
+        writer.finish(backup::BackupRun::default()).unwrap();
         let backup = Backup::open(&folder).unwrap();
         let since = EventFilter {
             since_ms: 29_001,

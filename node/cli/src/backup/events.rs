@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use snakepit_storage::backup::{BackupWriter, Folder, Manifest, Origin, Rereading};
+use snakepit_storage::backup::{BackupRun, BackupWriter, Folder, Manifest, Rereading};
 
 use super::source::Source;
 use crate::log::source::for_replay;
@@ -70,7 +70,7 @@ impl<'a> Run<'a> {
             rereading = self.folder.plan_rereading(common, REREAD_BYTES, runs);
             self.repair(common, &mut rereading).await?;
         }
-        let origin = Origin {
+        let origin = BackupRun {
             time: self.source.time.clone(),
             checkpoint: self.source.end.note.clone(),
             sequence: self.folder.next_sequence(),
@@ -179,17 +179,17 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn origin(&self) -> Origin {
+    fn origin(&self) -> BackupRun {
         let status = &self.source.status;
         let nodes = status
             .members
             .iter()
             .map(|member| member.client_address.clone());
-        Origin {
+        BackupRun {
             cluster_id: status.cluster_id.clone(),
             history: Some(self.source.history()),
             nodes: nodes.collect(),
-            ..Origin::default()
+            ..BackupRun::default()
         }
     }
 
@@ -199,7 +199,7 @@ impl<'a> Run<'a> {
         &mut self,
         mut before: Option<Manifest>,
         to: u64,
-        end: Option<Origin>,
+        end: Option<BackupRun>,
         may_split: bool,
     ) -> Result<Manifest> {
         loop {
@@ -220,7 +220,7 @@ impl<'a> Run<'a> {
         &self,
         before: Option<&Manifest>,
         to: u64,
-        end: Option<&Origin>,
+        end: Option<&BackupRun>,
         may_split: bool,
     ) -> Result<Manifest> {
         let client = &self.source.client;
@@ -245,7 +245,7 @@ impl<'a> Run<'a> {
                 let event =
                     snakepit_proto::events::decode(&last.bytes).map_err(CliError::failed)?;
                 let checkpoint = client.checkpoint(head.size).await?;
-                let origin = Origin {
+                let origin = BackupRun {
                     time: time(event.time_ms),
                     checkpoint: checkpoint.note.clone(),
                     ..self.origin()

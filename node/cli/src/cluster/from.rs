@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use snakepit_client::{Client, Member};
-use snakepit_storage::restore::Source;
+use snakepit_storage::restore::RestoreSource;
 use tokio::time::Instant;
 
 use super::layout::Layout;
@@ -26,7 +26,7 @@ impl OldData {
     pub fn open(path: &Path) -> Result<Self> {
         let source = Opened::open(&[path.to_owned()])?;
         let mut cluster = None;
-        if let Source::Nodes(_) = source.events {
+        if let RestoreSource::Nodes(_) = source.events {
             let layout = Layout::new(Some(path))?;
             cluster = Record::find(&layout)?.map(|record| (layout, record));
         }
@@ -41,7 +41,7 @@ impl OldData {
         let nodes = nodes.or(old_nodes).unwrap_or(NODES);
         let old_port = old.map(|old| old.base_port);
         let mut record = Record::new(nodes, base_port.or(old_port).unwrap_or(BASE_PORT));
-        if let Source::Nodes(nodes) = &self.source.events {
+        if let RestoreSource::Nodes(nodes) = &self.source.events {
             nodes.cluster_id().clone_into(&mut record.cluster_id);
         }
         if let Some(old) = old {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use snakepit_node::keys::{Key, KeyId, KeyStore};
 use snakepit_storage::StateStore;
-use snakepit_storage::restore::Source;
+use snakepit_storage::restore::RestoreSource;
 
 use crate::backup::key_copies::KeyCopies;
 use crate::{CliError, Result};
@@ -16,7 +16,10 @@ const SUBJECTS: usize = 1_024;
 
 /// The subjects that a folder with copies of keys knows to be erased, by the ids of their keys. Fails if there is no such
 /// folder.
-pub(super) fn erased(folder: Option<&Path>, source: &Source) -> Result<BTreeMap<String, String>> {
+pub(super) fn erased(
+    folder: Option<&Path>,
+    source: &RestoreSource,
+) -> Result<BTreeMap<String, String>> {
     let Some(folder) = folder else {
         return Ok(BTreeMap::new());
     };

@@ -15,7 +15,7 @@ use snakepit_node::config::{Flags, Settings, environment};
 use snakepit_node::keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
-    self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
+    self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
 use snakepit_storage::{Backup, DataDir};
 
@@ -120,7 +120,7 @@ pub(crate) fn load_settings(path: &Path) -> Result<Settings> {
 
 /// An open source of events.
 pub(crate) struct Opened {
-    pub events: Source,
+    pub events: RestoreSource,
     /// The moment of a backup.
     moment: Option<String>,
     /// Folders with the keys of the old nodes.
@@ -141,14 +141,14 @@ impl Opened {
             warn_left_out(&backup);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
-                events: Source::Backup(backup),
+                events: RestoreSource::Backup(backup),
                 keys: Vec::new(),
             });
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
         let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
         Ok(Self {
-            events: Source::Nodes(StoppedNodes::open(&dirs).map_err(CliError::failed)?),
+            events: RestoreSource::Nodes(StoppedNodes::open(&dirs).map_err(CliError::failed)?),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
         })

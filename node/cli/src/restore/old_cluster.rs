@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use snakepit_client::{Client, ClientOptions, Endpoint, SessionQuery, StatusResponse};
 use snakepit_node::config::Settings;
-use snakepit_storage::restore::{Purpose, Source};
+use snakepit_storage::restore::{Purpose, RestoreSource};
 
 use crate::{CliError, Result, failed, note};
 
@@ -16,11 +16,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Refuse data directories if a node of their cluster still has a leader. People also restore a backup to try it out, so
 /// then the restored cluster only replaces nothing. Returns what it is for.
 pub(super) async fn check(
-    source: &Source,
+    source: &RestoreSource,
     settings: &Settings,
     purpose: Purpose,
 ) -> Result<Purpose> {
-    let (is_backup, cluster_id) = (matches!(source, Source::Backup(_)), source.cluster_id());
+    let (is_backup, cluster_id) = (
+        matches!(source, RestoreSource::Backup(_)),
+        source.cluster_id(),
+    );
     let replaces = purpose == Purpose::Replace && settings.node.cluster_id == cluster_id;
     if purpose == Purpose::Copy || (is_backup && !replaces) {
         return Ok(purpose);

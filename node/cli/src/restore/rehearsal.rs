@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 use snakepit_storage::NodeAddress;
-use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, Source, Step};
+use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, RestoreSource, Step};
 
 use super::{Progress, keys, signing_key, warn_left_out};
 use crate::backup::keys::SIGNING_KEY;
@@ -27,7 +27,7 @@ pub(crate) async fn rehearse(context: &Context, path: &Path, keys: Option<&Path>
         );
     }
     let manifest = backup.manifest().clone();
-    let source = Source::Backup(backup);
+    let source = RestoreSource::Backup(backup);
     let options = RestoreOptions {
         purpose: Purpose::Copy,
         erased: keys::erased(keys, &source)?,

@@ -4,15 +4,15 @@ use std::io;
 use std::path::Path;
 
 use snakepit_evidence::checkpoint::{Checkpoint, SigningKey};
-use snakepit_storage::restore::Source;
+use snakepit_storage::restore::RestoreSource;
 
 use super::owner::Owner;
 use crate::backup::keys::SIGNING_KEY;
 use crate::note;
 
 /// Whether a file has the key that has signed a backup. `None` if the source has no signature.
-pub(super) fn has_signed(key: &Path, source: &Source) -> Option<bool> {
-    let Source::Backup(backup) = source else {
+pub(super) fn has_signed(key: &Path, source: &RestoreSource) -> Option<bool> {
+    let RestoreSource::Backup(backup) = source else {
         return None;
     };
     let note = Some(&backup.manifest().checkpoint).filter(|note| !note.is_empty())?;
@@ -23,7 +23,7 @@ pub(super) fn has_signed(key: &Path, source: &Source) -> Option<bool> {
 /// Copy the key from a folder with keys to the file that the settings name, unless this exists.
 pub(super) fn provide(
     keys: Option<&Path>,
-    source: &Source,
+    source: &RestoreSource,
     target: &Path,
     owner: Option<Owner>,
 ) -> io::Result<()> {

@@ -109,15 +109,6 @@ pub(crate) fn rocksdb_error(action: &str) -> impl FnOnce(rocksdb::Error) -> io::
     }
 }
 
-/// Add action and path to a file error.
-pub(crate) fn file_error(
-    action: &str,
-    path: &std::path::Path,
-) -> impl FnOnce(io::Error) -> io::Error {
-    let message = format!("cannot {action} {}", path.display());
-    move |error| io::Error::new(error.kind(), format!("{message}: {error}"))
-}
-
 /// An error for damage outside a codec.
 pub(crate) fn damaged(message: impl std::fmt::Display) -> io::Error {
     io::Error::new(

@@ -6,6 +6,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use snakepit_machine::Payload;
+use snakepit_proto::hex;
 use snakepit_proto::history::HistoryRank;
 
 use crate::identity::is_zero;
@@ -93,8 +94,7 @@ impl History {
 
     /// The id of a history whose first event has this chain hash.
     pub fn id_of(hash: &[u8]) -> String {
-        let bytes = hash.iter().take(ID_DIGITS / 2);
-        bytes.map(|byte| format!("{byte:02x}")).collect()
+        hex(&hash[..hash.len().min(ID_DIGITS / 2)])
     }
 
     /// Its id.

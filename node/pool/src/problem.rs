@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use snakepit_machine::wording::{join_hint, split_hint};
+
 use crate::process::worker_process::ExitStatus;
 use crate::reasons::KillReason;
 
@@ -102,11 +104,8 @@ impl fmt::Display for Problem {
 impl Error for Problem {}
 
 fn with_hint(reason: &str) -> String {
-    if reason.contains("; hint: ") {
-        reason.to_owned()
-    } else {
-        format!("{reason}; hint: {HINT}")
-    }
+    let (message, hint) = split_hint(reason);
+    join_hint(message, hint.unwrap_or(HINT))
 }
 
 /// The reason that the process gave for its exit, or the last line of the last traceback.

@@ -4,10 +4,10 @@
 //! all keys in the file, and use the first one that the other side knows.
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::{Arc, Once};
 
 use base64::Engine as _;
@@ -18,6 +18,7 @@ use rustls::sign::CertifiedKey;
 use super::node_certificate::certify;
 use super::public_key::PublicKey;
 use super::tls::{peer_client_config, provider};
+use crate::files::{self, Readers};
 
 /// The keys of a node, with a certificate for each. There is at least one.
 pub struct NodeKeys {
@@ -58,13 +59,13 @@ impl NodeKeys {
     ///
     /// The file exists, or cannot be written.
     pub fn create(path: &Path) -> io::Result<Self> {
-        write_new(path, &new_line()?).map_err(|error| {
-            let hint = match error.kind() {
-                io::ErrorKind::AlreadyExists => "; hint: add a key to this file with --add",
-                _ => "",
-            };
-            let message = format!("cannot create {}: {error}{hint}", path.display());
-            io::Error::new(error.kind(), message)
+        let created = files::create(path, new_line()?.as_bytes(), Readers::Owner);
+        created.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                let message = format!("{error}; hint: add a key to this file with --add");
+                io::Error::new(error.kind(), message)
+            }
+            _ => error,
         })?;
         Self::load(path)
     }
@@ -77,10 +78,7 @@ impl NodeKeys {
     pub fn add(path: &Path) -> io::Result<Self> {
         Self::load(path)?;
         let text = new_line()? + &read(path)?;
-        replace(path, &text).map_err(|error| {
-            let message = format!("cannot replace {}: {error}", path.display());
-            io::Error::new(error.kind(), message)
-        })?;
+        replace(path, &text)?;
         Self::load(path)
     }
 
@@ -96,7 +94,7 @@ impl NodeKeys {
         }
         match path.exists() {
             true => replace(path, text)?,
-            false => write_new(path, text)?,
+            false => files::create(path, text.as_bytes(), Readers::Owner)?,
         }
         Ok(true)
     }
@@ -171,34 +169,12 @@ fn new_line() -> io::Result<String> {
     Ok(STANDARD.encode(key) + "\n")
 }
 
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    let mut options = File::options();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
-}
-
 /// Replace a file by a complete new one with the same owner and permissions, because nodes may read it at any time.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     // A link stays a link.
     let path = fs::canonicalize(path)?;
     let old = fs::metadata(&path)?;
-    let mut temporary = path.clone().into_os_string();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    let write = || {
-        write_new(&temporary, text)?;
-        chown(&temporary, Some(old.uid()), Some(old.gid()))?;
-        fs::set_permissions(&temporary, old.permissions())?;
-        fs::rename(&temporary, &path)
-    };
-    write().inspect_err(|_| {
-        let _ = fs::remove_file(&temporary);
-    })
+    files::replace(&path, text.as_bytes(), Readers::Like(&old))
 }
 
 #[cfg(test)]

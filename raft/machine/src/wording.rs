@@ -63,6 +63,13 @@ pub fn limit(text: &str) -> Option<&'static str> {
     places.max().map(|(_, name)| name)
 }
 
+/// The size that a node allows, if gRPC has refused a larger request. Such an error has no headers.
+pub fn message_bytes_max(text: &str) -> Option<usize> {
+    let (_, rest) = text.split_once("message length too large")?;
+    let (_, rest) = rest.split_once("the limit is: ")?;
+    rest.split(' ').next()?.parse().ok()
+}
+
 /// What an error of the kind `not_found` is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingObject {

@@ -4,16 +4,14 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use snakepit_proto::hex;
+
 use super::manifest::Manifest;
 use super::{unreadable, unusable};
 use crate::file_digest;
 use crate::segment::SegmentFile;
+use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
-use crate::tree::Hash;
-
-/// Maximum number and size in bytes of the events that are read at once.
-pub(super) const READ_EVENTS: usize = 4_096;
-pub(super) const READ_BYTES: usize = 8 << 20;
 
 pub(super) fn check_size(dir: &Path, manifest: &Manifest) -> io::Result<()> {
     let path = dir.join(&manifest.file);
@@ -73,8 +71,4 @@ pub(super) fn event_ms(stored: &StoredEvent) -> io::Result<u64> {
         io::Error::new(io::ErrorKind::InvalidData, message)
     })?;
     Ok(event.time_ms)
-}
-
-pub(super) fn hex(hash: &Hash) -> String {
-    blake3::Hash::from(*hash).to_hex().to_string()
 }

@@ -6,9 +6,13 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::file::{check_size, hex, open, open_checked};
+use snakepit_proto::files::file_error;
+use snakepit_proto::hex;
+
+use super::file::{check_size, open, open_checked};
 use super::manifest::{End, Manifest, position_in_name};
 use super::{unreadable, unusable};
+use crate::codec::stored_event::GENESIS;
 use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::stored_event::StoredEvent;
@@ -307,7 +311,7 @@ fn defect(chain: &[&Manifest], index: usize, error: io::Error) -> Box<Defect> {
 /// The hash before the events of a manifest of an earlier release. `ends` are those of all manifests, by name.
 fn previous_hash(dir: &Path, manifest: &Manifest, ends: &BTreeMap<String, End>) -> Option<String> {
     if manifest.first == 1 {
-        return Some(hex(&Default::default()));
+        return Some(hex(&GENESIS));
     }
     if let Ok(file) = SegmentFile::open(&dir.join(&manifest.file)) {
         return Some(hex(&file.hashes().0));
@@ -341,7 +345,7 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             return Err(unreadable(dir)(error));
         }
-        entries => entries.map_err(crate::error::file_error("list", dir))?,
+        entries => entries.map_err(file_error("list", dir))?,
     };
     let mut names = Vec::new();
     for entry in entries {

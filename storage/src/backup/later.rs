@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use super::file::{READ_BYTES, READ_EVENTS, hex};
+use snakepit_proto::hex;
+
 use super::manifest::{End, Manifest, position_in_name};
 use super::{Backup, Folder};
 use crate::segment::SegmentFile;
+use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 

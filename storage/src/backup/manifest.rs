@@ -1,15 +1,15 @@
 //! Manifests: each describes a file with events, and says which events come before them.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::{self};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use snakepit_proto::files::{Readers, create};
 
 use super::{unreadable, unusable};
 use crate::codec::meta::ChainMeta;
-use crate::error::{CodecError, file_error};
+use crate::error::CodecError;
 use crate::history::History;
 use crate::state_store::LogHead;
 use crate::tree::{Frontier, Hash};
@@ -153,22 +153,10 @@ impl Manifest {
 
     /// Write the manifest. Its name must be new.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let path = dir.join(&self.name);
         let mut json = serde_json::to_value(self)?;
         json[CHECKSUM] = checksum(&mut json).into();
-        let json = serde_json::to_string_pretty(&json)?;
-        let file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .map_err(file_error("create", &path))?;
-        let written = writeln!(&file, "{json}").and_then(|()| file.sync_all());
-        written.map_err(|error| {
-            // The next run does not need a partial manifest.
-            let _ = fs::remove_file(&path);
-            file_error("write", &path)(error)
-        })
+        let json = serde_json::to_string_pretty(&json)? + "\n";
+        create(&dir.join(&self.name), json.as_bytes(), Readers::Owner)
     }
 }
 

@@ -5,12 +5,15 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::file::{READ_BYTES, READ_EVENTS, event_ms, open_checked};
+use snakepit_proto::files::parent;
+
+use super::file::{event_ms, open_checked};
 use super::folder::Folder;
 use super::manifest::{Manifest, chain_after, log_head};
 use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::state_store::LogHead;
+use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
@@ -50,8 +53,7 @@ impl Backup {
             }
             false => {
                 let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-                let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-                let dir = dir.unwrap_or(Path::new("."));
+                let dir = parent(path);
                 let manifest = Manifest::read(dir, name)?;
                 (Folder::read(dir)?, manifest)
             }

@@ -6,13 +6,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
+use snakepit_proto::files::{file_error, sync};
+use snakepit_proto::hex;
 
-use super::file::{check_file, event_ms, hex};
+use super::file::{check_file, event_ms};
 use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
 use crate::codec::meta::ChainMeta;
-use crate::error::{file_error, invalid_input};
+use crate::error::invalid_input;
 use crate::history::History;
-use crate::identity::sync_dir;
 use crate::segment::SegmentWriter;
 use crate::state_store::LogHead;
 use crate::stored_event::StoredEvent;
@@ -127,12 +128,12 @@ impl<'a> BackupWriter<'a> {
             last_event_ms: 0,
             chain_hash: hex(&head.chain_hash),
             root: hex(&head.root),
-            peaks: head.peaks.iter().map(hex).collect(),
+            peaks: head.peaks.iter().map(|peak| hex(peak)).collect(),
             checkpoint: origin.checkpoint,
             first: before.map_or(0, |before| before.position) + 1,
             file: file.name(),
             bytes: file.bytes,
-            sha256: hex(&file.sha256.clone().finalize().into()),
+            sha256: hex(&file.sha256.clone().finalize()),
             previous: before.map(|before| before.name.clone()),
             previous_hash: hex(&chain_after(before)?.hash),
             sequence: origin.sequence,
@@ -145,7 +146,7 @@ impl<'a> BackupWriter<'a> {
         }
         manifest.write(dir)?;
         file.is_complete = true;
-        sync_names(dir)?;
+        sync(dir)?;
         Ok(manifest)
     }
 
@@ -166,7 +167,7 @@ impl<'a> BackupWriter<'a> {
             ..last.clone()
         };
         manifest.write(dir)?;
-        sync_names(dir)?;
+        sync(dir)?;
         Ok(manifest)
     }
 }
@@ -178,21 +179,6 @@ fn random_id() -> String {
 fn manifest_name(time: &str, position: u64, id: &str) -> String {
     let seconds = time.split(['.', 'Z']).next().unwrap_or_default();
     format!("{}Z-{position}-{id}.json", seconds.replace(':', "-"))
-}
-
-/// Make the names in a folder durable. Some network file systems cannot do this, and do not need it.
-fn sync_names(dir: &Path) -> io::Result<()> {
-    match sync_dir(dir) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
-            ) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
 }
 
 /// A new file, which is deleted if it is dropped before it has a manifest.

@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
+use snakepit_proto::files::file_error;
 
 use super::{DataDir, IdentityError, make_dir, make_private};
-use crate::error::file_error;
 
 /// An exclusive lock on a data directory, so that only one process uses it. The kernel releases the lock when the
 /// process ends, even after a crash.

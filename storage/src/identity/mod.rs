@@ -16,15 +16,14 @@ mod error;
 mod lock;
 mod unfinished;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-
-use crate::error::file_error;
+use snakepit_proto::files::{Readers, file_error, parent, replace, sync, sync_parent};
 
 pub use self::error::IdentityError;
 pub use self::lock::DataLock;
@@ -351,14 +350,6 @@ pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// The directory that contains a file or directory.
-fn parent(path: &Path) -> &Path {
-    let parent = path.parent();
-    parent
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
-}
-
 /// Read a file; `None` if it does not exist.
 pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
@@ -372,13 +363,7 @@ pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(value)?;
     bytes.push(b'\n');
-    let temporary = path.with_extension("json.tmp");
-    let mut out = File::create(&temporary).map_err(file_error("create", &temporary))?;
-    out.write_all(&bytes)
-        .map_err(file_error("write", &temporary))?;
-    out.sync_all().map_err(file_error("sync", &temporary))?;
-    fs::rename(&temporary, path).map_err(file_error("rename", &temporary))?;
-    sync_parent(path)
+    replace(path, &bytes, Readers::Usual)
 }
 
 /// Store archived events in another folder: `archive` becomes a link to `target`. Does nothing if `target` is empty.
@@ -409,17 +394,5 @@ pub fn link_archive(data: &Path, target: &Path) -> io::Result<()> {
         }
     }
     std::os::unix::fs::symlink(&target, &link).map_err(file_error("create", &link))?;
-    sync_dir(data)
-}
-
-/// Make the name of a file or directory durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    sync_dir(parent(path))
-}
-
-/// Make the names in a directory durable.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)
-        .and_then(|dir| dir.sync_all())
-        .map_err(file_error("sync directory", path))
+    sync(data)
 }

@@ -5,8 +5,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::{DataDir, Identity, IdentityError, sync_parent, write_json};
-use crate::error::file_error;
+use snakepit_proto::files::{file_error, sync_parent};
+
+use super::{DataDir, Identity, IdentityError, write_json};
 
 impl Identity {
     /// Begin to restore into a data directory, and remove what an interrupted restore has left there. Take a

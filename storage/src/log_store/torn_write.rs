@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::error::file_error;
+use snakepit_proto::files::file_error;
 
 /// Records do not cross the borders of blocks. Longer ones are split.
 const BLOCK_BYTES: usize = 32 << 10;

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use snakepit_machine::{Changes, MemoryRows, NodesRow, Outcome, Row, RowKey, RowsExt};
+use snakepit_proto::files::file_error;
 
 use crate::codec::stored_event::GENESIS;
 use crate::codec::{self, segment};
-use crate::error::{damaged, file_error, rows_error};
+use crate::error::{damaged, rows_error};
 use crate::fold::compute_effects;
 use crate::head::{Head, StateSummary};
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};

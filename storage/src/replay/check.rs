@@ -1,6 +1,7 @@
 //! The first part of a replay: checks the chain of events, and decodes them.
 
 use snakepit_machine::Event;
+use snakepit_proto::hex;
 
 use super::ReplayError;
 use crate::codec::meta::ChainMeta;
@@ -43,8 +44,4 @@ pub(crate) fn decode(stored: &StoredEvent) -> Result<Event, ReplayError> {
         });
     }
     Ok(event)
-}
-
-fn hex(hash: &[u8; 32]) -> String {
-    blake3::Hash::from(*hash).to_hex().to_string()
 }

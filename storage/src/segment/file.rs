@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use snakepit_machine::SegmentRow;
+use snakepit_proto::files::file_error;
 
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
-use crate::error::{damaged, file_error};
+use crate::error::damaged;
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
+use snakepit_proto::files::{file_error, sync};
 
 use super::{SegmentFile, SegmentId};
-use crate::error::{damaged, file_error};
+use crate::error::damaged;
 use crate::history::History;
-use crate::identity::{make_dir, sync_dir};
+use crate::identity::make_dir;
 use crate::sync::lock;
 
 const OPEN_MAX: usize = 32;
@@ -144,7 +145,7 @@ impl SegmentFolder {
         }
         lock(&self.found).remove(&id);
         lock(&self.open_files).retain(|segment| segment.id() != id);
-        sync_dir(&self.dir)
+        sync(&self.dir)
     }
 
     /// The complete files, with their first and last positions.

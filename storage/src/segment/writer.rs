@@ -4,11 +4,13 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use snakepit_proto::files::file_error;
+
 use super::{SegmentFolder, SegmentId};
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES, Block, Index};
 use crate::codec::stored_event::chain;
-use crate::error::{damaged, file_error};
+use crate::error::damaged;
 
 /// Compression level of blocks, the default of zstd.
 const ZSTD_LEVEL: i32 = 3;

@@ -4,8 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 
+use snakepit_proto::files::{file_error, sync};
+
 use super::manifest::{SnapshotManifest, check_name};
-use crate::error::{damaged, file_error, invalid_input};
+use crate::error::{damaged, invalid_input};
 
 /// Open a file of a snapshot for reading, beginning at an offset.
 pub fn open_at(folder: &Path, name: &str, offset: u64) -> io::Result<File> {
@@ -105,7 +107,7 @@ pub(super) fn link_or_copy(source: &Path, target: &Path, name: &str) -> io::Resu
         return Ok(());
     }
     fs::copy(&source_path, &target_path).map_err(file_error("copy", &source_path))?;
-    sync_file(&target_path)
+    sync(&target_path)
 }
 
 /// RocksDB never changes these files after writing them, and never reuses their names.
@@ -113,10 +115,4 @@ pub(super) fn is_immutable(name: &str) -> bool {
     Path::new(name)
         .extension()
         .is_some_and(|extension| extension == "sst" || extension == "blob")
-}
-
-pub(super) fn sync_file(path: &Path) -> io::Result<()> {
-    File::open(path)
-        .and_then(|handle| handle.sync_all())
-        .map_err(file_error("sync", path))
 }

@@ -6,13 +6,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rocksdb::checkpoint::Checkpoint;
+use snakepit_proto::files::{file_error, sync, sync_parent};
 
 use super::InstallStep;
-use super::files::{hash_file, is_immutable, sync_file};
+use super::files::{hash_file, is_immutable};
 use super::manifest::{MANIFEST_NAME, SnapshotFile, SnapshotManifest, check_id};
-use crate::error::{file_error, rocksdb_error};
+use crate::error::rocksdb_error;
 use crate::head::StateSummary;
-use crate::identity::{make_dir, sync_dir, sync_parent};
+use crate::identity::make_dir;
 use crate::records::{EntryId, SnapshotRef};
 use crate::state_store::db::StateDb;
 
@@ -46,7 +47,7 @@ impl SnapshotFolder {
             let staged = dir.join(format!("{id}{STAGING_SUFFIX}"));
             if !dir.join(id).exists() && SnapshotManifest::read(&staged).is_ok() {
                 fs::rename(&staged, dir.join(id)).map_err(file_error("rename", &staged))?;
-                sync_dir(dir)?;
+                sync(dir)?;
             }
         }
         for (name, path) in folders(dir)? {
@@ -137,7 +138,7 @@ impl SnapshotFolder {
         let manifest = SnapshotManifest::new(id, summary, files);
         manifest.write(&checkpoint)?;
         fs::rename(&checkpoint, self.path(id)).map_err(file_error("rename", &checkpoint))?;
-        sync_dir(&self.dir)?;
+        sync(&self.dir)?;
         self.replace_current(manifest, others)
     }
 
@@ -172,7 +173,7 @@ impl SnapshotFolder {
         let blake3 = match self.hashes.get(&key) {
             Some(hash) => hash.clone(),
             None => {
-                sync_file(path)?;
+                sync(path)?;
                 hash_file(path)?
             }
         };
@@ -241,7 +242,7 @@ impl SnapshotFolder {
         for manifest in self.complete_snapshots()? {
             self.remove(&manifest.id)?;
         }
-        sync_dir(&self.dir)
+        sync(&self.dir)
     }
 
     fn remove(&self, id: &str) -> io::Result<()> {

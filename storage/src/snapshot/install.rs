@@ -9,11 +9,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::files::{link_or_copy, sync_file, verify};
+use snakepit_proto::files::{file_error, sync};
+
+use super::files::{link_or_copy, verify};
 use super::manifest::SnapshotManifest;
-use crate::error::{damaged, file_error};
+use crate::error::damaged;
 use crate::head::StateSummary;
-use crate::identity::{make_dir, sync_dir};
+use crate::identity::make_dir;
 use crate::segment::SegmentFolder;
 use crate::state_store::db::StateDb;
 use crate::state_store::generation::Generation;
@@ -68,9 +70,9 @@ pub(crate) fn prepare(
     on_step(InstallStep::Verified)?;
 
     for entry in &manifest.files {
-        sync_file(&staged.join(&entry.name))?;
+        sync(&staged.join(&entry.name))?;
     }
-    sync_dir(staged)?;
+    sync(staged)?;
     on_step(InstallStep::Synced)?;
 
     let generation = generation.next(&manifest.id);
@@ -82,8 +84,8 @@ pub(crate) fn prepare(
     for entry in &manifest.files {
         link_or_copy(staged, &path, &entry.name)?;
     }
-    sync_dir(&path)?;
-    sync_dir(state)?;
+    sync(&path)?;
+    sync(state)?;
     on_step(InstallStep::Linked)?;
 
     let db = StateDb::open(&path, segments)?;

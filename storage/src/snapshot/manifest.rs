@@ -5,8 +5,10 @@ use std::io;
 use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
+use snakepit_proto::files::file_error;
+use snakepit_proto::hex;
 
-use crate::error::{CodecError, damaged, file_error, invalid_input};
+use crate::error::{CodecError, damaged, invalid_input};
 use crate::head::StateSummary;
 use crate::identity::write_json;
 use crate::records::{AppliedState, EntryId, MembershipRecord, SnapshotRef};
@@ -59,7 +61,6 @@ pub struct SnapshotFile {
 
 impl SnapshotManifest {
     pub(crate) fn new(id: &str, summary: &StateSummary, files: Vec<SnapshotFile>) -> Self {
-        let chain_head = blake3::Hash::from(summary.chain.hash).to_hex();
         Self {
             format_version: FORMAT_VERSION,
             id: id.to_owned(),
@@ -68,7 +69,7 @@ impl SnapshotManifest {
             membership: summary.applied.membership.clone(),
             machine_version: summary.applied.machine_version,
             position: summary.chain.position,
-            chain_head: chain_head.to_string(),
+            chain_head: hex(&summary.chain.hash),
             files,
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use rocksdb::{Direction, IteratorMode};
 use snakepit_machine::SegmentRow;
+use snakepit_proto::files::sync;
 
 use super::db::StateDb;
 use super::{StateStore, columns, events};
@@ -174,7 +175,7 @@ impl StateStore {
         let db = self.db();
         let result = SegmentFile::open(received).and_then(|file| {
             compare_with_log(&hash_segment(&db, &file)?, segment)?;
-            std::fs::File::open(received)?.sync_all()
+            sync(received)
         });
         if let Err(error) = result {
             std::fs::remove_file(received)?;

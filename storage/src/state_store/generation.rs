@@ -6,8 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use snakepit_proto::files::file_error;
 
-use crate::error::{CodecError, damaged, file_error};
+use crate::error::{CodecError, damaged};
 use crate::identity::{make_dir, read_if_exists, write_json};
 
 const FORMAT_VERSION: u32 = 1;

@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use prost::Message as _;
 use prost_types::Any;
 use serde_json::value::RawValue;
+use snakepit_machine::wording;
 use snakepit_proto::bridge::Variable;
 use snakepit_proto::session::{
     ExportSessionRequest, ImportSessionResponse, ListItems, SessionExport,
@@ -111,7 +112,8 @@ pub(super) async fn import(
         true => client.import_part(id, export.clone(), 0).await,
         false => import_parts(client, id, split(export.clone(), PART_BYTES_MAX)).await,
     };
-    let Some(limit) = first.as_ref().err().and_then(message_limit) else {
+    let refusal = first.as_ref().err().map(ClientError::message);
+    let Some(limit) = refusal.and_then(wording::message_bytes_max) else {
         return first;
     };
     let mut client = client.clone();
@@ -122,16 +124,6 @@ pub(super) async fn import(
         parts if parts.len() > 1 => import_parts(&client, id, parts).await,
         _ => first,
     }
-}
-
-/// The maximum size of a message, if a node has refused a larger one. The gRPC library names it only in its text.
-fn message_limit(error: &ClientError) -> Option<usize> {
-    let text = error.to_string();
-    let (_, rest) = text
-        .split_once("message length too large")?
-        .1
-        .split_once("the limit is: ")?;
-    rest.split(' ').next()?.parse().ok()
 }
 
 async fn import_parts(

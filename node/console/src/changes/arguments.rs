@@ -1,6 +1,7 @@
 //! Makes the fields of a form from the JSON Schema of a tool, and arguments from what the user has typed.
 
 use serde_json::{Value as Json, json};
+use snakepit_client::argument_from_text;
 use snakepit_machine::json;
 use snakepit_proto::bridge::ToolSpec;
 
@@ -137,20 +138,21 @@ impl Parameter {
             let digits: String = text.split_whitespace().collect();
             return Ok(Some(json!({"__snakepit_bytes__": digits})));
         }
-        let value = match (json::read(&text), self.type_name()) {
-            _ if is_text => text.into(),
-            _ if is_empty => return Err(format!("{name} is required.")),
-            (Ok(value @ Json::Number(_)), "integer" | "number") => value,
-            (_, "integer" | "number") => {
-                return Err(format!("{name} must be a number, such as 2 or 0.5."));
+        match (
+            argument_from_text(&text, self.type_name()),
+            self.type_name(),
+        ) {
+            // A field for text needs no quotes, so those in it belong to the text.
+            _ if is_text => Ok(Some(text.into())),
+            _ if is_empty => Err(format!("{name} is required.")),
+            (value, "integer" | "number") if !value.is_number() => {
+                Err(format!("{name} must be a number, such as 2 or 0.5."))
             }
-            (Ok(value), _) => value,
-            (Err(error), "array" | "object") => {
-                return Err(format!("{name} is not JSON: {error}."));
+            (_, "array" | "object") if let Err(error) = json::read(&text) => {
+                Err(format!("{name} is not JSON: {error}."))
             }
-            (Err(_), _) => text.into(),
-        };
-        Ok(Some(value))
+            (value, _) => Ok(Some(value)),
+        }
     }
 }
 

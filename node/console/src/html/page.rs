@@ -4,6 +4,7 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use snakepit_client::ClientError;
+use snakepit_machine::wording::split_hint;
 
 use super::chart::{Chart, Timeline};
 use super::form::Form;
@@ -202,8 +203,8 @@ impl IntoResponse for Problem {
 
 /// The cause and the hint in the message of an error.
 fn sentences(message: &str) -> Vec<String> {
-    match message.split_once("; hint: ") {
-        Some((cause, hint)) => vec![format!("Error: {cause}."), format!("Hint: {hint}.")],
-        None => vec![format!("Error: {message}.")],
+    match split_hint(message) {
+        (cause, Some(hint)) => vec![format!("Error: {cause}."), format!("Hint: {hint}.")],
+        (_, None) => vec![format!("Error: {message}.")],
     }
 }

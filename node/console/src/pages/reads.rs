@@ -1,6 +1,6 @@
 //! What calls had read, and whether somebody else had changed it when they wrote. This explains lost updates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use snakepit_client::{Client, HistoryEntry};
@@ -35,28 +35,14 @@ impl<'a> Versions<'a> {
         client: &Client,
         reads: impl Iterator<Item = (&'a CallRecord, &'a CallRead)>,
     ) -> Self {
-        let mut keys = BTreeSet::new();
-        for (call, read) in reads {
-            keys.insert(key(read));
-            keys.extend(next_read(call, read).map(key));
-        }
-        let find = async |key @ (session, name, version): Key<'a>| {
-            let history = client
-                .variable_history(session, name, 2, Some(version + 2))
-                .await;
-            (
-                key,
-                history
-                    .map(|history| history.value.entries)
-                    .unwrap_or_default(),
-            )
-        };
-        Self(
-            join_all(keys.into_iter().map(find))
-                .await
-                .into_iter()
-                .collect(),
-        )
+        let reads = reads.flat_map(|(call, read)| [Some(read), next_read(call, read)]);
+        let reads: BTreeMap<_, _> = reads.flatten().map(|read| (key(read), read)).collect();
+        let lookups = reads.into_iter().map(async |(key, read)| {
+            // Calls that ended at different positions share the result, so `get` compares the positions.
+            let versions = client.versions_of_read(read, 1, u64::MAX).await;
+            (key, versions.unwrap_or_default())
+        });
+        Self(join_all(lookups).await.into_iter().collect())
     }
 
     /// A version of the variable of a read, if it was written before a position.

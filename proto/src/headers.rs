@@ -4,20 +4,10 @@
 //! header `NAME-bin`, and [`text`] reads both.
 
 #[cfg(feature = "grpc")]
-use std::borrow::Cow;
+mod values;
 
 #[cfg(feature = "grpc")]
-use base64::Engine as _;
-#[cfg(feature = "grpc")]
-use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
-#[cfg(feature = "grpc")]
-use hyper::HeaderMap;
-#[cfg(feature = "grpc")]
-use snakepit_machine::wording::{self, MissingObject};
-#[cfg(feature = "grpc")]
-use tonic::metadata::{BinaryMetadataKey, MetadataMap, MetadataValue};
-#[cfg(feature = "grpc")]
-use tonic::{Code, Status};
+pub use values::{BadHeader, insert_text, limit, missing, text};
 
 /// The name that the caller declares. In the event log, the name of a verified user comes before it.
 pub const PRINCIPAL: &str = "x-snakepit-principal";
@@ -62,118 +52,3 @@ pub const CORRELATION_ID: &str = "x-snakepit-correlation-id";
 pub const OPTIMIZATION_ID: &str = "x-snakepit-optimization-id";
 /// `raw` if the caller accepts embeddings and tensors as raw arrays. Otherwise they are sent as JSON.
 pub const ARRAYS: &str = "x-snakepit-arrays";
-
-/// The form of binary headers. gRPC allows them with and without padding.
-#[cfg(feature = "grpc")]
-const BINARY: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    GeneralPurposeConfig::new()
-        .with_decode_padding_mode(base64::engine::DecodePaddingMode::Indifferent),
-);
-
-/// A header that contains no text.
-#[cfg(feature = "grpc")]
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct BadHeader(String);
-
-/// The text in a header. `None` if the header is missing.
-///
-/// # Errors
-///
-/// `name` has other characters than printable ASCII, or `name-bin` is not UTF-8.
-#[cfg(feature = "grpc")]
-pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<Cow<'a, str>>, BadHeader> {
-    // Most requests lack most headers. A look at their few names is faster than parsing and hashing this one.
-    if !headers.keys().any(|key| key.as_str().starts_with(name)) {
-        return Ok(None);
-    }
-    if let Some(value) = headers.get(name) {
-        let text = value.to_str().map_err(|_| {
-            BadHeader(format!(
-                "{name} is not printable ASCII; hint: send it as UTF-8 in {name}-bin"
-            ))
-        })?;
-        return Ok(Some(text.into()));
-    }
-    let is_binary = |key: &str| key.strip_suffix("-bin") == Some(name);
-    let Some((binary_name, value)) = headers.iter().find(|(key, _)| is_binary(key.as_str())) else {
-        return Ok(None);
-    };
-    let bytes = BINARY.decode(value).ok();
-    match bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
-        Some(text) => Ok(Some(text.into())),
-        None => Err(BadHeader(format!(
-            "{binary_name} is not text; hint: encode it as UTF-8"
-        ))),
-    }
-}
-
-/// Add a header with any text.
-///
-/// # Panics
-///
-/// If `name` is not a valid name of a header.
-#[cfg(feature = "grpc")]
-pub fn insert_text(metadata: &mut MetadataMap, name: &'static str, text: &str) {
-    let is_printable = |byte: u8| byte.is_ascii_graphic() || byte == b' ';
-    if text.bytes().all(is_printable)
-        && let Ok(value) = MetadataValue::try_from(text)
-    {
-        metadata.insert(name, value);
-        return;
-    }
-    let name = BinaryMetadataKey::from_bytes(format!("{name}-bin").as_bytes());
-    let name = name.expect("the name is valid");
-    metadata.insert_bin(name, MetadataValue::from_bytes(text.as_bytes()));
-}
-
-/// What an error reports as missing. Without the header, as from older nodes, the text decides.
-#[cfg(feature = "grpc")]
-pub fn missing(status: &Status) -> Option<MissingObject> {
-    match status.metadata().get(MISSING) {
-        Some(name) => MissingObject::from_name(name.to_str().ok()?),
-        None if status.code() == Code::NotFound => MissingObject::in_text(status.message()),
-        None => None,
-    }
-}
-
-/// The setting whose limit an error reports. Without the header, as from older nodes, the text decides.
-#[cfg(feature = "grpc")]
-pub fn limit(status: &Status) -> Option<&str> {
-    match (status.metadata().get(LIMIT), status.code()) {
-        (Some(name), _) => name.to_str().ok(),
-        (None, Code::InvalidArgument | Code::ResourceExhausted) => wording::limit(status.message()),
-        (None, _) => None,
-    }
-}
-
-#[cfg(all(test, feature = "grpc"))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn any_text_arrives_unchanged() {
-        for name in ["", "ann", "ann b", "Zoë", "a\nb", "a\tb", "\u{7f}", "名前"] {
-            let mut metadata = MetadataMap::new();
-            insert_text(&mut metadata, PRINCIPAL, name);
-            let headers = metadata.as_ref();
-            assert_eq!(text(headers, PRINCIPAL).unwrap().unwrap(), name);
-            assert!(text(headers, REQUEST_ID).unwrap().is_none());
-            let is_plain = ["", "ann", "ann b"].contains(&name);
-            assert_eq!(metadata.contains_key(PRINCIPAL), is_plain, "{name:?}");
-        }
-    }
-
-    #[test]
-    fn other_bytes_are_refused() {
-        let mut metadata = MetadataMap::new();
-        let not_text = MetadataValue::from_bytes(b"\xff");
-        metadata.insert_bin("x-snakepit-principal-bin", not_text);
-        let error = text(metadata.as_ref(), PRINCIPAL).unwrap_err().to_string();
-        assert!(error.contains("x-snakepit-principal-bin"), "{error}");
-        metadata.insert(PRINCIPAL, MetadataValue::try_from(&b"Zo\xeb"[..]).unwrap());
-        let error = text(metadata.as_ref(), PRINCIPAL).unwrap_err().to_string();
-        assert!(error.contains("x-snakepit-principal-bin"), "{error}");
-    }
-}

@@ -3,32 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-#[cfg(not(feature = "simulation"))]
-use std::time::Duration;
 
-#[cfg(not(feature = "simulation"))]
-use snakepit_proto::transport::connect;
 use snakepit_storage::NodeAddress;
 use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
-#[cfg(not(feature = "simulation"))]
-use tonic::transport::Endpoint;
 
 use crate::members::addresses::Addresses;
 use crate::members::local_node::{Introducer, LocalNode};
 use crate::members::refusals::Refusals;
 use crate::members::reports::Reports;
 use crate::runtime::lock;
-
-/// Idle time after which a ping is sent.
-#[cfg(not(feature = "simulation"))]
-const PING_AFTER: Duration = Duration::from_millis(1_000);
-/// Maximum time for the response to a ping before the connection is closed.
-#[cfg(not(feature = "simulation"))]
-const PING_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Maximum time to establish a connection.
-#[cfg(not(feature = "simulation"))]
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
@@ -149,6 +133,16 @@ fn connect_to(local: &LocalNode, address: &str) -> Transport {
 
 #[cfg(not(feature = "simulation"))]
 fn connect_to(local: &LocalNode, address: &str) -> Transport {
+    use std::time::Duration;
+    use tonic::transport::Endpoint;
+
+    /// Idle time after which a ping is sent.
+    const PING_AFTER: Duration = Duration::from_millis(1_000);
+    /// Maximum time for the response to a ping before the connection is closed.
+    const PING_TIMEOUT: Duration = Duration::from_millis(1_000);
+    /// Maximum time to establish a connection.
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         // The settings were checked, so the address can be parsed. The fallback address never responds.
         .unwrap_or_else(|_| Endpoint::from_static("http://127.0.0.1:0"));
@@ -160,5 +154,5 @@ fn connect_to(local: &LocalNode, address: &str) -> Transport {
         .keep_alive_while_idle(true)
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20);
-    connect(endpoint, local.security().clone())
+    snakepit_proto::transport::connect(endpoint, local.security().clone())
 }

@@ -28,8 +28,6 @@ pub struct Variable {
     pub name: String,
     /// Name of the type; of the value if the variable accepts all types.
     pub type_name: String,
-    /// Whether the variable accepts values of all types.
-    pub is_free: bool,
     /// The value. NaN and the infinities are strings, and bytes are `{"__snakepit_bytes__": "<base64>"}`.
     pub value: Json,
     /// Constraints, a JSON object or empty.
@@ -61,7 +59,6 @@ impl TryFrom<bridge::Variable> for Variable {
             id: answer.id,
             name: answer.name,
             type_name: answer.r#type,
-            is_free: answer.free_type,
             constraints_json: answer.constraints_json,
             metadata: answer.metadata,
             version: version(answer.version),

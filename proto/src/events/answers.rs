@@ -7,157 +7,84 @@ use snakepit_machine::{
 };
 
 use super::DecodeError;
-use crate::stored::{self, answer};
+use crate::stored;
+use crate::stored::answer::Kind;
 
-pub(super) fn to_stored(answer: Answer) -> stored::Answer {
-    let kind = match answer {
-        Answer::Repeated(answer) => return to_stored(*answer),
-        Answer::SessionCreated { created } => {
-            answer::Kind::SessionCreated(stored::SessionCreatedAnswer { created })
+/// Converts the answers whose stored messages have the same fields. Arms for both directions convert the others.
+macro_rules! answers {
+    (
+        alike { $($name:ident($message:ident) { $($field:ident),* })* }
+        to_stored { $($to:tt)* }
+        from_stored { $($from:tt)* }
+    ) => {
+        fn to_kind(answer: Answer) -> Kind {
+            match answer {
+                $(Answer::$name { $($field),* } => Kind::$name(stored::$message { $($field),* }),)*
+                $($to)*
+            }
         }
-        Answer::SessionDeleted { existed, resources } => {
-            answer::Kind::SessionDeleted(stored::SessionDeletedAnswer { existed, resources })
-        }
-        Answer::SessionTouched { valid } => {
-            answer::Kind::SessionTouched(stored::SessionTouchedAnswer { valid })
-        }
-        Answer::VariableRegistered { id, version } => {
-            answer::Kind::VariableRegistered(stored::VariableRegisteredAnswer { id, version })
-        }
-        Answer::VariablesSet { versions, refused } => {
-            let refused = refused.into_iter().map(|(identifier, rejection)| {
-                let kind = rejection.kind.name().to_owned();
-                (
-                    identifier,
-                    stored::Rejection {
-                        kind,
-                        message: rejection.message,
-                    },
-                )
-            });
-            answer::Kind::VariablesSet(stored::VariablesSetAnswer {
-                versions,
-                refused: refused.collect(),
+
+        fn from_kind(kind: Kind) -> Result<Answer, DecodeError> {
+            Ok(match kind {
+                $(Kind::$name(stored::$message { $($field),* }) => Answer::$name { $($field),* },)*
+                $($from)*
             })
-        }
-        Answer::VariableDeleted => answer::Kind::VariableDeleted(stored::VariableDeletedAnswer {}),
-        Answer::Done { existed } => answer::Kind::Done(stored::DoneAnswer { existed }),
-        Answer::OptimizationStarted {
-            optimization_id,
-            expires_ms,
-        } => answer::Kind::OptimizationStarted(stored::OptimizationStartedAnswer {
-            optimization_id,
-            expires_ms,
-        }),
-        Answer::VariableRolledBack { version, position } => {
-            answer::Kind::VariableRolledBack(stored::VariableRolledBackAnswer { version, position })
-        }
-        Answer::OptimizationStopped { existed, position } => {
-            answer::Kind::OptimizationStopped(stored::OptimizationStoppedAnswer {
-                existed,
-                position,
-            })
-        }
-        Answer::ProgramPut { version } => {
-            answer::Kind::ProgramPut(stored::ProgramPutAnswer { version })
-        }
-        Answer::SessionImported {
-            variables,
-            programs,
-        } => answer::Kind::SessionImported(stored::SessionImportedAnswer {
-            variables,
-            programs,
-        }),
-        Answer::PoolPut { version } => answer::Kind::PoolPut(stored::PoolPutAnswer { version }),
-        Answer::WorkerBound {
-            node,
-            worker,
-            bound,
-        } => answer::Kind::WorkerBound(stored::WorkerBoundAnswer {
-            node,
-            worker,
-            bound,
-        }),
-        Answer::CallStarted {
-            call_id,
-            node,
-            position,
-        } => answer::Kind::CallStarted(stored::CallStartedAnswer {
-            call_id,
-            node,
-            position,
-        }),
-        Answer::CallEnded {
-            outcome,
-            result,
-            position,
-        } => answer::Kind::CallEnded(stored::CallEndedAnswer {
-            outcome,
-            result,
-            position,
-        }),
-        Answer::CallChunksPut {
-            position,
-            first,
-            count,
-        } => answer::Kind::CallChunksPut(stored::CallChunksPutAnswer {
-            position,
-            first,
-            count,
-        }),
-        Answer::Committed {
-            changed,
-            sums,
-            lists,
-            attempt,
-            call,
-        } => answer::Kind::Committed(stored::CommittedAnswer {
-            changed: convert(changed, |VariableVersion { id, version }| {
-                stored::VariableVersion { id, version }
-            }),
-            sums,
-            lists: convert(lists, |ChangedList { length, removed }| {
-                stored::ChangedList {
-                    length,
-                    removed_json: removed.json,
-                    removed_sealed: removed.sealed,
-                }
-            }),
-            attempt,
-            call: call.map(
-                |EndedCall {
-                     outcome,
-                     result,
-                     position,
-                 }| stored::CallEndedAnswer {
-                    outcome,
-                    result,
-                    position,
-                },
-            ),
-        }),
-        Answer::UserPut { expires_ms } => {
-            answer::Kind::UserPut(stored::UserPutAnswer { expires_ms })
         }
     };
-    stored::Answer { kind: Some(kind) }
 }
 
-pub(super) fn from_stored(stored: stored::Answer) -> Result<Answer, DecodeError> {
-    Ok(match stored.kind.ok_or(DecodeError::Unknown("answer"))? {
-        answer::Kind::SessionCreated(body) => Answer::SessionCreated {
-            created: body.created,
-        },
-        answer::Kind::SessionDeleted(body) => Answer::SessionDeleted {
-            existed: body.existed,
-            resources: body.resources,
-        },
-        answer::Kind::SessionTouched(body) => Answer::SessionTouched { valid: body.valid },
-        answer::Kind::VariableRegistered(body) => Answer::VariableRegistered {
-            id: body.id,
-            version: body.version,
-        },
-        answer::Kind::VariablesSet(body) => {
+answers! {
+    alike {
+        SessionCreated(SessionCreatedAnswer) { created }
+        SessionDeleted(SessionDeletedAnswer) { existed, resources }
+        SessionTouched(SessionTouchedAnswer) { valid }
+        VariableRegistered(VariableRegisteredAnswer) { id, version }
+        Done(DoneAnswer) { existed }
+        OptimizationStarted(OptimizationStartedAnswer) { optimization_id, expires_ms }
+        VariableRolledBack(VariableRolledBackAnswer) { version, position }
+        OptimizationStopped(OptimizationStoppedAnswer) { existed, position }
+        ProgramPut(ProgramPutAnswer) { version }
+        SessionImported(SessionImportedAnswer) { variables, programs }
+        PoolPut(PoolPutAnswer) { version }
+        WorkerBound(WorkerBoundAnswer) { node, worker, bound }
+        CallStarted(CallStartedAnswer) { call_id, node, position }
+        CallEnded(CallEndedAnswer) { outcome, result, position }
+        CallChunksPut(CallChunksPutAnswer) { position, first, count }
+        UserPut(UserPutAnswer) { expires_ms }
+        VariableDeleted(VariableDeletedAnswer) {}
+    }
+
+    to_stored {
+        Answer::Repeated(answer) => to_kind(*answer),
+        Answer::VariablesSet { versions, refused } => Kind::VariablesSet(stored::VariablesSetAnswer {
+            versions,
+            refused: convert(refused, |rejection| stored::Rejection {
+                kind: rejection.kind.name().to_owned(),
+                message: rejection.message,
+            }),
+        }),
+        Answer::Committed { changed, sums, lists, attempt, call } => Kind::Committed(stored::CommittedAnswer {
+            changed: convert(changed, |variable| stored::VariableVersion {
+                id: variable.id,
+                version: variable.version,
+            }),
+            sums,
+            lists: convert(lists, |list| stored::ChangedList {
+                length: list.length,
+                removed_json: list.removed.json,
+                removed_sealed: list.removed.sealed,
+            }),
+            attempt,
+            call: call.map(|call| stored::CallEndedAnswer {
+                outcome: call.outcome,
+                result: call.result,
+                position: call.position,
+            }),
+        }),
+    }
+
+    from_stored {
+        Kind::VariablesSet(body) => {
             let refused = body.refused.into_iter().map(|(identifier, rejection)| {
                 let kind = RejectionKind::from_name(&rejection.kind)
                     .ok_or(DecodeError::Unknown("rejection"))?;
@@ -168,53 +95,7 @@ pub(super) fn from_stored(stored: stored::Answer) -> Result<Answer, DecodeError>
                 refused: refused.collect::<Result<_, DecodeError>>()?,
             }
         }
-        answer::Kind::VariableDeleted(_) => Answer::VariableDeleted,
-        answer::Kind::Done(body) => Answer::Done {
-            existed: body.existed,
-        },
-        answer::Kind::OptimizationStarted(body) => Answer::OptimizationStarted {
-            optimization_id: body.optimization_id,
-            expires_ms: body.expires_ms,
-        },
-        answer::Kind::VariableRolledBack(body) => Answer::VariableRolledBack {
-            version: body.version,
-            position: body.position,
-        },
-        answer::Kind::OptimizationStopped(body) => Answer::OptimizationStopped {
-            existed: body.existed,
-            position: body.position,
-        },
-        answer::Kind::ProgramPut(body) => Answer::ProgramPut {
-            version: body.version,
-        },
-        answer::Kind::SessionImported(body) => Answer::SessionImported {
-            variables: body.variables,
-            programs: body.programs,
-        },
-        answer::Kind::PoolPut(body) => Answer::PoolPut {
-            version: body.version,
-        },
-        answer::Kind::WorkerBound(body) => Answer::WorkerBound {
-            node: body.node,
-            worker: body.worker,
-            bound: body.bound,
-        },
-        answer::Kind::CallStarted(body) => Answer::CallStarted {
-            call_id: body.call_id,
-            node: body.node,
-            position: body.position,
-        },
-        answer::Kind::CallEnded(body) => Answer::CallEnded {
-            outcome: body.outcome,
-            result: body.result,
-            position: body.position,
-        },
-        answer::Kind::CallChunksPut(body) => Answer::CallChunksPut {
-            position: body.position,
-            first: body.first,
-            count: body.count,
-        },
-        answer::Kind::Committed(body) => Answer::Committed {
+        Kind::Committed(body) => Answer::Committed {
             changed: convert(body.changed, |stored| VariableVersion {
                 id: stored.id,
                 version: stored.version,
@@ -234,10 +115,16 @@ pub(super) fn from_stored(stored: stored::Answer) -> Result<Answer, DecodeError>
                 position: stored.position,
             }),
         },
-        answer::Kind::UserPut(body) => Answer::UserPut {
-            expires_ms: body.expires_ms,
-        },
-    })
+    }
+}
+
+pub(super) fn to_stored(answer: Answer) -> stored::Answer {
+    let kind = Some(to_kind(answer));
+    stored::Answer { kind }
+}
+
+pub(super) fn from_stored(stored: stored::Answer) -> Result<Answer, DecodeError> {
+    from_kind(stored.kind.ok_or(DecodeError::Unknown("answer"))?)
 }
 
 fn convert<A, B>(by_name: BTreeMap<String, A>, each: impl Fn(A) -> B) -> BTreeMap<String, B> {

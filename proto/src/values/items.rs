@@ -1,7 +1,5 @@
 //! Items of lists: JSON text, in which values that JSON lacks are marked.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use prost_types::Any;
 use snakepit_machine::Value;
 
@@ -17,9 +15,6 @@ pub fn to_item_text(value: &Value) -> Result<String, BadValue> {
     Ok(match value {
         Value::Float(number) if !number.is_finite() => {
             format!("{{\"__snakepit_float__\":{}}}", to_json_text(value))
-        }
-        Value::Bytes(bytes) => {
-            format!("{{\"__snakepit_bytes__\":\"{}\"}}", BASE64.encode(bytes))
         }
         Value::Array(array) => nested(array)?,
         value => to_json_text(value),

@@ -4,6 +4,7 @@ use num_bigint::BigInt;
 use prost::Message as _;
 use prost_types::Any;
 use serde_json::Value as Json;
+use snakepit_machine::special_number;
 use snakepit_machine::{Array, NUMBER_DIGITS_MAX, Value, json};
 
 use super::text::{check_json, is_json};
@@ -102,15 +103,6 @@ fn scalar(name: &str, text: &str) -> Result<Value, BadValue> {
         (_, Json::Bool(truth)) => Ok(Value::Boolean(truth)),
         // The text starts with no bracket, so it is not a map or list.
         _ => Ok(Value::Null),
-    }
-}
-
-fn special_number(text: &str) -> Option<f64> {
-    match text {
-        "NaN" => Some(f64::NAN),
-        "Infinity" => Some(f64::INFINITY),
-        "-Infinity" => Some(f64::NEG_INFINITY),
-        _ => None,
     }
 }
 

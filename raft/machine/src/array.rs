@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value as Json};
 
+use crate::special_number;
+
 /// Maximum number of dimensions of an array.
 pub const DIMENSIONS_MAX: usize = 32;
 
@@ -169,19 +171,10 @@ fn real(item: &Json) -> Option<f64> {
             .parse::<f64>()
             .ok()
             .filter(|n| n.is_finite()),
-        Json::String(text) => special(text),
+        Json::String(text) => special_number(text),
         Json::Object(marked) if marked.len() == 1 => {
-            special(marked.get("__snakepit_float__")?.as_str()?)
+            special_number(marked.get("__snakepit_float__")?.as_str()?)
         }
-        _ => None,
-    }
-}
-
-fn special(text: &str) -> Option<f64> {
-    match text {
-        "NaN" => Some(f64::NAN),
-        "Infinity" => Some(f64::INFINITY),
-        "-Infinity" => Some(f64::NEG_INFINITY),
         _ => None,
     }
 }

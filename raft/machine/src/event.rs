@@ -101,23 +101,18 @@ impl Payload {
             variables,
             ..Subjects::default()
         };
+        let with_value = |name, value| Subjects {
+            value: Some(value),
+            ..variables(vec![name])
+        };
         let calls = |calls| Subjects {
             calls,
             ..Subjects::default()
         };
         match self {
-            Self::VariableRegistered(body) => Subjects {
-                value: Some(&body.value),
-                ..variables(vec![body.name.as_str()])
-            },
-            Self::VariableSet(body) => Subjects {
-                value: Some(&body.value),
-                ..variables(vec![body.name.as_str()])
-            },
-            Self::VariableRolledBack(body) => Subjects {
-                value: Some(&body.value),
-                ..variables(vec![body.name.as_str()])
-            },
+            Self::VariableRegistered(body) => with_value(body.name.as_str(), &body.value),
+            Self::VariableSet(body) => with_value(body.name.as_str(), &body.value),
+            Self::VariableRolledBack(body) => with_value(body.name.as_str(), &body.value),
             Self::VariableDeleted(body) => variables(vec![body.name.as_str()]),
             Self::ListChanged(body) => variables(vec![body.name.as_str()]),
             Self::VariableAccessSet(body) => variables(vec![body.name.as_str()]),

@@ -5,7 +5,7 @@
 //! live: nodes give whole seconds to all sessions except these. The last step sets the real time. The marked time is also
 //! the id of the import, which its steps send like the id of a lock.
 
-use crate::{Body, Command, Limits, Rejection, RejectionKind, SessionRow};
+use crate::{Body, Command, Limits, Rejection, SessionRow};
 
 /// The first version of the state machine that protects incomplete sessions.
 pub(crate) const SINCE: u32 = 7;
@@ -59,12 +59,9 @@ pub fn refusal(session_id: &str) -> Rejection {
 
 /// The refusal of a step whose session is no longer the one that its import has created.
 pub fn replaced(session_id: &str) -> Rejection {
-    Rejection::new(
-        RejectionKind::AlreadyExists,
-        format!(
-            "session {session_id} was replaced during the import; hint: import under a different id"
-        ),
-    )
+    Rejection::already_exists(format!(
+        "session {session_id} was replaced during the import; hint: import under a different id"
+    ))
 }
 
 /// Check that a command may change an existing session, which has this [`import_id`].

@@ -65,5 +65,5 @@ pub use row::{
 };
 pub use rows::{Rows, RowsError, RowsExt, RowsMut};
 pub use step::{LogPoint, StepResult, replay, step};
-pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
+pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value, special_number};
 pub use version::{CHAINS_SINCE, COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

@@ -154,12 +154,7 @@ fn import(
     };
     imported.check_work(limits)?;
     for (name, variable) in variables {
-        let with_name = |rejection: Rejection| {
-            Rejection::new(
-                rejection.kind,
-                format!("variable {name}: {}", rejection.message),
-            )
-        };
+        let with_name = |rejection: Rejection| rejection.at_line(&format!("variable {name}"));
         check_constraints_size(&variable.constraints_json, limits).map_err(with_name)?;
         let value = std::mem::replace(&mut variable.value, Value::Null);
         variable.value = convert(

@@ -94,7 +94,7 @@ impl Rejection {
         Self { kind, message }
     }
 
-    /// Name the line of the program that made the refused change; an empty text changes nothing.
+    /// Name the place of the refused change, such as the line of a program. An empty text changes nothing.
     #[must_use]
     pub fn at_line(self, line: &str) -> Self {
         match line {
@@ -110,23 +110,17 @@ impl Rejection {
 
     /// There is no such session. Same wording as in Snakepit.
     pub fn no_session(session_id: &str) -> Self {
-        Self::new(RejectionKind::NotFound, format!("{NO_SESSION}{session_id}"))
+        Self::not_found(format!("{NO_SESSION}{session_id}"))
     }
 
     /// There is no such variable. Same wording as in Snakepit.
     pub fn no_variable(identifier: &str) -> Self {
-        Self::new(
-            RejectionKind::NotFound,
-            format!("Variable not found: {identifier}"),
-        )
+        Self::not_found(format!("Variable not found: {identifier}"))
     }
 
     /// There is no such program.
     pub fn no_program(program_id: &str) -> Self {
-        Self::new(
-            RejectionKind::NotFound,
-            format!("Program not found: {program_id}"),
-        )
+        Self::not_found(format!("Program not found: {program_id}"))
     }
 
     /// What does not exist.
@@ -176,6 +170,18 @@ impl Rejection {
                 "session {session_id} has ended since the request was first sent, so it is not known whether it took effect; hint: check the events with `snakepit log replay`"
             ),
         )
+    }
+
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(RejectionKind::NotFound, message)
+    }
+
+    pub(crate) fn already_exists(message: impl Into<String>) -> Self {
+        Self::new(RejectionKind::AlreadyExists, message)
+    }
+
+    pub(crate) fn conflict(message: impl Into<String>) -> Self {
+        Self::new(RejectionKind::Conflict, message)
     }
 
     /// The current state does not allow it.

@@ -55,34 +55,33 @@ pub trait RowsMut: Rows {
     }
 }
 
+/// The content of a row that must be this variant of [`Row`], if it exists.
+macro_rules! read {
+    ($rows:ident, $variant:ident, $key:expr) => {{
+        let key = $key;
+        match $rows.get(&key)? {
+            None => None,
+            Some(Row::$variant(content)) => Some(content),
+            Some(_) => return Err(wrong_type(&key)),
+        }
+    }};
+}
+
 /// Reads rows by type.
 pub trait RowsExt: Rows {
     /// The row of the whole cluster; a default one if there is none yet.
     fn head(&self) -> Result<HeadRow, RowsError> {
-        match self.get(&RowKey::Head)? {
-            None => Ok(HeadRow::default()),
-            Some(Row::Head(row)) => Ok(row),
-            Some(_) => Err(wrong_type(&RowKey::Head)),
-        }
+        Ok(read!(self, Head, RowKey::Head).unwrap_or_default())
     }
 
     /// A session, even if its deadline has passed.
     fn session(&self, session_id: &str) -> Result<Option<Arc<SessionRow>>, RowsError> {
-        let key = RowKey::Session(session_id.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Session(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(self, Session, RowKey::Session(session_id.to_owned())))
     }
 
     /// The end of the last outage of all nodes, milliseconds since 1970; 0 if there was none.
     fn outage_end_ms(&self) -> Result<u64, RowsError> {
-        match self.get(&RowKey::OutageEnd)? {
-            None => Ok(0),
-            Some(Row::OutageEnd(time_ms)) => Ok(time_ms),
-            Some(_) => Err(wrong_type(&RowKey::OutageEnd)),
-        }
+        Ok(read!(self, OutageEnd, RowKey::OutageEnd).unwrap_or_default())
     }
 
     /// Whether the deadline of a session or a program has not passed. Commands, reads and lists all use this.
@@ -97,12 +96,11 @@ pub trait RowsExt: Rows {
         session_id: &str,
         name: &str,
     ) -> Result<Option<Arc<VariableRow>>, RowsError> {
-        let key = RowKey::Variable(session_id.to_owned(), name.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Variable(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(
+            self,
+            Variable,
+            RowKey::Variable(session_id.to_owned(), name.to_owned())
+        ))
     }
 
     /// A variable by id or name. An id takes precedence.
@@ -130,10 +128,8 @@ pub trait RowsExt: Rows {
         let epochs = [Some(current.epoch), current.epoch.checked_sub(1)];
         for epoch in epochs.into_iter().flatten() {
             let key = RowKey::Request(session_id.to_owned(), epoch, request_id.to_owned());
-            match self.get(&key)? {
-                None => {}
-                Some(Row::Request(answer)) => return Ok(Some(answer)),
-                Some(_) => return Err(wrong_type(&key)),
+            if let Some(answer) = read!(self, Request, key) {
+                return Ok(Some(answer));
             }
         }
         Ok(None)
@@ -174,69 +170,45 @@ pub trait RowsExt: Rows {
 
     /// A program, even if its deadline has passed. The session id of global programs is empty.
     fn program(&self, session_id: &str, id: &str) -> Result<Option<Arc<ProgramRow>>, RowsError> {
-        let key = RowKey::Program(session_id.to_owned(), id.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Program(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(
+            self,
+            Program,
+            RowKey::Program(session_id.to_owned(), id.to_owned())
+        ))
     }
 
     /// A registered tool.
     fn tool(&self, session_id: &str, name: &str) -> Result<Option<ToolRow>, RowsError> {
-        let key = RowKey::Tool(session_id.to_owned(), name.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Tool(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(
+            self,
+            Tool,
+            RowKey::Tool(session_id.to_owned(), name.to_owned())
+        ))
     }
 
     /// A subject.
     fn subject(&self, name: &str) -> Result<Option<SubjectRow>, RowsError> {
-        let key = RowKey::Subject(name.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Subject(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(self, Subject, RowKey::Subject(name.to_owned())))
     }
 
     /// All users, by name.
     fn users(&self) -> Result<Arc<BTreeMap<String, UserRow>>, RowsError> {
-        match self.get(&RowKey::Users)? {
-            None => Ok(Arc::default()),
-            Some(Row::Users(users)) => Ok(users),
-            Some(_) => Err(wrong_type(&RowKey::Users)),
-        }
+        Ok(read!(self, Users, RowKey::Users).unwrap_or_default())
     }
 
     /// The nodes that the cluster shall have; `None` before the first [`ChangeNodes`](crate::ChangeNodes).
     fn nodes(&self) -> Result<Option<Arc<NodesRow>>, RowsError> {
-        match self.get(&RowKey::Nodes)? {
-            None => Ok(None),
-            Some(Row::Nodes(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&RowKey::Nodes)),
-        }
+        Ok(read!(self, Nodes, RowKey::Nodes))
     }
 
     /// The last backup, if there is one.
     fn backup(&self) -> Result<Option<BackupRow>, RowsError> {
-        match self.get(&RowKey::Backup)? {
-            None => Ok(None),
-            Some(Row::Backup(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&RowKey::Backup)),
-        }
+        Ok(read!(self, Backup, RowKey::Backup))
     }
 
     /// A pool.
     fn pool(&self, name: &str) -> Result<Option<PoolRow>, RowsError> {
-        let key = RowKey::Pool(name.to_owned());
-        match self.get(&key)? {
-            None => Ok(None),
-            Some(Row::Pool(row)) => Ok(Some(row)),
-            Some(_) => Err(wrong_type(&key)),
-        }
+        Ok(read!(self, Pool, RowKey::Pool(name.to_owned())))
     }
 }
 

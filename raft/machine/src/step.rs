@@ -1,5 +1,6 @@
 //! Decides one command and applies its events.
 
+use crate::commands::check_length;
 use crate::commands::{Context, DecideError};
 use crate::evolve::{ended_session, evolve};
 use crate::row::outliving_request;
@@ -159,19 +160,9 @@ pub fn replay<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
 
 fn check_origin(command: &Command) -> Result<(), Rejection> {
     let origin = &command.origin;
-    for (field, text) in [
-        ("request id", &origin.request_id),
-        ("principal", &origin.principal.name),
-        ("optimization id", &origin.optimization_id),
-    ] {
-        if text.len() > ID_BYTES_MAX {
-            return Err(Rejection::invalid(format!(
-                "the {field} has {} bytes, the limit is {ID_BYTES_MAX}; hint: shorten it",
-                text.len()
-            )));
-        }
-    }
-    Ok(())
+    check_length("the request id", &origin.request_id, ID_BYTES_MAX)?;
+    check_length("the principal", &origin.principal.name, ID_BYTES_MAX)?;
+    check_length("the optimization id", &origin.optimization_id, ID_BYTES_MAX)
 }
 
 /// Whether a session with this id has ended since the first attempt may have taken effect. The answer was deleted with

@@ -43,7 +43,8 @@ impl StateStore {
         bytes_max: usize,
     ) -> io::Result<Vec<StoredEvent>> {
         let (db, index) = (self.db(), columns::EVENT_BY_SESSION);
-        read_indexed(&db, index, session_id, from_position, limit, bytes_max)
+        let start = (from_position, Direction::Forward);
+        read_index(&db, index, session_id, start, limit, bytes_max)
     }
 
     /// Read the last event of a session, or of the last of several sessions with the same id.
@@ -98,7 +99,8 @@ impl StateStore {
         bytes_max: usize,
     ) -> io::Result<Vec<StoredEvent>> {
         let (db, index) = (self.db(), columns::EVENT_BY_CALL);
-        read_indexed(&db, index, call_id, from_position, limit, bytes_max)
+        let start = (from_position, Direction::Forward);
+        read_index(&db, index, call_id, start, limit, bytes_max)
     }
 }
 
@@ -159,27 +161,7 @@ fn read_unarchived(
     Ok(events)
 }
 
-/// Read the events of a session or a call from a position on. `index` is a column whose keys contain its id and the
-/// positions.
-pub(super) fn read_indexed(
-    db: &StateDb,
-    index: &str,
-    id: &str,
-    position: u64,
-    limit: usize,
-    bytes_max: usize,
-) -> io::Result<Vec<StoredEvent>> {
-    read_index(
-        db,
-        index,
-        id,
-        (position, Direction::Forward),
-        limit,
-        bytes_max,
-    )
-}
-
-fn read_index(
+pub(super) fn read_index(
     db: &StateDb,
     index: &str,
     id: &str,

@@ -87,11 +87,11 @@ impl StateStore {
         let mut rest = Vec::new();
         let mut next = session.position + 1;
         loop {
-            let stored_events = events::read_indexed(
+            let stored_events = events::read_index(
                 &db,
                 columns::EVENT_BY_SESSION,
                 session_id,
-                next,
+                (next, Direction::Forward),
                 READ_EVENTS,
                 events::READ_BYTES,
             )?;

@@ -133,7 +133,7 @@ impl<'a> StateView<'a> {
     /// Tools of a session in the order of their names.
     pub fn list_tools(&self, session_id: &str) -> io::Result<Vec<ToolRow>> {
         let prefix = keys::row_prefix(&RowPrefix::Tools(session_id.into()))?;
-        self.list(prefix, None, usize::MAX, |row| match row {
+        self.list(prefix, "", usize::MAX, |row| match row {
             Row::Tool(tool) => Some(tool),
             _ => None,
         })
@@ -142,7 +142,7 @@ impl<'a> StateView<'a> {
     /// Pools of the cluster in the order of their names.
     pub fn list_pools(&self) -> io::Result<Vec<PoolRow>> {
         let all = (RowColumn::Pools, Vec::new());
-        self.list(all, None, usize::MAX, |row| match row {
+        self.list(all, "", usize::MAX, |row| match row {
             Row::Pool(pool) => Some(pool),
             _ => None,
         })
@@ -151,7 +151,7 @@ impl<'a> StateView<'a> {
     /// Archived segments in the order of their events.
     pub(super) fn list_segments(&self) -> io::Result<Vec<SegmentRow>> {
         let all = (RowColumn::Segments, Vec::new());
-        self.list(all, None, usize::MAX, |row| match row {
+        self.list(all, "", usize::MAX, |row| match row {
             Row::Segment(segment) => Some(segment),
             _ => None,
         })
@@ -164,38 +164,26 @@ impl<'a> StateView<'a> {
         limit: usize,
     ) -> io::Result<Vec<SubjectRow>> {
         let all = (RowColumn::Subjects, Vec::new());
-        self.list(all, after_name, limit, |row| match row {
-            Row::Subject(subject) => Some(subject),
-            _ => None,
-        })
+        self.list(
+            all,
+            after_name.unwrap_or_default(),
+            limit,
+            |row| match row {
+                Row::Subject(subject) => Some(subject),
+                _ => None,
+            },
+        )
     }
 
-    /// Read at most `limit` rows whose keys begin with `prefix`. The keys end with a name, and the rows begin after the
-    /// name `after`. `content` returns `None` if a row has the wrong type.
     fn list<T>(
         &self,
-        (column, prefix): (RowColumn, Vec<u8>),
-        after: Option<&str>,
+        prefix: (RowColumn, Vec<u8>),
+        after: &str,
         limit: usize,
-        content: impl Fn(Row) -> Option<T>,
+        content: fn(Row) -> Option<T>,
     ) -> io::Result<Vec<T>> {
-        let mut start = prefix.clone();
-        if let Some(name) = after {
-            // The first possible key after this name.
-            start.extend_from_slice(name.as_bytes());
-            start.push(0);
-        }
-        let mut rows = Vec::new();
-        for item in self.iterate(column, prefix, &start)?.take(limit) {
-            let (key, value) = item.map_err(rocksdb_error("read rows"))?;
-            let row = content(codec::decode(&value)?);
-            rows.push(row.ok_or_else(|| {
-                damaged(format_args!(
-                    "a row in {column:?} has the wrong type, key {key:02x?}"
-                ))
-            })?);
-        }
-        Ok(rows)
+        let rows = self.find(prefix, "*", after, content)?;
+        rows.take(limit).collect()
     }
 
     /// Ids of the sessions or the global programs whose deadline is at or before `now_ms`, the earliest first. `column`

@@ -26,10 +26,6 @@ pub const DEPENDENCY_KINDS: [&str; 3] = ["derives", "requires", "relates"];
 impl CommandBody for AddDependency {
     const HAS_VALUES: bool = false;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         check_kind(&self.kind)?;

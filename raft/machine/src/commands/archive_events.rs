@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, HASH_BYTES, Payload, Rejection, RejectionKind, Rows, RowsExt, stored};
+use crate::{Answer, HASH_BYTES, Payload, Rejection, Rows, RowsExt, stored};
 
 /// Archive old events in a segment file, so that nodes can remove them from their stores. The node that sends the
 /// command already has the segment on disk.
@@ -21,10 +21,6 @@ impl CommandBody for ArchiveEvents {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let archived = rows.head()?.archived;
         if self.last <= archived && self.first <= self.last {
@@ -32,14 +28,11 @@ impl CommandBody for ArchiveEvents {
         }
         check_range(self, context)?;
         if self.first != archived + 1 {
-            return Err(Rejection::new(
-                RejectionKind::Conflict,
-                format!(
-                    "events are archived up to {archived}, a segment cannot begin at {}; hint: begin at {}",
-                    self.first,
-                    archived + 1
-                ),
-            )
+            return Err(Rejection::conflict(format!(
+                "events are archived up to {archived}, a segment cannot begin at {}; hint: begin at {}",
+                self.first,
+                archived + 1
+            ))
             .into());
         }
         Ok(Decision {

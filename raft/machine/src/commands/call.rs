@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::checks::{check_id, live_session};
+use super::checks::{check_id, check_length, live_session};
 use super::{Context, DecideError};
 use crate::{
     CALL_EXTRA_BYTES_MAX, CALL_READS_MAX, CallRead, DIGEST_BYTES, ERROR_TYPE_BYTES_MAX,
@@ -91,16 +91,6 @@ pub(super) fn check_size(field: &str, bytes: u64, limits: &Limits) -> Result<(),
     if bytes > bytes_max {
         return Err(Rejection::invalid(format!(
             "{field} has {bytes} bytes, the limit is {bytes_max}, which is value_bytes_max plus {CALL_EXTRA_BYTES_MAX}; hint: send less, or raise the limit"
-        )));
-    }
-    Ok(())
-}
-
-fn check_length(field: &str, text: &str, bytes_max: usize) -> Result<(), Rejection> {
-    if text.len() > bytes_max {
-        return Err(Rejection::invalid(format!(
-            "{field} has {} bytes, the limit is {bytes_max}; hint: shorten it",
-            text.len()
         )));
     }
     Ok(())

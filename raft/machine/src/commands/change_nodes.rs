@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, ID_BYTES_MAX, NODES_MAX, NodeRow, NodesRow, Payload, Rejection, RejectionKind, Rows,
-    RowsExt, stored,
+    Answer, ID_BYTES_MAX, NODES_MAX, NodeRow, NodesRow, Payload, Rejection, Rows, RowsExt, stored,
 };
 
 /// Change which nodes the cluster shall have. The leader then changes the members of the Raft group step by step.
@@ -127,10 +126,9 @@ impl ChangeNodes {
 }
 
 fn unknown(id: u64) -> Rejection {
-    Rejection::new(
-        RejectionKind::NotFound,
-        format!("the cluster has no node {id}; hint: see `snakepit cluster status`"),
-    )
+    Rejection::not_found(format!(
+        "the cluster has no node {id}; hint: see `snakepit cluster status`"
+    ))
 }
 
 fn put(id: u64, node: &NodeRow) -> Payload {

@@ -67,16 +67,21 @@ pub(super) fn check_lock(context: Context<'_>, variable: &VariableRow) -> Result
 }
 
 pub(super) fn check_version(variable: &VariableRow, expected: u64) -> Result<(), Rejection> {
-    if expected != 0 && expected != variable.version {
-        return Err(Rejection::new(
-            RejectionKind::Conflict,
-            format!(
-                "variable {} is at version {}, not {expected}; hint: read it again and retry",
-                variable.name, variable.version
-            ),
-        ));
+    check_version_of("variable", &variable.name, variable.version, expected)
+}
+
+pub(super) fn check_version_of(
+    kind: &str,
+    name: &str,
+    version: u64,
+    expected: u64,
+) -> Result<(), Rejection> {
+    if expected == 0 || expected == version {
+        return Ok(());
     }
-    Ok(())
+    Err(Rejection::conflict(format!(
+        "{kind} {name} is at version {version}, not {expected}; hint: read it again and retry"
+    )))
 }
 
 /// Check that the value of a command was checked against the current rules.
@@ -206,10 +211,14 @@ pub(super) fn check_id(field: &str, id: &str) -> Result<(), Rejection> {
             "{field} is empty; hint: give 1 to {ID_BYTES_MAX} bytes"
         )));
     }
-    if id.len() > ID_BYTES_MAX {
+    check_length(field, id, ID_BYTES_MAX)
+}
+
+pub(crate) fn check_length(field: &str, text: &str, bytes_max: usize) -> Result<(), Rejection> {
+    if text.len() > bytes_max {
         return Err(Rejection::invalid(format!(
-            "{field} has {} bytes, the limit is {ID_BYTES_MAX}; hint: shorten it",
-            id.len()
+            "{field} has {} bytes, the limit is {bytes_max}; hint: shorten it",
+            text.len()
         )));
     }
     Ok(())

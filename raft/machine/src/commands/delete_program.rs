@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-use super::checks::live_session;
+use super::call::check_scope;
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{Answer, Payload, Rows, RowsExt, stored};
 
@@ -17,14 +17,8 @@ impl CommandBody for DeleteProgram {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
-        if !self.session_id.is_empty() {
-            live_session(rows, context, &self.session_id)?;
-        }
+        check_scope(rows, context, &self.session_id)?;
         match rows.program(&self.session_id, &self.program_id)? {
             Some(program) if rows.is_alive(&*program, context.time_ms)? => Ok(Decision {
                 answer: Answer::Done { existed: true },

@@ -16,10 +16,6 @@ impl CommandBody for EndOutage {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 3;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, _: Context<'_>) -> Result<Decision, DecideError> {
         let head = rows.head()?;
         let answer = Answer::Done { existed: true };

@@ -1,7 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Payload, Rejection, RejectionKind, Rows, RowsExt, stored};
+use crate::{Answer, Payload, Rejection, Rows, RowsExt, stored};
 
 /// Destroy the key of a subject, so that the values of its sessions can no longer be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,16 +14,12 @@ impl CommandBody for EraseSubject {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.subject(&self.name)? {
-            None => Err(Rejection::new(
-                RejectionKind::NotFound,
-                format!("there is no subject {}; hint: list the subjects", self.name),
-            )
+            None => Err(Rejection::not_found(format!(
+                "there is no subject {}; hint: list the subjects",
+                self.name
+            ))
             .into()),
             Some(subject_row) if subject_row.erased_ms != 0 => {
                 Ok(Decision::unchanged(Answer::Done { existed: false }))

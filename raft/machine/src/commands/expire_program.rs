@@ -15,10 +15,6 @@ impl CommandBody for ExpireProgram {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let not_expired = Answer::Done { existed: false };
         match rows.program("", &self.program_id)? {

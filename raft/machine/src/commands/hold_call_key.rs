@@ -25,10 +25,6 @@ impl CommandBody for HoldCallKey {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 3;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;
         check_id("call_id", &self.call_id)?;

@@ -4,10 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::live_session;
 use super::import_session::{check_counts, check_dependencies};
-use super::imported::{Imported, ImportedProgram, ImportedVariable, check_count};
+use super::imported::{
+    Imported, ImportedProgram, ImportedVariable, check_link_count, check_totals,
+};
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, ImportSession, row_size};
-use crate::{Answer, Limits, Rejection, RejectionKind, Rows, RowsExt};
+use crate::{Answer, Limits, Rejection, Rows, RowsExt};
 
 /// Add another part of an export to its new session. Sessions that are too large for one command are imported in parts,
 /// so that other commands need not wait long.
@@ -44,13 +46,7 @@ impl CommandBody for ImportPart {
         self.imported().check_work(limits)?;
         let variables = session.variables + self.variables.len() as u64;
         let programs = session.programs + self.programs.len() as u64;
-        let (name, max) = (
-            "variables_per_session_max",
-            limits.variables_per_session_max,
-        );
-        check_count("variables", variables, name, max)?;
-        let (name, max) = ("programs_per_session_max", limits.programs_per_session_max);
-        check_count("programs", programs, name, max)?;
+        check_totals(variables, programs, limits)?;
         for name in self.variables.keys() {
             if rows.variable_named(id, name)?.is_some() {
                 return Err(exists("variable", name).into());
@@ -77,12 +73,7 @@ impl ImportPart {
     /// Check that the variables depend on existing ones, and that these may have more dependents. No cycle can include
     /// an existing variable, because none depends on a new one.
     fn check_links<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<(), DecideError> {
-        let (name, max) = (
-            "dependencies_per_variable_max",
-            context.limits.dependencies_per_variable_max,
-        );
-        let check =
-            |count: usize| check_count("dependencies of one variable", count as u64, name, max);
+        let check = |count| check_link_count(count, context.limits);
         for variable in self.variables.values() {
             check(variable.depends_on.len())?;
         }
@@ -108,10 +99,9 @@ impl ImportPart {
 }
 
 fn exists(kind: &str, name: &str) -> Rejection {
-    Rejection::new(
-        RejectionKind::AlreadyExists,
-        format!("{kind} {name} was created during the import; hint: import under a different id"),
-    )
+    Rejection::already_exists(format!(
+        "{kind} {name} was created during the import; hint: import under a different id"
+    ))
 }
 
 /// Parts of an export. Each one is small enough for one command.

@@ -3,12 +3,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::checks::{check_id, check_metadata, check_sessions, check_ttl, metadata_bytes};
-use super::imported::{Imported, ImportedProgram, ImportedVariable, check_count};
+use super::imported::{
+    Imported, ImportedProgram, ImportedVariable, check_link_count, check_totals,
+};
 use super::seal::{self, Seal};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, Lifetime as _, Limits, Payload, Rejection, RejectionKind, Rows, RowsExt, SessionConfig,
-    incomplete, stored,
+    Answer, Lifetime as _, Limits, Payload, Rejection, Rows, RowsExt, SessionConfig, incomplete,
+    stored,
 };
 
 /// Create a session from an exported one: completely or not at all.
@@ -66,13 +68,10 @@ impl CommandBody for ImportSession {
                 && incomplete::is_replaced(&session, self.ttl_ms);
             let is_alive = rows.is_alive(&*session, context.time_ms)?;
             if is_alive && !is_replaced {
-                return Err(Rejection::new(
-                    RejectionKind::AlreadyExists,
-                    format!(
-                        "session {} exists; hint: import under a different id, or delete it first",
-                        self.session_id
-                    ),
-                )
+                return Err(Rejection::already_exists(format!(
+                    "session {} exists; hint: import under a different id, or delete it first",
+                    self.session_id
+                ))
                 .into());
             }
             events.push(match is_alive {
@@ -111,29 +110,9 @@ pub(super) fn check_counts(body: &ImportSession, limits: &Limits) -> Result<(), 
     let depends_on = body.variables.values().map(|each| each.depends_on.len());
     let dependents = body.imported().dependents().into_values();
     let most_dependencies = depends_on.chain(dependents).max().unwrap_or(0);
-    for (what, count, limit_name, limit) in [
-        (
-            "variables",
-            body.variables.len(),
-            "variables_per_session_max",
-            limits.variables_per_session_max,
-        ),
-        (
-            "programs",
-            body.programs.len(),
-            "programs_per_session_max",
-            limits.programs_per_session_max,
-        ),
-        (
-            "dependencies of one variable",
-            most_dependencies,
-            "dependencies_per_variable_max",
-            limits.dependencies_per_variable_max,
-        ),
-    ] {
-        check_count(what, count as u64, limit_name, limit)?;
-    }
-    Ok(())
+    let (variables, programs) = (body.variables.len(), body.programs.len());
+    check_totals(variables as u64, programs as u64, limits)?;
+    check_link_count(most_dependencies, limits)
 }
 
 /// Check that variables depend only on each other.

@@ -190,12 +190,7 @@ fn registration(
     position: u64,
     limits: &Limits,
 ) -> Result<Payload, Rejection> {
-    let with_name = |rejection: Rejection| {
-        Rejection::new(
-            rejection.kind,
-            format!("variable {name}: {}", rejection.message),
-        )
-    };
+    let with_name = |rejection: Rejection| rejection.at_line(&format!("variable {name}"));
     check_id("name", name)?;
     check_metadata(&variable.metadata, limits).map_err(with_name)?;
     check_constraints_size(&variable.constraints_json, limits).map_err(with_name)?;
@@ -215,16 +210,29 @@ fn registration(
 }
 
 /// Check a number against a limit of sessions.
-pub(super) fn check_count(
-    what: &str,
-    count: u64,
-    limit_name: &str,
-    limit: u64,
-) -> Result<(), Rejection> {
+fn check_count(what: &str, count: u64, limit_name: &str, limit: u64) -> Result<(), Rejection> {
     if count <= limit {
         return Ok(());
     }
     Err(Rejection::exhausted(format!(
         "the export has {count} {what}, the limit {limit_name} is {limit}; hint: raise the limit"
     )))
+}
+
+/// Check the numbers of variables and programs that a session has after an import.
+pub(super) fn check_totals(
+    variables: u64,
+    programs: u64,
+    limits: &Limits,
+) -> Result<(), Rejection> {
+    let max = limits.variables_per_session_max;
+    check_count("variables", variables, "variables_per_session_max", max)?;
+    let max = limits.programs_per_session_max;
+    check_count("programs", programs, "programs_per_session_max", max)
+}
+
+pub(super) fn check_link_count(count: usize, limits: &Limits) -> Result<(), Rejection> {
+    let what = "dependencies of one variable";
+    let max = limits.dependencies_per_variable_max;
+    check_count(what, count as u64, "dependencies_per_variable_max", max)
 }

@@ -16,10 +16,6 @@ impl CommandBody for LogBackup {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, _: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let (position, last) = (self.position, context.position - 1);
         if !(1..=last).contains(&position) {

@@ -54,7 +54,9 @@ use crate::{Answer, Limits, Origin, Payload, Rejection, Rows, RowsError};
 
 pub use add_dependency::DEPENDENCY_KINDS;
 pub use call::{CALL_OUTCOMES, CallReads};
-pub(crate) use checks::{Work, check_actor, check_constraints_size, check_value_size};
+pub(crate) use checks::{
+    Work, check_actor, check_constraints_size, check_length, check_value_size,
+};
 pub use commit::{
     ChangeAction, CommittedCall, ListChange, OpenedList, SeenVariable, SessionState, VariableChange,
 };
@@ -77,7 +79,10 @@ trait CommandBody {
     }
 
     /// Approximate size of its values, texts and lists, in bytes. Short names and ids do not count.
-    fn size_bytes(&self) -> usize;
+    fn size_bytes(&self) -> usize {
+        const { assert!(!Self::HAS_VALUES, "a command with values must count them") };
+        0
+    }
 
     /// Accept the command with an answer and events, or reject it.
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError>;

@@ -1,9 +1,8 @@
 use serde::{Deserialize, Serialize};
 
+use super::checks::check_version_of;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, Limits, POOL_NAME_BYTES_MAX, Payload, Rejection, RejectionKind, Rows, RowsExt, stored,
-};
+use crate::{Answer, Limits, POOL_NAME_BYTES_MAX, Payload, Rejection, Rows, RowsExt, stored};
 
 /// Create or replace the definition of a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,25 +31,13 @@ impl CommandBody for PutPool {
         let pool = rows.pool(&self.name)?;
         let version = pool.as_ref().map_or(0, |pool| pool.version);
         if self.create_only && pool.is_some() {
-            return Err(Rejection::new(
-                RejectionKind::AlreadyExists,
-                format!(
-                    "pool {} exists, at version {version}; hint: use a different name, or change it",
-                    self.name
-                ),
-            )
+            return Err(Rejection::already_exists(format!(
+                "pool {} exists, at version {version}; hint: use a different name, or change it",
+                self.name
+            ))
             .into());
         }
-        if self.expected_version != 0 && self.expected_version != version {
-            return Err(Rejection::new(
-                RejectionKind::Conflict,
-                format!(
-                    "pool {} is at version {version}, not {}; hint: read it again and retry",
-                    self.name, self.expected_version
-                ),
-            )
-            .into());
-        }
+        check_version_of("pool", &self.name, version, self.expected_version)?;
         if pool.is_some_and(|pool| pool.definition_json == self.definition_json) {
             return Ok(Decision::unchanged(Answer::PoolPut { version }));
         }

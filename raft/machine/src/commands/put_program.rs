@@ -3,14 +3,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::checks::{
-    check_id, check_metadata, check_ttl, check_value_size, live_session, metadata_bytes,
-    value_bytes,
+    check_id, check_metadata, check_ttl, check_value_size, check_version_of, live_session,
+    metadata_bytes, value_bytes,
 };
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, Lifetime as _, Payload, Rejection, RejectionKind, Rows, RowsExt, Value, stored,
-};
+use crate::{Answer, Lifetime as _, Payload, Rejection, Rows, RowsExt, Value, stored};
 
 /// Store a program in a session, or a global one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -81,16 +79,7 @@ impl CommandBody for PutProgram {
             }));
         }
         let version = program.as_ref().map_or(0, |program| program.version);
-        if self.expected_version != 0 && self.expected_version != version {
-            return Err(Rejection::new(
-                RejectionKind::Conflict,
-                format!(
-                    "program {} is at version {version}, not {}; hint: read it again and retry",
-                    self.program_id, self.expected_version
-                ),
-            )
-            .into());
-        }
+        check_version_of("program", &self.program_id, version, self.expected_version)?;
         if program.is_none() && count >= limit {
             return Err(Rejection::exhausted(format!(
                 "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit"

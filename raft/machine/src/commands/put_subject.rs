@@ -17,10 +17,6 @@ pub struct PutSubject {
 impl CommandBody for PutSubject {
     const HAS_VALUES: bool = false;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("subject", &self.name)?;
         let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);

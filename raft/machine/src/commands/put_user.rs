@@ -3,8 +3,8 @@ use serde::{Deserialize, Serialize};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::stored::{self, Token};
 use crate::{
-    Answer, HASH_BYTES, ID_BYTES_MAX, Payload, Rejection, RejectionKind, Rows, RowsExt,
-    USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, UserRow,
+    Answer, HASH_BYTES, ID_BYTES_MAX, Payload, Rejection, Rows, RowsExt, USER_NAME_BYTES_MAX,
+    USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, UserRow,
 };
 
 /// How long the previous token of a user works beside a new one, in milliseconds.
@@ -51,8 +51,7 @@ impl CommandBody for PutUser {
         let has_token =
             |row: &UserRow| row.tokens.iter().any(|token| token.hash == self.token_hash);
         if users.values().any(has_token) {
-            return Err(Rejection::new(
-                RejectionKind::AlreadyExists,
+            return Err(Rejection::already_exists(
                 "this token is already in use; hint: create another one",
             )
             .into());
@@ -72,10 +71,10 @@ impl CommandBody for PutUser {
 impl PutUser {
     fn create(&self, users: usize, time_ms: u64) -> Result<UserRow, Rejection> {
         if self.roles.is_empty() || self.token_hash.is_empty() {
-            return Err(Rejection::new(
-                RejectionKind::NotFound,
-                format!("there is no user {}; hint: add it first", self.name),
-            ));
+            return Err(Rejection::not_found(format!(
+                "there is no user {}; hint: add it first",
+                self.name
+            )));
         }
         if users >= USERS_MAX {
             return Err(Rejection::exhausted(format!(
@@ -93,13 +92,10 @@ impl PutUser {
         let mut row = row.clone();
         if !self.roles.is_empty() {
             if !self.token_hash.is_empty() {
-                return Err(Rejection::new(
-                    RejectionKind::AlreadyExists,
-                    format!(
-                        "user {} exists; hint: renew its token, or use a different name",
-                        self.name
-                    ),
-                ));
+                return Err(Rejection::already_exists(format!(
+                    "user {} exists; hint: renew its token, or use a different name",
+                    self.name
+                )));
             }
             row.roles.clone_from(&self.roles);
             row.sessions.clone_from(&self.sessions);

@@ -2,11 +2,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::checks::live_session;
+use super::checks::{check_length, live_session};
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{
-    Answer, Payload, Rejection, RejectionKind, Rows, RowsExt, WORKER_ID_BYTES_MAX, stored,
-};
+use crate::{Answer, Payload, Rejection, Rows, RowsExt, WORKER_ID_BYTES_MAX, stored};
 
 /// Register the tools of a worker with a session: all or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,13 +31,7 @@ impl CommandBody for RegisterTools {
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         let session = live_session(rows, context, &self.session_id)?;
-        if self.worker_id.len() > WORKER_ID_BYTES_MAX {
-            return Err(Rejection::invalid(format!(
-                "worker_id has {} bytes, the limit is {WORKER_ID_BYTES_MAX}; hint: shorten it",
-                self.worker_id.len()
-            ))
-            .into());
-        }
+        check_length("worker_id", &self.worker_id, WORKER_ID_BYTES_MAX)?;
         let (mut added, mut changed) = (0, false);
         for (name, spec) in &self.tools {
             check_name(name)?;
@@ -53,13 +45,10 @@ impl CommandBody for RegisterTools {
             }
             match rows.tool(&session.id, name)? {
                 Some(registered) if registered.worker_id != self.worker_id => {
-                    return Err(Rejection::new(
-                        RejectionKind::AlreadyExists,
-                        format!(
-                            "duplicate_tool: {name} is registered by worker {}; hint: use a different name",
-                            registered.worker_id
-                        ),
-                    )
+                    return Err(Rejection::already_exists(format!(
+                        "duplicate_tool: {name} is registered by worker {}; hint: use a different name",
+                        registered.worker_id
+                    ))
                     .into());
                 }
                 Some(registered) => changed |= registered.spec != *spec,

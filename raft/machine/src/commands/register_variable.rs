@@ -9,8 +9,8 @@ use super::checks::{
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, row_size};
 use crate::{
-    Answer, COMMITS_SINCE, Limits, Payload, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
-    Value, VariableRow, access, stored, types,
+    Answer, COMMITS_SINCE, Limits, Payload, Rejection, Rows, RowsExt, SessionRow, Value,
+    VariableRow, access, stored, types,
 };
 
 /// Register a variable. If it exists with the same type, it keeps its id and gets a new version.
@@ -81,13 +81,10 @@ impl RegisterVariable {
             .variable_named(&self.session_id, &self.name)?
         {
             Some(variable) if !self.may_replace(context, &variable) => {
-                return Err(Rejection::new(
-                    RejectionKind::AlreadyExists,
-                    format!(
-                        "variable {} exists with type {}, not {}; hint: register it with type any first, or delete it",
-                        self.name, variable.type_name, self.type_name
-                    ),
-                )
+                return Err(Rejection::already_exists(format!(
+                    "variable {} exists with type {}, not {}; hint: register it with type any first, or delete it",
+                    self.name, variable.type_name, self.type_name
+                ))
                 .into());
             }
             Some(variable) => {

@@ -18,10 +18,6 @@ pub struct RemoveDependency {
 impl CommandBody for RemoveDependency {
     const HAS_VALUES: bool = false;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         let from = find_variable(rows, &self.session_id, &self.from)?;

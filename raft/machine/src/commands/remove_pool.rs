@@ -14,10 +14,6 @@ impl CommandBody for RemovePool {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.pool(&self.name)? {
             Some(pool) => Ok(Decision {

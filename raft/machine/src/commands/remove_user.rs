@@ -15,10 +15,6 @@ impl CommandBody for RemoveUser {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 5;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, _: Context<'_>) -> Result<Decision, DecideError> {
         let existed = rows.users()?.contains_key(&self.name);
         let removed = || {

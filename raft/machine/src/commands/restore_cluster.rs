@@ -18,10 +18,6 @@ impl CommandBody for RestoreCluster {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, _: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let restored = stored::ClusterRestored {
             source: self.source.clone(),

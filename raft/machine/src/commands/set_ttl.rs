@@ -19,10 +19,6 @@ impl CommandBody for SetTtl {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         check_ttl(self.ttl_ms, context.limits)?;

@@ -20,10 +20,6 @@ pub struct StopOptimization {
 impl CommandBody for StopOptimization {
     const HAS_VALUES: bool = false;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         let variable = find_variable(rows, &self.session_id, &self.identifier)?;

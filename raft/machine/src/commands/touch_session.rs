@@ -14,10 +14,6 @@ impl CommandBody for TouchSession {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.session(&self.session_id)? {
             Some(session) if rows.is_alive(&*session, context.time_ms)? => Ok(Decision {

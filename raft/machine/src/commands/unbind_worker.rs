@@ -18,10 +18,6 @@ pub struct UnbindWorker {
 impl CommandBody for UnbindWorker {
     const HAS_VALUES: bool = false;
 
-    fn size_bytes(&self) -> usize {
-        0
-    }
-
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
         check_id("pool", &self.pool)?;

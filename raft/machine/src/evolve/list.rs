@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::Fold;
-use super::variable::{create, set_version};
+use super::variable::{find_or_create, set_version};
 use crate::{ListEnd, ListItems, ListKey, ListSpan, RowsError, RowsMut, Value, stored};
 
 /// Remove items from the end of a list, add others, and drop the oldest ones.
@@ -10,10 +10,7 @@ pub(super) fn changed<R: RowsMut>(
     body: &stored::ListChanged,
 ) -> Result<(), RowsError> {
     fold.session()?.updates += 1;
-    let mut variable = match fold.find_variable(&body.name)? {
-        Some(variable) => variable,
-        None => create(fold, &body.id, &body.name, &body.r#type)?,
-    };
+    let mut variable = find_or_create(fold, &body.id, &body.name, &body.r#type)?;
     let row = Arc::make_mut(&mut variable);
     row.value = match fold.rows.keeps_items() {
         true => change_items(fold, &row.value, body)?.into(),

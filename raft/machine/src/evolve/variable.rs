@@ -10,10 +10,7 @@ pub(super) fn registered<R: RowsMut>(
 ) -> Result<(), RowsError> {
     let value = fold.value(&body.value)?;
     fold.session()?.updates += 1;
-    let mut variable = match fold.find_variable(&body.name)? {
-        Some(variable) => variable,
-        None => create(fold, &body.id, &body.name, &body.r#type)?,
-    };
+    let mut variable = find_or_create(fold, &body.id, &body.name, &body.r#type)?;
     let row = Arc::make_mut(&mut variable);
     clear_items(fold, &body.name, &row.value);
     row.value = value;
@@ -29,13 +26,16 @@ pub(super) fn registered<R: RowsMut>(
     fold.record_use()
 }
 
-/// The row of a new variable, before its first version.
-pub(super) fn create<R: RowsMut>(
+/// The row of a variable. That of a new one has no version yet.
+pub(super) fn find_or_create<R: RowsMut>(
     fold: &mut Fold<'_, R>,
     id: &str,
     name: &str,
     type_name: &str,
 ) -> Result<Arc<VariableRow>, RowsError> {
+    if let Some(variable) = fold.find_variable(name)? {
+        return Ok(variable);
+    }
     fold.session()?.variables += 1;
     Ok(Arc::new(VariableRow {
         id: id.to_owned(),

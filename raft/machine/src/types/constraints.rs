@@ -42,62 +42,45 @@ impl Constraints {
     }
 
     fn number(&self, key: &str) -> Result<Option<Bound>, String> {
-        match self.entries.get(key) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::Number(number)) => Bound::parse(number)
-                .map(Some)
-                .ok_or_else(|| format!("Invalid constraints: {key} is out of range")),
-            Some(_) => Err(format!("Invalid constraints: {key} must be a number")),
-        }
+        let invalid = || format!("Invalid constraints: {key} is out of range");
+        let number = self.get(key, "a number", Json::as_number)?;
+        let bound = number.map(|number| Bound::parse(number).ok_or_else(invalid));
+        bound.transpose()
     }
 
     /// A count, for example `min_length`.
     pub(super) fn count(&self, key: &str) -> Result<Option<u64>, String> {
-        match self.entries.get(key) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::Number(number)) if number.as_u64().is_some() => Ok(number.as_u64()),
-            Some(_) => Err(format!(
-                "Invalid constraints: {key} must be a whole number of 0 or more"
-            )),
-        }
+        self.get(key, "a whole number of 0 or more", Json::as_u64)
     }
 
     /// A list of counts, for example `shape`.
     pub(super) fn counts(&self, key: &str) -> Result<Option<Vec<u64>>, String> {
-        let invalid =
-            || format!("Invalid constraints: {key} must be a list of whole numbers of 0 or more");
-        match self.entries.get(key) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::Array(items)) => items
-                .iter()
-                .map(|item| item.as_u64().ok_or_else(invalid))
-                .collect::<Result<_, _>>()
-                .map(Some),
-            Some(_) => Err(invalid()),
-        }
+        self.get(key, "a list of whole numbers of 0 or more", |list| {
+            list.as_array()?.iter().map(Json::as_u64).collect()
+        })
     }
 
     /// A text, for example `pattern`.
     pub(super) fn text(&self, key: &str) -> Result<Option<&str>, String> {
-        match self.entries.get(key) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::String(text)) => Ok(Some(text)),
-            Some(_) => Err(format!("Invalid constraints: {key} must be a string")),
-        }
+        self.get(key, "a string", Json::as_str)
     }
 
     /// A list of texts, for example `enum`.
     pub(super) fn texts(&self, key: &str) -> Result<Option<Vec<&str>>, String> {
-        let invalid = || format!("Invalid constraints: {key} must be a list of strings");
-        match self.entries.get(key) {
-            None | Some(Json::Null) => Ok(None),
-            Some(Json::Array(items)) => items
-                .iter()
-                .map(|item| item.as_str().ok_or_else(invalid))
-                .collect::<Result<_, _>>()
-                .map(Some),
-            Some(_) => Err(invalid()),
-        }
+        self.get(key, "a list of strings", |list| {
+            list.as_array()?.iter().map(Json::as_str).collect()
+        })
+    }
+
+    fn get<'a, T>(
+        &'a self,
+        key: &str,
+        expected: &str,
+        read: impl FnOnce(&'a Json) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let invalid = || format!("Invalid constraints: {key} must be {expected}");
+        let entry = self.entries.get(key).filter(|entry| !entry.is_null());
+        entry.map(|json| read(json).ok_or_else(invalid)).transpose()
     }
 }
 

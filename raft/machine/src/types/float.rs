@@ -4,7 +4,7 @@ use num_bigint::BigInt;
 
 use super::constraints::nearest;
 use super::{Constraints, VariableType};
-use crate::Value;
+use crate::{Value, special_number};
 
 pub(super) struct Float;
 
@@ -17,12 +17,7 @@ impl VariableType for Float {
         let number = match value {
             Value::Float(number) => Some(number),
             Value::Integer(integer) => from_integer(&integer),
-            Value::String(text) => match text.as_str() {
-                "NaN" => Some(f64::NAN),
-                "Infinity" => Some(f64::INFINITY),
-                "-Infinity" => Some(f64::NEG_INFINITY),
-                _ => None,
-            },
+            Value::String(text) => special_number(&text),
             _ => None,
         };
         number

@@ -3,7 +3,7 @@
 use super::{ChangeAction, Commit, SeenVariable, SessionState};
 use crate::commands::DecideError;
 use crate::commands::checks::Work;
-use crate::{Rejection, RejectionKind, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
+use crate::{Rejection, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
 
 pub(super) fn check<R: Rows>(
     body: &Commit,
@@ -30,13 +30,10 @@ pub(super) fn check<R: Rows>(
         && read.created_ms != state.created_ms
     {
         // Not a conflict, because the caller must not continue in the new session.
-        return Err(Rejection::new(
-            RejectionKind::NotFound,
-            format!(
-                "Session not found: {} has ended since it was read, and a new session has its id; hint: begin again",
-                session.id
-            ),
-        )
+        return Err(Rejection::not_found(format!(
+            "Session not found: {} has ended since it was read, and a new session has its id; hint: begin again",
+            session.id
+        ))
         .into());
     }
     for seen in &body.seen {
@@ -102,5 +99,5 @@ fn check_expected<R: Rows>(
 
 fn conflict(what: String) -> DecideError {
     let message = format!("{what} since it was read; hint: read it again and retry");
-    Rejection::new(RejectionKind::Conflict, message).into()
+    Rejection::conflict(message).into()
 }

@@ -12,8 +12,8 @@ use crate::commands::{Context, DecideError};
 use crate::list::DROP_BYTES_MAX;
 use crate::types::ANY;
 use crate::{
-    ChangedList, ListItems, ListKey, ListSpan, Payload, Rejection, RejectionKind, Rows, RowsExt,
-    Value, VariableRow, stored,
+    ChangedList, ListItems, ListKey, ListSpan, Payload, Rejection, Rows, RowsExt, Value,
+    VariableRow, stored,
 };
 
 /// A change of the end of a list. A missing list counts as empty.
@@ -269,8 +269,7 @@ fn check_length(name: &str, length: u64, context: Context<'_>) -> Result<(), Rej
 
 fn conflict(name: &str, length: u64, expected: Option<u64>) -> Rejection {
     let expected = expected.unwrap_or_default();
-    Rejection::new(
-        RejectionKind::Conflict,
-        format!("list {name} has {length} items, not {expected}; hint: read it again and retry"),
-    )
+    Rejection::conflict(format!(
+        "list {name} has {length} items, not {expected}; hint: read it again and retry"
+    ))
 }

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value as Json};
 
-use crate::special_number;
-
 /// Maximum number of dimensions of an array.
 pub const DIMENSIONS_MAX: usize = 32;
 
@@ -175,6 +173,16 @@ fn real(item: &Json) -> Option<f64> {
         Json::Object(marked) if marked.len() == 1 => {
             special_number(marked.get("__snakepit_float__")?.as_str()?)
         }
+        _ => None,
+    }
+}
+
+/// The float for the name of a number that JSON lacks.
+pub fn special_number(text: &str) -> Option<f64> {
+    match text {
+        "NaN" => Some(f64::NAN),
+        "Infinity" => Some(f64::INFINITY),
+        "-Infinity" => Some(f64::NEG_INFINITY),
         _ => None,
     }
 }

@@ -39,7 +39,7 @@ pub mod stored {
 }
 
 pub use answer::{Answer, ChangedList, EndedCall, Outcome, VariableVersion};
-pub use array::{Array, DIMENSIONS_MAX, Dtype};
+pub use array::{Array, DIMENSIONS_MAX, Dtype, special_number};
 pub use commands::*;
 pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Past, Payload, Principal};
 pub use lifetime::Lifetime;
@@ -65,5 +65,5 @@ pub use row::{
 };
 pub use rows::{Rows, RowsError, RowsExt, RowsMut};
 pub use step::{LogPoint, StepResult, replay, step};
-pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value, special_number};
+pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{CHAINS_SINCE, COMMITS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

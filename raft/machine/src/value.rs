@@ -167,13 +167,3 @@ impl From<ListSpan> for Value {
         }
     }
 }
-
-/// The float for the name of a number that JSON lacks.
-pub fn special_number(text: &str) -> Option<f64> {
-    match text {
-        "NaN" => Some(f64::NAN),
-        "Infinity" => Some(f64::INFINITY),
-        "-Infinity" => Some(f64::NEG_INFINITY),
-        _ => None,
-    }
-}

@@ -6,3 +6,4 @@ mod fake;
 mod never_begun;
 mod stream;
 mod watch;
+mod wording;

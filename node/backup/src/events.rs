@@ -9,7 +9,7 @@ use snakepit_evidence::source::for_replay;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::hex;
-use snakepit_storage::backup::{BackupWriter, Folder, Manifest, Origin, Rereading};
+use snakepit_storage::backup::{BackupRun, BackupWriter, Folder, Manifest, Rereading};
 
 use crate::source::Original;
 
@@ -81,7 +81,7 @@ impl<'a> Run<'a> {
             rereading = self.folder.plan_rereading(common, REREAD_BYTES, runs);
             self.repair(common, &mut rereading).await?;
         }
-        let origin = Origin {
+        let origin = BackupRun {
             time: self.source.time.clone(),
             checkpoint: self.source.end.note.clone(),
             sequence: self.folder.next_sequence(),
@@ -192,17 +192,17 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn origin(&self) -> Origin {
+    fn origin(&self) -> BackupRun {
         let status = &self.source.status;
         let nodes = status
             .members
             .iter()
             .map(|member| member.client_address.clone());
-        Origin {
+        BackupRun {
             cluster_id: status.cluster_id.clone(),
             history: Some(self.source.history()),
             nodes: nodes.collect(),
-            ..Origin::default()
+            ..BackupRun::default()
         }
     }
 
@@ -212,7 +212,7 @@ impl<'a> Run<'a> {
         &mut self,
         mut before: Option<Manifest>,
         to: u64,
-        end: Option<Origin>,
+        end: Option<BackupRun>,
         may_split: bool,
     ) -> Result<Manifest> {
         loop {
@@ -233,7 +233,7 @@ impl<'a> Run<'a> {
         &self,
         before: Option<&Manifest>,
         to: u64,
-        end: Option<&Origin>,
+        end: Option<&BackupRun>,
         may_split: bool,
     ) -> Result<Manifest> {
         let client = &self.source.client;
@@ -257,7 +257,7 @@ impl<'a> Run<'a> {
             (Some(last), _) if head.size == to || (may_split && writer.is_full()) => {
                 let event = snakepit_proto::events::decode(&last.bytes).map_err(Error::failed)?;
                 let checkpoint = client.checkpoint(head.size).await?;
-                let origin = Origin {
+                let origin = BackupRun {
                     time: time(event.time_ms),
                     checkpoint: checkpoint.note.clone(),
                     ..self.origin()

@@ -9,9 +9,10 @@ use snakepit_proto::cluster::{
 };
 use tonic::Streaming;
 
+use crate::attempt::FailedAttempt;
 use crate::call::rpc;
-use crate::error::{FailedAttempt, Result};
-use crate::resumable::{ItemStream, Source, stream_of};
+use crate::error::Result;
+use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::{Client, Moment};
 
 /// A filter for events. An event must match all given fields.
@@ -188,7 +189,7 @@ impl From<EventQuery> for ReadEventsRequest {
     }
 }
 
-impl Source for EventQuery {
+impl Resumable for EventQuery {
     type Message = StoredEvent;
     type Item = StoredEvent;
 

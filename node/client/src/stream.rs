@@ -4,9 +4,10 @@ use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient as Bridge
 use tokio::time::Instant;
 use tonic::Streaming;
 
+use crate::attempt::FailedAttempt;
 use crate::call::{Retry, Timeout, rpc};
-use crate::error::{FailedAttempt, Result};
-use crate::resumable::{ItemStream, Source, stream_of};
+use crate::error::Result;
+use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::tool::StreamPosition;
 use crate::{CallRequest, Client, ClientError};
 
@@ -43,7 +44,7 @@ impl Client {
     }
 }
 
-impl Source for Chunks {
+impl Resumable for Chunks {
     type Message = Chunk;
     type Item = Chunk;
 

@@ -169,15 +169,16 @@ fn real(item: &Json) -> Option<f64> {
             .parse::<f64>()
             .ok()
             .filter(|n| n.is_finite()),
-        Json::String(text) => special(text),
+        Json::String(text) => special_number(text),
         Json::Object(marked) if marked.len() == 1 => {
-            special(marked.get("__snakepit_float__")?.as_str()?)
+            special_number(marked.get("__snakepit_float__")?.as_str()?)
         }
         _ => None,
     }
 }
 
-fn special(text: &str) -> Option<f64> {
+/// The float for the name of a number that JSON lacks.
+pub fn special_number(text: &str) -> Option<f64> {
     match text {
         "NaN" => Some(f64::NAN),
         "Infinity" => Some(f64::INFINITY),

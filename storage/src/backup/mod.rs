@@ -10,6 +10,7 @@
 //!
 //! Hashes link the files, not names. So a damaged file is repaired by writing another one with the same events.
 
+mod file;
 mod folder;
 mod later;
 mod manifest;
@@ -23,7 +24,7 @@ pub use self::folder::{Defect, Folder, Rereading, is_backup};
 pub(crate) use self::later::Branch;
 pub use self::manifest::Manifest;
 pub use self::reader::Backup;
-pub use self::writer::{BackupWriter, Origin};
+pub use self::writer::{BackupRun, BackupWriter};
 
 /// An error for a file that is missing or damaged.
 fn unusable(path: &Path, reason: impl std::fmt::Display) -> io::Error {

@@ -18,7 +18,7 @@ use snakepit_node::config::Settings;
 use snakepit_node::keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
-    self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,
+    self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
 use snakepit_storage::{Backup, DataDir};
 
@@ -34,7 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// An open source of events.
 pub struct OldEvents {
     /// The backup, or the stopped nodes.
-    pub events: Source,
+    pub events: RestoreSource,
     /// The moment of a backup.
     pub moment: Option<String>,
     /// Folders with the keys of the old nodes.
@@ -55,14 +55,14 @@ impl OldEvents {
             warn_left_out(&backup, notes);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
-                events: Source::Backup(backup),
+                events: RestoreSource::Backup(backup),
                 keys: Vec::new(),
             });
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
         let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
         Ok(Self {
-            events: Source::Nodes(StoppedNodes::open(&dirs).map_err(Error::failed)?),
+            events: RestoreSource::Nodes(StoppedNodes::open(&dirs).map_err(Error::failed)?),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
         })

@@ -8,7 +8,7 @@ use snakepit_client::{Client, ClientOptions, Endpoint, StatusResponse};
 use snakepit_evidence::source::last_index;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_node::config::Settings;
-use snakepit_storage::restore::{Purpose, Source};
+use snakepit_storage::restore::{Purpose, RestoreSource};
 
 /// Time limit for the old nodes to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -16,12 +16,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Refuse data directories if a node of their cluster still has a leader. People also restore a backup to try it out, so
 /// then the restored cluster only replaces nothing. Returns what it is for.
 pub(super) async fn check(
-    source: &Source,
+    source: &RestoreSource,
     settings: &Settings,
     purpose: Purpose,
     notes: Notes,
 ) -> Result<Purpose> {
-    let (is_backup, cluster_id) = (matches!(source, Source::Backup(_)), source.cluster_id());
+    let (is_backup, cluster_id) = (
+        matches!(source, RestoreSource::Backup(_)),
+        source.cluster_id(),
+    );
     let replaces = purpose == Purpose::Replace && settings.node.cluster_id == cluster_id;
     if purpose == Purpose::Copy || (is_backup && !replaces) {
         return Ok(purpose);

@@ -8,7 +8,9 @@ use snakepit_evidence::format::counted;
 use snakepit_evidence::source::warn_left_out;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_storage::backup::Manifest;
-use snakepit_storage::restore::{self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step};
+use snakepit_storage::restore::{
+    self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step,
+};
 use snakepit_storage::{Backup, NodeAddress};
 
 use super::{keys, progress, signing_key};
@@ -33,7 +35,7 @@ pub async fn rehearse(
         );
     }
     let manifest = backup.manifest().clone();
-    let source = Source::Backup(backup);
+    let source = RestoreSource::Backup(backup);
     let options = RestoreOptions {
         purpose: Purpose::Copy,
         erased: keys::erased(keys, &source)?,

@@ -2,8 +2,9 @@
 
 use num_bigint::BigInt;
 
+use super::constraints::nearest;
 use super::{Constraints, VariableType};
-use crate::Value;
+use crate::{Value, special_number};
 
 pub(super) struct Float;
 
@@ -16,12 +17,7 @@ impl VariableType for Float {
         let number = match value {
             Value::Float(number) => Some(number),
             Value::Integer(integer) => from_integer(&integer),
-            Value::String(text) => match text.as_str() {
-                "NaN" => Some(f64::NAN),
-                "Infinity" => Some(f64::INFINITY),
-                "-Infinity" => Some(f64::NEG_INFINITY),
-                _ => None,
-            },
+            Value::String(text) => special_number(&text),
             _ => None,
         };
         number
@@ -34,15 +30,6 @@ impl VariableType for Float {
             Value::Float(_) => constraints.bounds()?.check(value),
             _ => Err("must be a number".into()),
         }
-    }
-}
-
-/// The nearest float, which can be infinite. Every release of the standard library rounds in the same way, so the state
-/// machine can use this while it applies a command.
-pub(super) fn nearest(integer: &BigInt) -> f64 {
-    match i64::try_from(integer) {
-        Ok(small) => small as f64,
-        Err(_) => integer.to_string().parse().unwrap_or(f64::NAN),
     }
 }
 

@@ -1,33 +1,23 @@
 //! The daemon of a node: its settings, its services, and how it starts and stops.
 
 pub mod config;
-mod convert;
-mod correlation;
-mod departure;
 mod error_kind;
 mod failure;
-mod founding;
 mod gate;
-mod hardware;
-pub mod heal;
-pub mod http;
-mod joining;
+mod health;
+mod http;
 pub mod keys;
 pub mod listen;
-mod lists;
 mod mcp;
-mod open_files;
-pub mod peers;
-mod readable;
-pub mod replica;
-mod requests;
-pub mod router;
+mod messages;
+mod peers;
+mod replica;
+mod router;
 pub mod run;
-mod servers;
-pub mod services;
-mod shown;
-mod signals;
-pub mod telemetry;
+mod services;
+mod system;
+mod telemetry;
 mod text_enum;
-pub mod user;
 pub mod web;
+
+pub use system::user;

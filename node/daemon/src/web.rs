@@ -16,9 +16,10 @@ use zeroize::Zeroizing;
 use crate::config::{NodeSettings, Settings};
 use crate::gate::{Users, WebGate};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
+use crate::mcp;
 pub use crate::mcp::unchecked_parts;
 use crate::services::Node;
-use crate::{mcp, user};
+use crate::system::user;
 
 /// Serve the MCP clients and browsers of a node until `stop`. `client_address` is that of its other clients.
 pub(crate) async fn serve(

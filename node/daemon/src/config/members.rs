@@ -1,4 +1,4 @@
-//! `[[member]]`: the nodes of a new cluster. The node with the lowest id creates the cluster, see [`crate::founding`].
+//! `[[member]]`: the nodes of a new cluster. The node with the lowest id creates the cluster, see `run::founding`.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,6 @@
 //! because it needs the replicated state only for the tokens of users.
 
 mod access;
-mod health;
 mod host;
 mod routes;
 
@@ -16,9 +15,8 @@ use std::time::Duration;
 use axum::middleware;
 use tokio_util::sync::CancellationToken;
 
-pub use health::{Check, ReadyChecks, Verdict, is_ready};
-
 use crate::gate::PageGate;
+use crate::health::ReadyChecks;
 use crate::listen::{Listener, serve_http};
 use crate::telemetry::Metrics;
 

@@ -9,7 +9,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use super::health::{ReadyChecks, report};
+use crate::health::{ReadyChecks, report};
 use crate::telemetry::{HTTP_REQUESTS, Metrics};
 
 /// The list of endpoints that `/` prints.

@@ -9,9 +9,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Check, ReadyChecks, Verdict, serve};
+use super::serve;
 use crate::config::Settings;
 use crate::gate::PageGate;
+use crate::health::{Check, ReadyChecks, Verdict};
 use crate::listen::Listeners;
 use crate::telemetry::Metrics;
 

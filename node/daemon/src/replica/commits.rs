@@ -9,8 +9,8 @@ use snakepit_machine::{
 use snakepit_storage::StateStore;
 
 use super::sealing::{INVALID_VALUE, is_sealed};
-use crate::convert::ViewContext;
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 use crate::replica::history::event_at;
 use crate::replica::{Replica, RequestContext};
 

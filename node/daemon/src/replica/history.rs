@@ -8,7 +8,7 @@ use snakepit_storage::state_store::ListCursor;
 
 use super::last_rules::Earlier;
 use crate::failure::{Failure, invalid_data};
-use crate::readable::{Readable, Shown};
+use crate::messages::readable::{Readable, Shown};
 
 /// A version of a variable, with the event that created it.
 pub(crate) struct Version {

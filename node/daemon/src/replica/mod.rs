@@ -72,9 +72,9 @@ pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
 use crate::config::Settings;
-use crate::convert::ViewContext;
 use crate::failure::Failure;
 use crate::keys::{KeyId, KeyStore};
+use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
 use crate::telemetry::trace;
 
@@ -137,7 +137,7 @@ impl Replica {
     /// Combines the parts of a replica.
     pub fn new(settings: Settings, group: Group, stored: Stored, peers: Peers) -> Arc<Self> {
         let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
-        let user = settings.node.same_user_only.then(crate::user::name);
+        let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         let replica = Arc::new(Self {
             settings,

@@ -10,8 +10,8 @@ use snakepit_proto::headers;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
 
-use crate::correlation;
 use crate::failure::Failure;
+use crate::telemetry::correlation;
 use crate::telemetry::trace::TraceContext;
 
 /// A request ends a tenth of its timeout before the caller's deadline, but at most this much earlier. At the deadline

@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::options::{RequestOptions, VerifiedUser};
 use super::principal;
-use crate::correlation::CorrelationId;
 use crate::failure::Failure;
 use crate::keys::Decryptor;
+use crate::messages::shown::ShownVariables;
 use crate::replica::Replica;
-use crate::shown::ShownVariables;
+use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::lost_updates;
 use crate::telemetry::trace::TraceContext;
 

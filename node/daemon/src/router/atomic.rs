@@ -18,7 +18,7 @@ use super::commit::{CallEnd, Outcome, refused, split_hint};
 use super::line::{Place, SLOW};
 use super::pace::Report;
 use crate::failure::Failure;
-use crate::requests;
+use crate::messages::requests;
 use crate::router::Router;
 
 /// How long the tool may run in all attempts together before the caller gets the conflict.

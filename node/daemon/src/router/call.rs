@@ -9,10 +9,10 @@ use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::peer;
 use snakepit_raft::Consistency;
 
-use crate::correlation;
 use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;
+use crate::telemetry::correlation;
 use crate::telemetry::trace::{
     self, RequestSpan, SpanKind, TRACEPARENT, TRACESTATE, TraceContext, keys,
 };

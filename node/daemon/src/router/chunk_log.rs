@@ -17,8 +17,8 @@ use super::open_call::OpenCall;
 use super::outcome::LoggedOutcome;
 use super::repetition::Repetition;
 use super::stream_worker::StreamRun;
-use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::messages::convert::ResponseStream;
 use crate::router::Router;
 
 /// Maximum number of chunks in one entry of the log.

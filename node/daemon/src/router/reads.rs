@@ -11,7 +11,7 @@ use snakepit_proto::{headers, peer};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 
 /// Maximum size of the reads in an error, in bytes, because HTTP/2 limits the size of metadata.
 const ERROR_BYTES_MAX: usize = 4_096;

@@ -6,7 +6,7 @@ use snakepit_pool::CallOutcome;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::values::{self, Arrays};
 
-use crate::convert;
+use crate::messages::convert;
 use crate::router::Router;
 
 /// Arrays with more bytes are converted to JSON on a separate thread.

@@ -18,9 +18,9 @@ use super::execute::{end_id, start_id};
 use super::outcome::LoggedOutcome;
 use super::reads::note_reads;
 use super::repetition::{ChunkDigest, Repetition};
-use crate::convert::ResponseStream;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status, request_id_reused};
+use crate::messages::convert::ResponseStream;
 use crate::router::Router;
 
 /// Time between two checks for new chunks in the log.

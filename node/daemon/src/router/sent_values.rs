@@ -13,8 +13,8 @@ use snakepit_proto::values::Arrays;
 use snakepit_proto::worker::SessionValues;
 
 use super::moment::{Moment, WholeVariable};
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
+use crate::messages::convert::{self, ViewContext};
 use crate::replica::Replica;
 use crate::router::Router;
 

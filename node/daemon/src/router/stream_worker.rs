@@ -10,7 +10,7 @@ use snakepit_proto::bridge::ToolChunk;
 use tonic::Status;
 
 use super::outcome::LoggedOutcome;
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 
 /// An encoded `CallReads` with `left_out = 0`. Nodes of all releases keep a chunk with reads from their caller.
 const NO_READS: &[u8] = &[0x10, 0];

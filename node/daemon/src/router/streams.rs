@@ -14,8 +14,8 @@ use super::outcome::LoggedOutcome;
 use super::reads::{note_reads, take_stream_reads};
 use super::repetition::Repetition;
 use super::stream_worker::note_worker;
-use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::messages::convert::ResponseStream;
 use crate::router::Router;
 
 /// Name of the span of a stream on this node's workers.

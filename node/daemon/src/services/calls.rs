@@ -6,8 +6,8 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
 
 use super::serve::service;
-use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::messages::convert::ResponseStream;
 use crate::peers::known_tools;
 use crate::router::{from_peer, send_reads, send_stream_reads, send_worker};
 use crate::services::{Node, Reply, Scope};

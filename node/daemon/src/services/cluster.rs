@@ -15,9 +15,9 @@ use super::room::listings::{self, RESPONSE_BYTES_MAX};
 use super::rows::PAGE_SIZE_MAX;
 use super::serve::service;
 use super::{members, relay, users};
-use crate::convert;
 use crate::failure::{Failure, invalid_data};
 use crate::gate::may_run_programs;
+use crate::messages::convert;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum time to wait until a snapshot is complete.

@@ -6,8 +6,8 @@ use prost::Message;
 use snakepit_machine::ID_BYTES_MAX;
 
 use super::room::Room;
-use crate::convert::ViewContext;
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 
 /// Maximum number of rows on a page.
 pub(super) const PAGE_SIZE_MAX: usize = 1_000;

@@ -12,12 +12,12 @@ use snakepit_storage::StateStore;
 use tonic::{Code, Request, Response, Status};
 
 use super::request_metrics;
-use crate::convert::ViewContext;
-use crate::correlation::{self, CorrelationId};
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 use crate::replica::{RequestContext, VerifiedUser};
 use crate::services::Node;
 use crate::telemetry::RequestSpan;
+use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::keys;
 
 /// Implements a gRPC service. Each row has the method's name in metrics and spans, the method, and the messages of its

@@ -3,6 +3,7 @@
 //! None of them may contain secrets. Record names, sizes and digests, but never values, arguments, tokens or the
 //! environment variables of a worker.
 
+pub(crate) mod correlation;
 mod help;
 mod log;
 pub(crate) mod lost_updates;

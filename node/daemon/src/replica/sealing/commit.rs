@@ -12,7 +12,7 @@ use snakepit_raft::Consistency;
 use super::{INVALID_VALUE, quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
 use crate::keys::{Key, variable_aad};
-use crate::lists;
+use crate::messages::lists;
 use crate::replica::{Replica, RequestContext};
 
 impl Replica {

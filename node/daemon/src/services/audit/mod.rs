@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::serve::service;
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 use crate::services::{Node, Reply, Scope, row_streams};
 
 mod events;

@@ -1,8 +1,8 @@
 use snakepit_machine::{Answer, Body, DeleteSession};
 use snakepit_proto::bridge::{CleanupSessionRequest, CleanupSessionResponse};
 
-use crate::convert;
 use crate::failure::request_id_reused;
+use crate::messages::convert;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(

@@ -1,6 +1,6 @@
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
 
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(

@@ -1,6 +1,6 @@
 use snakepit_proto::bridge::{GetSessionRequest, GetSessionResponse};
 
-use crate::convert;
+use crate::messages::convert;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(scope: Scope, request: GetSessionRequest) -> Reply<GetSessionResponse> {

@@ -1,7 +1,7 @@
 use snakepit_proto::bridge::{GetVariableRequest, GetVariableResponse};
 
+use crate::messages::{lists, readable};
 use crate::services::{Reply, Scope};
-use crate::{lists, readable};
 
 pub(crate) async fn handle(
     mut scope: Scope,

@@ -4,9 +4,9 @@ use snakepit_proto::bridge::{
 };
 use snakepit_proto::times;
 
-use crate::convert;
 use crate::failure::Failure;
-use crate::readable::{self, Readable};
+use crate::messages::convert;
+use crate::messages::readable::{self, Readable};
 use crate::replica::history::{self, Version};
 use crate::services::rows::{self, page_size};
 use crate::services::{Reply, Scope};

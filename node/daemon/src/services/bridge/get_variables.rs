@@ -2,9 +2,9 @@ use snakepit_machine::RowsExt;
 use snakepit_proto::bridge::{BatchGetVariablesRequest, BatchGetVariablesResponse};
 use snakepit_storage::StateView;
 
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::lists;
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::lists;
 use crate::services::room::Room;
 use crate::services::{Reply, Scope};
 

@@ -5,9 +5,9 @@ use snakepit_proto::bridge;
 use snakepit_proto::bridge::{InitializeSessionRequest, InitializeSessionResponse};
 use snakepit_storage::StateView;
 
-use crate::convert::ViewContext;
 use crate::failure::{Failure, request_id_reused};
-use crate::lists;
+use crate::messages::convert::ViewContext;
+use crate::messages::lists;
 use crate::replica::is_sealed;
 use crate::services::room::Room;
 use crate::services::{Reply, Scope};

@@ -3,9 +3,9 @@ use snakepit_machine::{ID_BYTES_MAX, VariableRow};
 use snakepit_proto::bridge::{ListVariablesRequest, ListVariablesResponse};
 
 use crate::failure::Failure;
+use crate::messages::{convert, lists};
 use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
-use crate::{convert, lists};
 
 pub(crate) async fn handle(
     scope: Scope,

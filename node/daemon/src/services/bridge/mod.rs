@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use snakepit_proto::bridge::*;
 
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 use crate::services::Node;
 use crate::services::serve::service;
 

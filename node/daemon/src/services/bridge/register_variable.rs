@@ -2,9 +2,9 @@ use snakepit_machine::types::{self, ANY};
 use snakepit_machine::{Answer, Body, COMMITS_SINCE, RegisterVariable};
 use snakepit_proto::bridge::{RegisterVariableRequest, RegisterVariableResponse};
 
-use crate::convert;
 use crate::failure::{Failure, request_id_reused};
-use crate::requests::decode_value;
+use crate::messages::convert;
+use crate::messages::requests::decode_value;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(

@@ -1,9 +1,9 @@
 use snakepit_machine::{Answer, Body, SetVariable, SetVariables};
 use snakepit_proto::bridge::{SetVariableRequest, SetVariableResponse};
 
-use crate::convert;
 use crate::failure::request_id_reused;
-use crate::requests::{decode_value, expected_version};
+use crate::messages::convert;
+use crate::messages::requests::{decode_value, expected_version};
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(

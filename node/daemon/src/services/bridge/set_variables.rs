@@ -1,9 +1,9 @@
 use snakepit_machine::{Answer, Body, Rejection, RejectionKind, SetVariable, SetVariables};
 use snakepit_proto::bridge::{BatchSetVariablesRequest, BatchSetVariablesResponse};
 
-use crate::convert;
 use crate::failure::{Failure, request_id_reused};
-use crate::requests::{decode_value, expected_version};
+use crate::messages::convert;
+use crate::messages::requests::{decode_value, expected_version};
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(

@@ -3,8 +3,8 @@ use snakepit_pool::events;
 use snakepit_proto::bridge::{TelemetryControl, TelemetryEvent};
 
 use super::telemetry_filter::Filter;
-use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope};
 
 /// Streams new events of this node and its workers, as the control messages of the client select them. A client that

@@ -2,7 +2,7 @@ use futures_util::StreamExt as _;
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, watch};
 
 pub(crate) async fn handle(

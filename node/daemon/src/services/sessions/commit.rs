@@ -6,9 +6,9 @@ use snakepit_machine::types::ANY;
 use snakepit_machine::{Answer, ChangedList, Rows, RowsExt as _, Value, VariableVersion};
 use snakepit_proto::session::{Changed, CommitRequest, CommitResponse};
 
-use crate::convert::{self, ViewContext};
 use crate::failure::{Failure, request_id_reused};
-use crate::requests;
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::requests;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(scope: Scope, request: CommitRequest) -> Reply<CommitResponse> {

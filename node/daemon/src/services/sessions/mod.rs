@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use snakepit_proto::session::*;
 
-use crate::convert::ResponseStream;
+use crate::messages::convert::ResponseStream;
 use crate::services::serve::service;
 use crate::services::{Node, Reply, Scope};
 

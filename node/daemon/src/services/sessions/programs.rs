@@ -10,9 +10,9 @@ use snakepit_proto::session::{
 };
 use snakepit_storage::StateStore;
 
-use crate::convert::{self, ViewContext};
 use crate::failure::{Failure, request_id_reused};
-use crate::requests::{decode_value, expected_version};
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::requests::{decode_value, expected_version};
 use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
 

@@ -7,9 +7,9 @@ use snakepit_proto::session::{ReadListRequest, ReadListResponse};
 use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{StateStore, StateView};
 
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::readable::{self, Readable};
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::readable::{self, Readable};
 use crate::replica::history::{Version, event_at};
 use crate::replica::last_rules::LastRules;
 use crate::services::rows::{PAGE_BYTES, PAGE_SIZE_MAX};

@@ -11,10 +11,10 @@ use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
 use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::convert::ViewContext;
 use crate::failure::{Failure, invalid_data};
-use crate::lists;
-use crate::readable::Readable;
+use crate::messages::convert::ViewContext;
+use crate::messages::lists;
+use crate::messages::readable::Readable;
 use crate::replica::history::event_at;
 use crate::replica::last_rules::{Earlier, LastRules};
 use crate::services::room::Room;

@@ -10,9 +10,9 @@ use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, events, times};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::convert;
 use crate::failure::Failure;
-use crate::readable::Readable;
+use crate::messages::convert;
+use crate::messages::readable::Readable;
 use crate::replica::history::new_items;
 use crate::replica::last_rules::{Earlier, LastRules};
 

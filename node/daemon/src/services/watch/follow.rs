@@ -17,8 +17,8 @@ use super::change::{self, Change, VariableChange};
 use super::filter::WatchFilter;
 use super::hub::{Hub, Subscription};
 use super::values::{self, InitialValue};
-use crate::convert::ViewContext;
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 use crate::replica::history::event_at;
 use crate::services::{Node, Reply, Scope};
 

@@ -8,10 +8,10 @@ use snakepit_proto::bridge::{Variable, VariableUpdate};
 use snakepit_storage::{StateStore, StateView};
 
 use super::filter::WatchFilter;
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::lists;
-use crate::readable::{self, Readable};
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::lists;
+use crate::messages::readable::{self, Readable};
 use crate::replica::Replica;
 use crate::replica::history::Version;
 use crate::services::rows::PAGE_BYTES;

@@ -8,8 +8,8 @@ use snakepit_storage::{StateStore, state_store::PastSession};
 
 use super::items::EarlierItems;
 use super::{ExportBuilder, Parts};
-use crate::convert::ViewContext;
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 use crate::replica::last_rules::{Earlier, LastRules};
 use crate::services::{Reply, Scope};
 

@@ -4,9 +4,9 @@ use snakepit_proto::session::{ExportSessionRequest, ListItems, SessionExport};
 use snakepit_proto::times;
 use snakepit_storage::StateView;
 
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::readable::Readable;
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::readable::Readable;
 use crate::services::{Reply, Scope};
 
 mod earlier;

@@ -5,8 +5,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Parts;
-use crate::convert::ResponseStream;
 use crate::failure::Failure;
+use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
 
 /// Maximum size of a part with several values, in bytes.

@@ -113,7 +113,7 @@ fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
         Some(any) => {
             values::decode_exported(any, payload).map_err(|error| Rejection::invalid(error.0))
         }
-        None => crate::requests::decode_value(None, payload),
+        None => crate::messages::requests::decode_value(None, payload),
     }
 }
 

@@ -3,8 +3,8 @@ use snakepit_proto::session::{ImportSessionRequest, ImportSessionResponse};
 
 use self::contents::Contents;
 use super::export_session::FORMAT;
-use crate::convert;
 use crate::failure::Failure;
+use crate::messages::convert;
 use crate::replica::is_sealed;
 use crate::services::bridge::initialize_session::{session_config, ttl_ms};
 use crate::services::{Reply, Scope};

@@ -22,10 +22,10 @@ use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
 use crate::gate::{Gate, HistoryGate, Users};
+use crate::health::{Readiness, report_health};
 use crate::listen::{Listener, tool_frames, with_grace_period};
 use crate::services::{
-    AuditService, Bridge, CallService, ClusterService, KeyService, Node, Readiness, SessionService,
-    report_health,
+    AuditService, Bridge, CallService, ClusterService, KeyService, Node, SessionService,
 };
 
 /// Time between two pings of an idle client, and time that the client has to respond.

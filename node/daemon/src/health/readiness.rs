@@ -6,7 +6,7 @@ use snakepit_proto::transport::last_failure;
 use snakepit_raft::{CLOCKS_AGREE_MS, GroupStatus, Role};
 use tokio::sync::watch;
 
-use crate::http::{Check, ReadyChecks, Verdict};
+use super::{Check, ReadyChecks, Verdict};
 use crate::listen::Certificates;
 use crate::replica::{DiskSpace, Standing};
 use crate::services::Node;

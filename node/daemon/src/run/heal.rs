@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
+use crate::health::Progress;
 use crate::replica::integrity::HealRecord;
-use crate::services::Progress;
 
 /// Time between two attempts to get a snapshot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

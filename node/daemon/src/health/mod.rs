@@ -1,6 +1,12 @@
 //! The readiness checks of a node, and their report.
 
+mod grpc;
+mod readiness;
+
 use std::fmt::Write as _;
+
+pub(crate) use self::grpc::report_health;
+pub(crate) use self::readiness::{ProcessChecks, Progress, Readiness};
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +49,7 @@ pub fn is_ready(checks: &[Check]) -> bool {
 }
 
 /// Whether the node is ready, and a report in the format of Kubernetes' `/readyz?verbose`: each check with +, ! or -.
-pub(super) fn report(checks: &[Check]) -> (bool, String) {
+pub fn report(checks: &[Check]) -> (bool, String) {
     let ready = is_ready(checks);
     let mut page = String::new();
     for Check {

@@ -1,6 +1,12 @@
 //! Runs a node: binds its addresses, opens its stores, joins the Raft group and serves requests. Stops in the opposite
 //! order.
 
+mod departure;
+mod founding;
+mod heal;
+mod joining;
+mod servers;
+
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,18 +24,20 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::departure::{leave, retire, take_id, until_dismissed};
+use self::heal::HealOutcome;
+use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::config::{Flags, Settings, environment};
-use crate::departure::{leave, retire, take_id, until_dismissed};
 use crate::gate::{PageGate, Users};
-use crate::heal::{self, HealOutcome};
+use crate::health::{ProcessChecks, Progress, Readiness};
 use crate::keys::KeyStore;
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, Replica, Stored, too_full};
 use crate::router::{Router, wanted_pools};
-use crate::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
-use crate::services::{Node, ProcessChecks, Progress, Readiness};
-use crate::{founding, hardware, http, joining, open_files, signals, telemetry, web};
+use crate::services::Node;
+use crate::system::{hardware, open_files, signals};
+use crate::{http, telemetry, web};
 
 /// Maximum time for each part of the node to stop, after the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);

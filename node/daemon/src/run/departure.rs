@@ -6,8 +6,8 @@ use snakepit_raft::Dismissal;
 use snakepit_storage::Identity;
 use snakepit_storage::identity::{IdentityError, REMOVED};
 
+use super::StopReason;
 use crate::config::Settings;
-use crate::run::StopReason;
 use crate::services::Node;
 
 /// Time between two questions whether this node may still take part.

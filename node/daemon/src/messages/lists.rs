@@ -3,10 +3,10 @@
 use snakepit_machine::{ListItems, ListKey, Rejection, Rows, Sealed, VariableRow};
 use snakepit_proto::bridge;
 
-use crate::convert;
+use super::convert;
+use super::readable::Readable;
 use crate::failure::{Failure, invalid_data};
 use crate::keys::{Decryptor, Key, item_aad};
-use crate::readable::Readable;
 
 /// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
 pub(crate) fn variable(

@@ -10,10 +10,10 @@ use snakepit_machine::types::ANY;
 use snakepit_machine::{ListItems, Origin, Rejection, Rows, RowsExt as _, Value, VariableRow};
 use snakepit_proto::values::{self, Arrays};
 
+use super::lists;
+use super::shown::ShownVariables;
 use crate::failure::Failure;
 use crate::keys::{Decryptor, program_aad, variable_aad};
-use crate::lists;
-use crate::shown::ShownVariables;
 
 /// How rows are shown, and to whom.
 #[derive(Clone, Debug)]
@@ -233,7 +233,12 @@ mod tests {
     #[test]
     fn services_encode_no_value_themselves() {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-        let parts = ["services", "replica", "convert.rs", "lists.rs"];
+        let parts = [
+            "services",
+            "replica",
+            "messages/convert.rs",
+            "messages/lists.rs",
+        ];
         for file in parts.iter().flat_map(|part| sources(&source.join(part))) {
             let text = std::fs::read_to_string(&file).unwrap();
             for function in [

@@ -13,9 +13,9 @@ use snakepit_machine::{
 use snakepit_proto::{bridge, session, times};
 use tonic::Status;
 
+pub(crate) use super::readable::ViewContext;
+use super::readable::{Readable, Shown};
 use crate::failure::Failure;
-pub(crate) use crate::readable::ViewContext;
-use crate::readable::{Readable, Shown};
 
 /// The messages of a streaming response.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::http::{ReadyChecks, is_ready};
+use super::{ReadyChecks, is_ready};
 
 /// Time between two runs of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

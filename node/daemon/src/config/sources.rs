@@ -56,13 +56,13 @@ pub(super) fn warning(variable: &str) -> Option<String> {
 }
 
 /// The settings of one source.
-pub(super) struct Source {
+pub(super) struct SettingsSource {
     /// Errors and `--print-config` name it.
     name: String,
     settings: Value,
 }
 
-impl Provider for Source {
+impl Provider for SettingsSource {
     fn metadata(&self) -> Metadata {
         Metadata::named(self.name.clone())
     }
@@ -120,7 +120,7 @@ pub(super) fn merge(
     Ok(sources)
 }
 
-fn file(path: &Path) -> Result<Source, ConfigError> {
+fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
     let name = format!("file {}", path.display());
     let problem = |problem: String| ConfigError(vec![problem]);
     let text = fs::read_to_string(path).map_err(|error| {
@@ -135,11 +135,11 @@ fn file(path: &Path) -> Result<Source, ConfigError> {
             error.trim_end()
         ))
     })?;
-    Ok(Source { name, settings })
+    Ok(SettingsSource { name, settings })
 }
 
 /// One setting that is written as text.
-pub(super) fn assignment(source: String, path: &str, text: &str) -> Source {
+pub(super) fn assignment(source: String, path: &str, text: &str) -> SettingsSource {
     // If the text is not of the same kind as the default, reading the settings fails later, with a good message.
     let value = match default_value(path) {
         Some(Value::Num(..)) => text.replace('_', "").parse::<Num>().ok().map(Value::from),
@@ -150,7 +150,7 @@ pub(super) fn assignment(source: String, path: &str, text: &str) -> Source {
     // Names of labels may contain dots.
     let keys: Vec<_> = path.splitn(3, '.').collect();
     let nest = |value, key: &&str| Map::from([(*key, value)]).into();
-    Source {
+    SettingsSource {
         name: source,
         settings: keys.iter().rev().fold(value, nest),
     }

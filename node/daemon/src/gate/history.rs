@@ -39,7 +39,7 @@ pub(crate) struct HistoryGated<S> {
     inner: S,
 }
 
-type Outcome<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
+type Served<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
 
 impl<S> Service<Request<Body>> for HistoryGated<S>
 where
@@ -48,7 +48,7 @@ where
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Either<Ready<Outcome<S>>, BoxFuture<'static, Outcome<S>>>>;
+    type Future = Either<S::Future, Either<Ready<Served<S>>, BoxFuture<'static, Served<S>>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)

@@ -5,8 +5,8 @@
 
 mod foreign_pages;
 mod history;
+mod metrics;
 mod odd_names;
-mod pages;
 mod permissions;
 mod receive_limit;
 mod refusals;
@@ -34,7 +34,7 @@ use tower::Layer;
 
 pub(crate) use self::foreign_pages::is_local_host;
 pub(crate) use self::history::HistoryGate;
-pub(crate) use self::pages::PageGate;
+pub(crate) use self::metrics::MetricsGate;
 pub(crate) use self::permissions::{INVITATION, role_names};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;

@@ -6,7 +6,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tonic::{Code, Status};
 
-use crate::gate::PageGate;
+use crate::gate::MetricsGate;
 use crate::listen::{Caller, Remote, Stranger};
 
 /// The endpoints for everybody.
@@ -14,7 +14,7 @@ const HEALTH_CHECKS: [&str; 2] = ["/livez", "/readyz"];
 
 /// Refuse the request if its caller may not read the page.
 pub(super) async fn check(
-    State(gate): State<PageGate>,
+    State(gate): State<MetricsGate>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -52,7 +52,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_without_a_known_caller_gets_only_health_checks() {
         let router = Router::new().fallback(|| async { "served" });
-        let check = middleware::from_fn_with_state(PageGate::default(), check);
+        let check = middleware::from_fn_with_state(MetricsGate::default(), check);
         let router = router.layer(check);
         for (path, expected) in [
             ("/livez", StatusCode::OK),

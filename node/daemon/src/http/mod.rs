@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::middleware;
 use tokio_util::sync::CancellationToken;
 
-use crate::gate::PageGate;
+use crate::gate::MetricsGate;
 use crate::health::ReadyChecks;
 use crate::listen::{Listener, serve_http};
 use crate::telemetry::Metrics;
@@ -32,7 +32,7 @@ pub(crate) async fn serve(
     listener: Listener,
     checks: Arc<dyn ReadyChecks>,
     metrics: Metrics,
-    gate: PageGate,
+    gate: MetricsGate,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let access = middleware::from_fn_with_state(gate, access::check);

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::serve;
 use crate::config::Settings;
-use crate::gate::PageGate;
+use crate::gate::MetricsGate;
 use crate::health::{Check, ReadyChecks, Verdict};
 use crate::listen::Listeners;
 use crate::telemetry::Metrics;
@@ -58,7 +58,7 @@ async fn start(connections_max: usize) -> Server {
     let checks = Arc::new(FakeChecks::default());
     let stop = CancellationToken::new();
     let (_, metrics) = Metrics::build().unwrap();
-    let gate = PageGate::default();
+    let gate = MetricsGate::default();
     let task = tokio::spawn(serve(listener, checks.clone(), metrics, gate, stop.clone()));
     Server {
         address,

@@ -15,12 +15,12 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::caller::{Caller, bridge_method};
-use super::cancellation::RunningCall;
+use super::cancellation::Cancellation;
+use super::client::{McpClient, bridge_method};
 use super::content::{Chunks, Content};
 use super::message::Params;
 use super::mirrors::Mirrors;
-use super::response::{Fault, JSON_WAIT_MAX, Reply, Running, SILENCE_MAX, Update};
+use super::response::{Envelope, Fault, JSON_WAIT_MAX, Running, SILENCE_MAX, Update};
 use super::{Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
 use crate::replica::{MISSING_SESSION, VerifiedUser};
@@ -34,7 +34,7 @@ const UPDATES_MAX: usize = 16;
 
 /// One admitted call.
 struct Call {
-    caller: Caller,
+    client: McpClient,
     user: Option<Arc<VerifiedUser>>,
     /// `None` if the client wants no progress.
     progress_token: Option<String>,
@@ -47,10 +47,10 @@ type Prepared = Result<(ExecuteToolRequest, bool), Status>;
 /// Check that a call is allowed, and check its arguments.
 pub(super) async fn start(
     endpoint: &Endpoint,
-    caller: Caller,
+    client: McpClient,
     (params, mirrors): (Params, Mirrors),
-    reply: Reply,
-    running: RunningCall,
+    envelope: Envelope,
+    cancellation: Cancellation,
 ) -> Result<Running, Fault> {
     let name = params.name.unwrap_or_default();
     let method = match name.as_str() {
@@ -58,7 +58,7 @@ pub(super) async fn start(
         END_SESSION => sessions::END,
         _ => EXECUTE,
     };
-    let Admission { user, mut end } = caller.admit(method).await?;
+    let Admission { user, mut end } = client.admit(method).await?;
     let prepared = tokio::select! {
         prepared = prepare(endpoint, &name, params.arguments, mirrors) => prepared?,
         status = &mut end => return Err(status.into()),
@@ -66,18 +66,18 @@ pub(super) async fn start(
     let (updates, received) = mpsc::channel(UPDATES_MAX);
     let has_progress = params.meta.progress_token.is_some();
     let call = Call {
-        caller,
+        client,
         user,
         progress_token: params.meta.progress_token,
         updates,
     };
     let run = Box::pin(async move {
         // The whole guard must live as long as the call.
-        let running = running;
+        let cancellation = cancellation;
         let result = tokio::select! {
             biased;
             // The client expects no response.
-            () = running.cancelled.cancelled() => return,
+            () = cancellation.cancelled.cancelled() => return,
             status = end => Err(status),
             result = call.run(prepared) => result,
         };
@@ -87,7 +87,7 @@ pub(super) async fn start(
     let run = stream::once(run).filter_map(|()| ready(None));
     let updates = stream::select(run, ReceiverStream::new(received));
     Ok(Running {
-        reply,
+        envelope,
         updates: updates.fuse().boxed(),
         has_progress,
     })
@@ -114,10 +114,10 @@ async fn prepare(
 impl Call {
     async fn run(&self, prepared: Prepared) -> Result<Content, Status> {
         let (request, is_stream) = prepared?;
-        let (caller, user) = (&self.caller, self.user.as_ref());
+        let (client, user) = (&self.client, self.user.as_ref());
         let result = match request.tool_name.as_str() {
-            CREATE_SESSION => return sessions::create(caller, user, &request).await,
-            END_SESSION => return sessions::end(caller, user, &request).await,
+            CREATE_SESSION => return sessions::create(client, user, &request).await,
+            END_SESSION => return sessions::end(client, user, &request).await,
             _ if is_stream => self.stream(request).await,
             _ => self.execute(request).await,
         };
@@ -128,7 +128,7 @@ impl Call {
     async fn execute(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
         let (user, began_at) = (self.user.as_ref(), Instant::now());
         let mut response = pin!(
-            self.caller
+            self.client
                 .call(user, EXECUTE, request, execute_tool::handle)
         );
         loop {
@@ -142,7 +142,7 @@ impl Call {
 
     async fn stream(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
         let (user, handle) = (self.user.as_ref(), execute_streaming_tool::handle);
-        let mut stream = self.caller.call(user, STREAM, request, handle).await?;
+        let mut stream = self.client.call(user, STREAM, request, handle).await?;
         let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
         loop {
             match timeout(SILENCE_MAX, stream.next()).await {

@@ -11,26 +11,26 @@ type Key = (HeaderValue, String);
 
 /// Has at most one call for each connection; cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RunningCalls(Arc<Mutex<HashMap<Key, CancellationToken>>>);
+pub(super) struct Cancellations(Arc<Mutex<HashMap<Key, CancellationToken>>>);
 
 /// A call that its client can cancel, until this is dropped.
 #[derive(Debug)]
-pub(super) struct RunningCall {
-    calls: RunningCalls,
+pub(super) struct Cancellation {
+    calls: Cancellations,
     key: Option<Key>,
     pub(super) cancelled: CancellationToken,
 }
 
-impl RunningCalls {
+impl Cancellations {
     /// A client without a session header can cancel only by closing its connection.
-    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &str) -> RunningCall {
+    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &str) -> Cancellation {
         let cancelled = CancellationToken::new();
         let key = session.map(|session| (session.clone(), id.to_owned()));
         if let Some(key) = &key {
             self.calls().insert(key.clone(), cancelled.clone());
         }
         let calls = self.clone();
-        RunningCall {
+        Cancellation {
             calls,
             key,
             cancelled,
@@ -49,7 +49,7 @@ impl RunningCalls {
     }
 }
 
-impl Drop for RunningCall {
+impl Drop for Cancellation {
     fn drop(&mut self) {
         if let Some(key) = &self.key {
             self.calls.calls().remove(key);

@@ -7,9 +7,9 @@ mod addresses;
 mod arguments;
 mod blocks;
 mod call;
-mod caller;
 mod cancellation;
 mod checkers;
+mod client;
 mod content;
 mod digits;
 mod markers;
@@ -38,13 +38,13 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 pub(crate) use self::addresses::add_routes;
-use self::caller::Caller;
-use self::cancellation::RunningCalls;
+use self::cancellation::Cancellations;
 use self::checkers::Checkers;
+use self::client::McpClient;
 use self::message::{LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, supported_versions};
 use self::mirrors::Mirrors;
 use self::response::{
-    Accepted, Fault, JSON_WAIT_MAX, Reply, Running, json_response, late_json, server_info,
+    Accepted, Envelope, Fault, JSON_WAIT_MAX, Running, json_response, late_json, server_info,
 };
 pub use self::schema::unchecked_parts;
 use crate::gate::{Visitor, WebGate};
@@ -60,7 +60,7 @@ const DISCOVERY_TTL_MS: u64 = 60_000;
 pub(crate) struct Endpoint {
     node: Arc<Node>,
     gate: WebGate,
-    running: RunningCalls,
+    cancellations: Cancellations,
     checkers: Checkers,
     /// The tools that were reported as unusable.
     reported: Mutex<BTreeSet<String>>,
@@ -82,7 +82,7 @@ impl Endpoint {
             checkers: Checkers::new(time_limit),
             node,
             gate,
-            running: RunningCalls::default(),
+            cancellations: Cancellations::default(),
             reported: Mutex::default(),
         })
     }
@@ -129,7 +129,7 @@ impl Endpoint {
                 && let (Some(session), Some(id)) =
                     (headers.get(SESSION_HEADER), &message.params.request_id)
             {
-                self.running.cancel(session, id);
+                self.cancellations.cancel(session, id);
             }
             return Ok(Answer::Nothing);
         };
@@ -145,11 +145,11 @@ impl Endpoint {
         accepted: Accepted,
     ) -> Result<Answer, Fault> {
         let is_modern = message.check_revision(headers)?;
-        let reply = Reply { id, is_modern };
-        let caller = Caller::new(self.node.clone(), visitor, headers, &message.params.meta);
+        let envelope = Envelope { id, is_modern };
+        let client = McpClient::new(self.node.clone(), visitor, headers, &message.params.meta);
         let capabilities = json!({"tools": {}});
         Ok(match (message.method.as_str(), is_modern) {
-            ("server/discover", true) => Answer::Message(reply.message(&json!({
+            ("server/discover", true) => Answer::Message(envelope.message(&json!({
                 "supportedVersions": supported_versions(),
                 "capabilities": capabilities,
                 "instructions": INSTRUCTIONS,
@@ -159,26 +159,28 @@ impl Endpoint {
             ("initialize", false) => {
                 let wanted = message.params.protocol_version.as_deref();
                 let version = wanted.filter(|wanted| LEGACY_VERSIONS.contains(wanted));
-                Answer::Greeting(reply.message(&json!({
+                Answer::Greeting(envelope.message(&json!({
                     "protocolVersion": version.unwrap_or(LEGACY_VERSIONS[0]),
                     "capabilities": capabilities,
                     "serverInfo": server_info(),
                     "instructions": INSTRUCTIONS,
                 })))
             }
-            ("ping", false) => Answer::Message(reply.message(&json!({}))),
+            ("ping", false) => Answer::Message(envelope.message(&json!({}))),
             ("tools/list", _) => {
-                Answer::Message(reply.message(&tools::list(self, &caller, is_modern).await?))
+                Answer::Message(envelope.message(&tools::list(self, &client, is_modern).await?))
             }
             ("tools/call", _) => {
-                let running = self.running.enter(headers.get(SESSION_HEADER), &reply.id);
+                let cancellation = self
+                    .cancellations
+                    .enter(headers.get(SESSION_HEADER), &envelope.id);
                 message
                     .params
                     .meta
                     .progress_token
                     .take_if(|_| !accepted.events);
                 let call = (message.params, Mirrors::new(headers, is_modern));
-                Answer::Call(call::start(self, caller, call, reply, running).await?)
+                Answer::Call(call::start(self, client, call, envelope, cancellation).await?)
             }
             (method, _) => return Err(Fault::unknown_method(method, is_modern)),
         })

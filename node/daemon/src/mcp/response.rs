@@ -25,13 +25,13 @@ pub(super) fn server_info() -> Json {
 
 /// Makes the result of one request.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(super) struct Envelope {
     /// The JSON of the request's id.
     pub(super) id: String,
     pub(super) is_modern: bool,
 }
 
-impl Reply {
+impl Envelope {
     /// The message with a result, which is the text of a JSON object.
     pub(super) fn message(&self, result: &impl Display) -> String {
         let mut message = format!(r#"{{"jsonrpc":"2.0","id":{},"result":{result}"#, self.id);
@@ -83,7 +83,7 @@ impl Accepted {
 
 /// A call that runs while its updates are read. They end without a result if the client cancels it.
 pub(super) struct Running {
-    pub(super) reply: Reply,
+    pub(super) envelope: Envelope,
     pub(super) updates: BoxStream<'static, Update>,
     pub(super) has_progress: bool,
 }
@@ -93,7 +93,7 @@ impl Running {
     pub(super) async fn result(mut self) -> Option<String> {
         while let Some(update) = self.updates.next().await {
             if let Update::Result(content) = update {
-                return Some(self.reply.message(&content));
+                return Some(self.envelope.message(&content));
             }
         }
         None
@@ -107,24 +107,24 @@ impl Running {
         };
         let first = match first {
             Ok(Some(Update::Result(content))) => {
-                return json_response(StatusCode::OK, self.reply.message(&content));
+                return json_response(StatusCode::OK, self.envelope.message(&content));
             }
             // Clients limit the size of events, but not that of JSON.
             Err(_) if accepted.json && !self.has_progress => {
-                let cancelled = Fault::cancelled().with_id(Some(self.reply.id.clone()));
+                let cancelled = Fault::cancelled().with_id(Some(self.envelope.id.clone()));
                 return late_json(async move {
                     self.result().await.unwrap_or_else(|| cancelled.message())
                 });
             }
             first => first.ok().flatten(),
         };
-        let reply = self.reply;
+        let envelope = self.envelope;
         let event = move |update| {
             let message = match update {
                 Update::Progress(message) => message,
                 Update::Result(mut content) => {
                     content.fit_into_event();
-                    reply.message(&content)
+                    envelope.message(&content)
                 }
             };
             // In JSON, a line break can only be white space. In a stream, it would end the data.

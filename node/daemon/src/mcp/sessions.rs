@@ -11,7 +11,7 @@ use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use snakepit_proto::values::any_to_json;
 use tonic::Status;
 
-use super::caller::{Caller, bridge_method};
+use super::client::{McpClient, bridge_method};
 use super::content::Content;
 use super::random_id;
 use super::tools::ANNOTATIONS;
@@ -73,7 +73,7 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
 }
 
 pub(super) async fn create(
-    caller: &Caller,
+    client: &McpClient,
     user: Option<&Arc<VerifiedUser>>,
     call: &ExecuteToolRequest,
 ) -> Result<Content, Status> {
@@ -88,7 +88,7 @@ pub(super) async fn create(
     // The schema has checked that this is a whole number in a safe range.
     let ttl_s = ttl_s
         .as_f64()
-        .map_or(ttls_s(&caller.node)[1] as i64, |ttl_s| ttl_s as i64);
+        .map_or(ttls_s(&client.node)[1] as i64, |ttl_s| ttl_s as i64);
     // A model must not choose whose data these are.
     let owner = user.filter(|_| is_sealed(&session_id));
     let request = InitializeSessionRequest {
@@ -100,7 +100,7 @@ pub(super) async fn create(
         }),
         ..InitializeSessionRequest::default()
     };
-    caller
+    client
         .request(user, (CREATE, true), request, initialize_session::handle)
         .await?;
     Ok(Content::of_json(
@@ -120,7 +120,7 @@ fn new_id(patterns: &[String], unique: &str) -> Option<String> {
 }
 
 pub(super) async fn end(
-    caller: &Caller,
+    client: &McpClient,
     user: Option<&Arc<VerifiedUser>>,
     call: &ExecuteToolRequest,
 ) -> Result<Content, Status> {
@@ -128,7 +128,7 @@ pub(super) async fn end(
         session_id: call.session_id.clone(),
         force: false,
     };
-    let response = caller.request(user, (END, true), request, cleanup_session::handle);
+    let response = client.request(user, (END, true), request, cleanup_session::handle);
     let ended = response.await?.resources_cleaned > 0;
     Ok(Content::of_json(&json!({"ended": ended}).to_string()))
 }

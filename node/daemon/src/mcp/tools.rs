@@ -12,7 +12,7 @@ use snakepit_proto::cluster::cluster_server;
 use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
-use super::caller::Caller;
+use super::client::McpClient;
 use super::text::Text;
 use super::{Endpoint, sessions};
 use crate::services::Node;
@@ -43,27 +43,27 @@ const LIST_TOOLS: Method = Method {
 /// The result of `tools/list`.
 pub(super) async fn list(
     endpoint: &Endpoint,
-    caller: &Caller,
+    client: &McpClient,
     is_modern: bool,
 ) -> Result<String, Status> {
-    let user = caller.admit(LIST_TOOLS).await?.user;
+    let user = client.admit(LIST_TOOLS).await?.user;
     // Many clients ask only once, so they wait for all tools. But a pool that starts for minutes must not take the tools of the
     // others away.
-    let limit = Duration::from_millis(caller.node.replica.settings.limits.request_timeout_ms);
-    let starting = caller.node.router.wait_for_pools(limit).await;
-    if !starting.is_empty() && caller.node.router.tools(|_| ToolSpec::default()).is_empty() {
+    let limit = Duration::from_millis(client.node.replica.settings.limits.request_timeout_ms);
+    let starting = client.node.router.wait_for_pools(limit).await;
+    if !starting.is_empty() && client.node.router.tools(|_| ToolSpec::default()).is_empty() {
         return Err(Status::unavailable(format!(
             "the tools are not known yet, because these pools are starting: {}; hint: retry",
             starting.join(", ")
         )));
     }
-    let listed = caller.request(
+    let listed = client.request(
         user.as_ref(),
         (LIST_TOOLS, true),
         (),
         |scope, ()| async move { Ok((0, scope.node.router.tools(ToolSpec::clone))) },
     );
-    let mut specs = sessions::specs(&caller.node).to_vec();
+    let mut specs = sessions::specs(&client.node).to_vec();
     for spec in listed.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
             Some(problem) => report(endpoint, spec.name, problem),

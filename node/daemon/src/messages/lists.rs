@@ -6,7 +6,7 @@ use snakepit_proto::bridge;
 use super::convert;
 use super::readable::Readable;
 use crate::failure::{Failure, invalid_data};
-use crate::keys::{Decryptor, Key, item_aad};
+use crate::subject_keys::{Decryptor, Key, item_aad};
 
 /// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
 pub(crate) fn variable(

@@ -6,7 +6,7 @@ use snakepit_proto::peer::{DropKeyRequest, GetKeyRequest, GetKeysRequest, PutKey
 use tonic::{Code, Status};
 
 use super::Peers;
-use crate::keys::KeyId;
+use crate::subject_keys::KeyId;
 
 /// Maximum number of keys that are read with one request.
 pub(crate) const KEYS_PER_REQUEST_MAX: usize = 256;

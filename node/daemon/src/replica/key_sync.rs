@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::completeness::Lack;
 use crate::failure::Failure;
-use crate::keys::{Key, KeyId};
 use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::replica::Replica;
+use crate::subject_keys::{Key, KeyId};
 
 /// Time after which unused keys are searched for, even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);

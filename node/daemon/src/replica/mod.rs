@@ -73,9 +73,9 @@ pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
 use crate::config::Settings;
 use crate::failure::Failure;
-use crate::keys::{KeyId, KeyStore};
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
+use crate::subject_keys::{KeyId, KeyStore};
 use crate::telemetry::trace;
 
 /// Maximum time that an operator's request waits for the leader.

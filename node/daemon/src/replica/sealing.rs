@@ -15,8 +15,8 @@ use snakepit_proto::events;
 use snakepit_raft::Consistency;
 
 use crate::failure::Failure;
-use crate::keys::{Decryptor, Key, damaged, program_aad, variable_aad};
 use crate::replica::{Replica, RequestContext};
+use crate::subject_keys::{Decryptor, Key, damaged, program_aad, variable_aad};
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";

@@ -8,8 +8,8 @@ use snakepit_machine::{Answer, Body, Context, EraseSubject, PutSubject, Rejectio
 use snakepit_proto::session;
 
 use crate::failure::{Failure, request_id_reused};
-use crate::keys::{Key, KeyId};
 use crate::replica::{Replica, RequestContext};
+use crate::subject_keys::{Key, KeyId};
 
 /// Default and maximum number of subjects on a page.
 const PAGE: usize = 1_000;

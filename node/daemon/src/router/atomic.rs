@@ -14,7 +14,7 @@ use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
 use super::chain::{Baton, Link};
-use super::commit::{CallEnd, Outcome, refused, split_hint};
+use super::commit::{CallEnd, CommitOutcome, refused, split_hint};
 use super::line::{Place, SLOW};
 use super::pace::Report;
 use crate::failure::Failure;
@@ -204,15 +204,15 @@ impl Runs<'_> {
         let queued = baton.as_ref().map(|baton| baton.passed.clone());
         let commit = Box::pin(router.commit(call, body, &response, end, queued));
         Ok(match commit.await? {
-            Outcome::Committed(index) => {
+            CommitOutcome::Committed(index) => {
                 if let Some(report) = report {
                     report.index = index;
                 }
                 Run::Done(response.into())
             }
-            Outcome::Earlier(response) => Run::Done(response),
-            Outcome::Refused(rejection) => Run::Done(refused(response, &rejection).into()),
-            Outcome::Conflict(conflict) => Run::Conflict { conflict, is_slow },
+            CommitOutcome::Earlier(response) => Run::Done(response),
+            CommitOutcome::Refused(rejection) => Run::Done(refused(response, &rejection).into()),
+            CommitOutcome::Conflict(conflict) => Run::Conflict { conflict, is_slow },
         })
     }
 

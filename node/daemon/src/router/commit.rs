@@ -37,7 +37,7 @@ pub(super) enum CallEnd {
 }
 
 /// What became of the changes of one attempt.
-pub(super) enum Outcome {
+pub(super) enum CommitOutcome {
     /// With the log index of the commit.
     Committed(u64),
     /// The changes of another call with the same idempotency key were committed before. This is its response.
@@ -84,7 +84,7 @@ impl Router {
             ..Commit::default()
         };
         match self.commit(call, body, &response, end, None).await {
-            Ok(Outcome::Earlier(earlier)) => Ok(*earlier),
+            Ok(CommitOutcome::Earlier(earlier)) => Ok(*earlier),
             // If the session has ended, no other start can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
             Err(failure) => Err(self.not_logged(call, failure)),
@@ -100,7 +100,7 @@ impl Router {
         response: &ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<CommitOutcome, Failure> {
         let commit = {
             let (router, call, response) = (self.clone(), call.clone(), response.clone());
             let mut end = std::mem::replace(end, CallEnd::Written);
@@ -123,7 +123,7 @@ impl Router {
         response: ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<CommitOutcome, Failure> {
         let attempt = body.attempt;
         let mut context = self.commit_context(call, &response, end)?;
         context.queued = queued;
@@ -161,7 +161,7 @@ impl Router {
                 // The event may be that of another call.
                 self.replica.wait_until_applied(&context, index).await?;
                 if self.committed_call(call, &ended).await? == call.call_id {
-                    return Ok(Outcome::Committed(index));
+                    return Ok(CommitOutcome::Committed(index));
                 }
                 let superseded = EndCall {
                     outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
@@ -171,13 +171,13 @@ impl Router {
                 let request_id = end_id(&call.call_id);
                 let _ = self.log_end_or_warn(call, &request_id, superseded).await;
                 let response = self.committed_response(call, ended).await?;
-                Ok(Outcome::Earlier(response.into()))
+                Ok(CommitOutcome::Earlier(response.into()))
             }
             (end, Answer::Committed { attempt: done, .. }) if done == attempt => {
                 if let CallEnd::Record(recorder) = end {
                     recorder.discard();
                 }
-                Ok(Outcome::Committed(index))
+                Ok(CommitOutcome::Committed(index))
             }
             _ => Err(other_attempt(call)),
         }
@@ -225,12 +225,12 @@ fn is_rejected<T>(result: &Result<T, Failure>, kind: RejectionKind) -> bool {
     matches!(result, Err(Failure::Rejected(rejection)) if rejection.kind == kind)
 }
 
-fn outcome_of(rejection: Rejection) -> Result<Outcome, Failure> {
+fn outcome_of(rejection: Rejection) -> Result<CommitOutcome, Failure> {
     match rejection.kind {
-        RejectionKind::Conflict | RejectionKind::Outdated => Ok(Outcome::Conflict(rejection)),
+        RejectionKind::Conflict | RejectionKind::Outdated => Ok(CommitOutcome::Conflict(rejection)),
         // The session has ended, or the outcome is unknown.
         RejectionKind::NotFound | RejectionKind::Lost => Err(rejection.into()),
-        _ => Ok(Outcome::Refused(rejection)),
+        _ => Ok(CommitOutcome::Refused(rejection)),
     }
 }
 
@@ -292,11 +292,11 @@ mod tests {
         let outcome = |kind| outcome_of(Rejection::new(kind, ""));
         assert!(matches!(
             outcome(RejectionKind::Conflict),
-            Ok(Outcome::Conflict(_))
+            Ok(CommitOutcome::Conflict(_))
         ));
         assert!(matches!(
             outcome(RejectionKind::Denied),
-            Ok(Outcome::Refused(_))
+            Ok(CommitOutcome::Refused(_))
         ));
         assert!(outcome(RejectionKind::NotFound).is_err());
     }

@@ -28,14 +28,14 @@ use self::departure::{leave, retire, take_id, until_dismissed};
 use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::config::{Flags, Settings, environment};
-use crate::gate::{PageGate, Users};
+use crate::gate::{MetricsGate, Users};
 use crate::health::{ProcessChecks, Progress, Readiness};
-use crate::keys::KeyStore;
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, Replica, Stored, too_full};
 use crate::router::{Router, wanted_pools};
 use crate::services::Node;
+use crate::subject_keys::KeyStore;
 use crate::system::{hardware, open_files, signals};
 use crate::{http, telemetry, web};
 
@@ -145,12 +145,12 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         progress: progress.clone(),
         certificates,
     };
-    let page_gate = PageGate::default();
+    let metrics_gate = MetricsGate::default();
     let http = http::serve(
         listeners.http,
         Arc::new(checks),
         metrics,
-        page_gate.clone(),
+        metrics_gate.clone(),
         late_stop.clone(),
     );
     servers.spawn(async move { Ok(http.await?) });
@@ -202,7 +202,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     // No client may get an answer from a node that was replaced or removed while it was down.
     let dismissal = replica.group.dismissal(ignored_rank).await;
     let users = Users::start(replica.clone(), stop.clone());
-    page_gate.accept_tokens(users.clone());
+    metrics_gate.accept_tokens(users.clone());
     if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
         servers.spawn(web::serve(
             node.clone(),

@@ -6,8 +6,8 @@ use snakepit_proto::peer::*;
 
 use super::serve::service;
 use crate::failure::Failure;
-use crate::keys::{Key, KeyId};
 use crate::services::{Node, Reply, Scope};
+use crate::subject_keys::{Key, KeyId};
 
 /// Serves [`keys_server::Keys`].
 #[derive(Clone, Debug)]

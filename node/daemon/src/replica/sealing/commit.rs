@@ -11,9 +11,9 @@ use snakepit_raft::Consistency;
 
 use super::{INVALID_VALUE, quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
-use crate::keys::{Key, variable_aad};
 use crate::messages::lists;
 use crate::replica::{Replica, RequestContext};
+use crate::subject_keys::{Key, variable_aad};
 
 impl Replica {
     pub(super) async fn seal_commit(

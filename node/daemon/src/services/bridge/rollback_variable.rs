@@ -6,13 +6,13 @@ use snakepit_proto::times;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data, request_id_reused};
-use crate::keys::Decryptor;
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::requests::expected_version;
 use crate::messages::{lists, readable};
 use crate::replica::history::{self, Version};
 use crate::replica::last_rules::LastRules;
 use crate::services::{Reply, Scope};
+use crate::subject_keys::Decryptor;
 
 /// Reads the old value on this node and sends it with the command. This is safe because a version never changes.
 pub(crate) async fn handle(

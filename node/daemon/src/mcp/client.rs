@@ -36,13 +36,13 @@ const COPY_BYTES_MAX: usize = 1 << 20;
 
 /// The sender of one MCP request.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct McpClient {
     pub(super) node: Arc<Node>,
     visitor: Visitor,
     headers: HeaderMap,
 }
 
-impl Caller {
+impl McpClient {
     pub(super) fn new(node: Arc<Node>, visitor: Visitor, sent: &HeaderMap, meta: &Meta) -> Self {
         let is_known = |name: &str| HEADERS.contains(&name.trim_end_matches("-bin"));
         let known = sent.iter().filter(|(name, _)| is_known(name.as_str()));

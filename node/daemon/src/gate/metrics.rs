@@ -1,4 +1,4 @@
-//! Decides who may read the pages of the HTTP port. Health checks are open to all, so they do not come here.
+//! Decides who may read the metrics on the HTTP port. Health checks are open to all, so they do not come here.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,20 +18,20 @@ const PLACE: &str = "listen.http";
 
 /// The gate of the HTTP port; cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PageGate {
+pub(crate) struct MetricsGate {
     /// Knows the users of tokens. Empty until the node is up.
     users: Arc<OnceLock<Arc<Users>>>,
     refusals: Arc<Refusals>,
 }
 
-impl PageGate {
+impl MetricsGate {
     /// Accept the tokens of users from now on.
     pub(crate) fn accept_tokens(&self, users: Arc<Users>) {
         // A node starts only once.
         let _ = self.users.set(users);
     }
 
-    /// Check whether the sender of a request may read pages, and take the token from its headers.
+    /// Check whether the sender of a request may read the metrics, and take the token from its headers.
     ///
     /// # Errors
     ///
@@ -84,7 +84,7 @@ mod tests {
 
     #[tokio::test]
     async fn strangers_need_a_token_and_encryption() {
-        let gate = PageGate::default();
+        let gate = MetricsGate::default();
         let [unnamed, plain] = [Stranger::Unnamed, Stranger::PlainText].map(Caller::Stranger);
         let (refused, starting) = (Err(Code::Unauthenticated), Err(Code::Unavailable));
         for (caller, token, expected) in [

@@ -13,7 +13,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use snakepit_node::keys::{Key, KeyId, KeyStore, destroy};
+use snakepit_node::subject_keys::{Key, KeyId, KeyStore, destroy};
 use snakepit_storage::History;
 
 /// Whose key a copy is.

@@ -8,7 +8,7 @@ use std::{fs, io};
 use snakepit_client::{Client, Subject};
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_node::config::{Flags, Settings, environment};
-use snakepit_node::keys::{KeyId, KeyStore};
+use snakepit_node::subject_keys::{KeyId, KeyStore};
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use snakepit_node::keys::{Key, KeyId, KeyStore};
+use snakepit_node::subject_keys::{Key, KeyId, KeyStore};
 use snakepit_storage::StateStore;
 use snakepit_storage::restore::Source;
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use snakepit_client::Moment;
 use snakepit_node::config::{Flags, Settings, environment};
-use snakepit_node::keys::KeyStore;
+use snakepit_node::subject_keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, Restored, Source, Step, StoppedNodes,

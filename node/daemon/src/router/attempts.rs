@@ -11,8 +11,8 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::Code;
 
 use super::call::{start_span, to_peer};
+use super::journal::take_reads;
 use super::placement::{History, Placement, Target, WorkerDirectory, place};
-use super::reads::take_reads;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, after_lost_attempt, call_class, error_kind, maybe_done};
 use crate::peers::Busy;

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
-use super::call_log::CallRecorder;
-use super::journal::outcome_of_failure;
+use super::journal::{CallRecorder, outcome_of_failure};
 use crate::failure::Failure;
 use crate::router::Router;
 

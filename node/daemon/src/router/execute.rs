@@ -3,16 +3,10 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use snakepit_machine::EndCall;
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
-use tokio::task::JoinError;
 
-use super::call_log::CallRecorder;
-use super::commit::CallEnd;
-use super::journal::{cancelled, ending};
-use super::open_call::OpenCall;
-use super::reads::note_reads;
+use super::journal::{CallEnd, CallRecorder, OpenCall, note_reads};
 use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;
@@ -62,28 +56,4 @@ impl Router {
         }
         result
     }
-}
-
-/// How a call ended, with its response.
-pub(super) fn ending_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
-    let response = result.as_ref().ok();
-    EndCall {
-        result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-        ..ending(result)
-    }
-}
-
-/// The failure of a call whose task has stopped, because the node stops.
-pub(super) fn stopped(_: JoinError) -> Failure {
-    cancelled()
-}
-
-/// The request id for the start of a call.
-pub(super) fn start_id(call_id: &str) -> String {
-    format!("call:{call_id}:start")
-}
-
-/// The request id for the end of a call.
-pub(super) fn end_id(call_id: &str) -> String {
-    format!("call:{call_id}:end")
 }

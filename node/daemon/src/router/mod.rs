@@ -26,51 +26,28 @@
 
 mod atomic;
 mod attempts;
-mod balance;
-mod bindings;
 mod call;
-mod call_log;
 mod catalog;
-mod chain;
-mod chunk_log;
 mod cluster_pools;
-mod commit;
 mod execute;
-mod habits;
 mod idempotency;
 mod journal;
-mod line;
-mod lost_calls;
-mod moment;
-mod open_call;
 mod optional_arguments;
-mod outcome;
-mod pace;
 mod placement;
-mod reads;
-mod repetition;
 mod response;
-mod resume;
-mod sent_values;
-mod stream_worker;
 mod streams;
-mod token_user;
-mod turns;
 
 use std::sync::Arc;
 
 use snakepit_pool::Pools;
 use tokio_util::task::TaskTracker;
 
+use self::atomic::{Habits, Lines, Turns};
 pub(crate) use self::call::from_peer;
-use self::call_log::CallLog;
 pub(crate) use self::catalog::ListedTool;
 pub use self::cluster_pools::wanted_pools;
-use self::habits::Habits;
-use self::line::Lines;
-pub(crate) use self::reads::{send_reads, send_stream_reads};
-pub(crate) use self::stream_worker::send_worker;
-use self::turns::Turns;
+use self::journal::CallLog;
+pub(crate) use self::journal::{send_reads, send_stream_reads, send_worker};
 use crate::peers::Peers;
 use crate::replica::Replica;
 

@@ -3,6 +3,13 @@
 //! `outcome`: a record for each call, written after the response (`call_log`). `full`: the arguments before the call
 //! starts, and the result before the response.
 
+mod call_log;
+mod lost_calls;
+mod open_call;
+mod outcome;
+mod reads;
+mod stream_worker;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,10 +19,17 @@ use snakepit_machine::{Answer, Body, EndCall, ID_BYTES_MAX, Principal, Rejection
 use snakepit_pool::{CallError, CallErrorKind, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_raft::ProposeError;
+use tokio::task::JoinError;
 use tonic::{Code, Status};
 
-use super::outcome::LoggedOutcome;
-use super::reads::snapshot;
+pub(super) use self::call_log::{CallLog, CallRecorder, RunningCall};
+pub(super) use self::open_call::OpenCall;
+pub(super) use self::outcome::LoggedOutcome;
+use self::reads::snapshot;
+pub(crate) use self::reads::{
+    note_reads, send_reads, send_stream_reads, take_reads, take_stream_reads,
+};
+pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, error_kind, marked_status, maybe_done};
 use crate::replica::is_sealed;
@@ -30,6 +44,44 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ERROR_TYPE_BYTES_MAX: usize = 256;
 /// The options that can change what a tool does. A repeated call may have other time limits and ids.
 const DATA_OPTIONS: [&str; 2] = ["metadata", "pool"];
+
+/// How the log gets the end of a call whose changes are committed.
+pub(super) enum CallEnd {
+    /// It does not.
+    Off,
+    /// As a record.
+    Record(Box<CallRecorder>),
+    /// As an event with the result.
+    Event,
+    /// As an event with the result, for an idempotency key. Other calls with the key use the same request id.
+    Shared(String),
+    /// The commit has written it.
+    Written,
+}
+
+/// How a call ended, with its response.
+pub(super) fn ending_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+    let response = result.as_ref().ok();
+    EndCall {
+        result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
+        ..ending(result)
+    }
+}
+
+/// The failure of a call whose task has stopped, because the node stops.
+pub(super) fn stopped(_: JoinError) -> Failure {
+    cancelled()
+}
+
+/// The request id for the start of a call.
+pub(super) fn start_id(call_id: &str) -> String {
+    format!("call:{call_id}:start")
+}
+
+/// The request id for the end of a call.
+pub(super) fn end_id(call_id: &str) -> String {
+    format!("call:{call_id}:end")
+}
 
 /// How a call ended, without its result and the fields that [`Router::log_end`] adds.
 pub(super) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {

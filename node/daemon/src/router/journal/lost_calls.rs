@@ -15,7 +15,7 @@ use snakepit_proto::events;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
-use super::journal::lost_with_node;
+use super::lost_with_node;
 use crate::failure::{Failure, invalid_data};
 use crate::router::Router;
 

@@ -10,6 +10,9 @@
 //! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
 //! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times.
 
+mod balance;
+mod bindings;
+
 use std::cmp::Ordering;
 use std::time::Duration;
 

@@ -12,14 +12,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::journal::{cancelled, failed};
-use super::open_call::OpenCall;
-use super::outcome::LoggedOutcome;
 use super::repetition::Repetition;
-use super::stream_worker::StreamRun;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;
+use crate::router::journal::{LoggedOutcome, OpenCall, StreamRun, cancelled, failed};
 
 /// Maximum number of chunks in one entry of the log.
 const ENTRY_CHUNKS_MAX: usize = 256;

@@ -14,14 +14,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::chunk_log::batch_id;
-use super::execute::{end_id, start_id};
-use super::outcome::LoggedOutcome;
-use super::reads::note_reads;
 use super::repetition::{ChunkDigest, Repetition};
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;
+use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};
 
 /// Time between two checks for new chunks in the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

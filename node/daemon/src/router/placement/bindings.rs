@@ -4,14 +4,14 @@
 use snakepit_machine::{Answer, BindWorker, Body, UnbindWorker};
 use snakepit_pool::{CallError, ToolCall, events};
 
-use super::placement::{Target, preferred_worker};
+use super::{Target, preferred_worker};
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::RequestContext;
 use crate::router::Router;
 
 impl Router {
     /// The worker that the call's session is bound to. Binds the session first if necessary.
-    pub(super) async fn bound_worker(
+    pub(in crate::router) async fn bound_worker(
         &self,
         call: &ToolCall,
         pool: &str,
@@ -91,7 +91,7 @@ impl Router {
     }
 
     /// Removes a binding, so that the session's next call binds it to another worker.
-    pub(super) async fn unbind(
+    pub(in crate::router) async fn unbind(
         &self,
         call: &ToolCall,
         pool: &str,

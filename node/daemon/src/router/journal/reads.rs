@@ -17,17 +17,17 @@ use crate::messages::convert::ResponseStream;
 const ERROR_BYTES_MAX: usize = 4_096;
 
 /// Records the variables that a call reads from now on, if its pool's journal needs them.
-pub(super) fn note_reads(call: &mut ToolCall, journal: Journal) {
+pub(crate) fn note_reads(call: &mut ToolCall, journal: Journal) {
     call.reads = (journal != Journal::Off).then(Arc::default);
 }
 
 /// The variables that a call has read so far.
-pub(super) fn snapshot(reads: Option<&Arc<Reads>>) -> CallReads {
+pub(crate) fn snapshot(reads: Option<&Arc<Reads>>) -> CallReads {
     reads.map_or_else(CallReads::default, |reads| reads.snapshot())
 }
 
 /// Removes the reads from another node's response, and adds them to `reads`.
-pub(super) fn take_reads(
+pub(crate) fn take_reads(
     reads: Option<&Arc<Reads>>,
     result: &mut Result<ExecuteToolResponse, Status>,
 ) {
@@ -38,7 +38,7 @@ pub(super) fn take_reads(
 }
 
 /// Like [`take_reads`], for a stream.
-pub(super) fn take_stream_reads<S>(
+pub(crate) fn take_stream_reads<S>(
     reads: Option<Arc<Reads>>,
     chunks: S,
 ) -> ResponseStream<ToolChunk>

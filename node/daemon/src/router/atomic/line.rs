@@ -79,7 +79,7 @@ struct Line {
 
 /// The lines of this node, by session.
 #[derive(Debug, Default)]
-pub(super) struct Lines(Mutex<HashMap<String, Line>>);
+pub(crate) struct Lines(Mutex<HashMap<String, Line>>);
 
 impl Lines {
     fn all(&self) -> MutexGuard<'_, HashMap<String, Line>> {

@@ -13,28 +13,13 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::call_log::CallRecorder;
-use super::execute::{end_id, ending_with_result, stopped};
-use super::journal::{end_command, ending};
-use super::outcome::LoggedOutcome;
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, marked_status};
 use crate::replica::RequestContext;
 use crate::router::Router;
-
-/// How the log gets the end of a call whose changes are committed.
-pub(super) enum CallEnd {
-    /// It does not.
-    Off,
-    /// As a record.
-    Record(Box<CallRecorder>),
-    /// As an event with the result.
-    Event,
-    /// As an event with the result, for an idempotency key. Other calls with the key use the same request id.
-    Shared(String),
-    /// The commit has written it.
-    Written,
-}
+use crate::router::journal::{
+    CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, stopped,
+};
 
 /// What became of the changes of one attempt.
 pub(super) enum CommitOutcome {
@@ -50,7 +35,7 @@ pub(super) enum CommitOutcome {
 
 impl Router {
     /// Whether the cluster can commit the changes of a call.
-    pub(super) async fn can_commit(&self, call: &ToolCall) -> Result<bool, Failure> {
+    pub(in crate::router) async fn can_commit(&self, call: &ToolCall) -> Result<bool, Failure> {
         if call.session_id().is_empty() {
             return Ok(false);
         }
@@ -70,7 +55,7 @@ impl Router {
 
     /// Ends a call that has started again under its idempotency key, also if it has no changes. An earlier start may still
     /// commit, and this one may have seen its changes. With the same request id, the first end wins.
-    pub(super) async fn commit_response(
+    pub(in crate::router) async fn commit_response(
         self: &Arc<Self>,
         call: &ToolCall,
         response: ExecuteToolResponse,
@@ -211,7 +196,7 @@ impl Router {
     }
 
     /// The response that the log has for a committed call.
-    pub(super) async fn committed_response(
+    pub(in crate::router) async fn committed_response(
         &self,
         call: &ToolCall,
         ended: EndedCall,

@@ -93,7 +93,10 @@ impl SentValues {
 
 impl Router {
     /// The values for a call that runs on this node, outside of a chain.
-    pub(super) async fn values_for(&self, call: &ToolCall) -> Option<Arc<dyn ValueSource>> {
+    pub(in crate::router) async fn values_for(
+        &self,
+        call: &ToolCall,
+    ) -> Option<Arc<dyn ValueSource>> {
         let wanted = self.habits.wanted(call.tool());
         if wanted.names.is_empty() && !wanted.is_unsure {
             return None;

@@ -3,6 +3,15 @@
 //! The worker keeps what the tool has read and changed. Nothing is written before the commit, so the tool can run again after
 //! a conflict, or after its worker was lost.
 
+mod chain;
+mod commit;
+mod habits;
+mod line;
+mod moment;
+mod pace;
+mod sent_values;
+mod turns;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,10 +22,14 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
-use super::chain::{Baton, Link};
-use super::commit::{CallEnd, CommitOutcome, refused, split_hint};
-use super::line::{Place, SLOW};
-use super::pace::Report;
+use self::chain::{Baton, Link};
+use self::commit::{CommitOutcome, refused, split_hint};
+pub(super) use self::habits::Habits;
+pub(super) use self::line::Lines;
+use self::line::{Place, SLOW};
+use self::pace::Report;
+pub(super) use self::turns::Turns;
+use super::journal::CallEnd;
 use crate::failure::Failure;
 use crate::messages::requests;
 use crate::router::Router;

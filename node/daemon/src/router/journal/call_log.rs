@@ -16,12 +16,11 @@ use snakepit_raft::ProposeError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::journal::{
-    arguments_digest, ending, is_temporary, result_digest, shortened, unless_sealed,
-};
-use super::outcome::LoggedOutcome;
 use super::reads::snapshot;
-use super::stream_worker::StreamRun;
+use super::{
+    LoggedOutcome, StreamRun, arguments_digest, ending, is_temporary, result_digest, shortened,
+    unless_sealed,
+};
 use crate::failure::Failure;
 use crate::router::Router;
 
@@ -38,7 +37,7 @@ const DROPPED: &str = "snakepit_journal_dropped_total";
 
 /// Records that wait for the log, and the recorded calls that run now.
 #[derive(Debug)]
-pub(super) struct CallLog {
+pub(crate) struct CallLog {
     records: mpsc::Sender<CallRecord>,
     /// Taken by the task that writes the records.
     receiver: Mutex<Option<mpsc::Receiver<CallRecord>>>,
@@ -61,7 +60,7 @@ impl Default for CallLog {
 
 impl CallLog {
     /// Whether a call runs that this node has accepted.
-    pub(super) fn is_running(&self, call_id: &str) -> bool {
+    pub(crate) fn is_running(&self, call_id: &str) -> bool {
         self.running().contains(call_id)
     }
 
@@ -89,13 +88,13 @@ impl CallLog {
 }
 
 /// Marks a call as running until it is dropped.
-pub(super) struct RunningCall {
+pub(crate) struct RunningCall {
     router: Arc<Router>,
     call_id: String,
 }
 
 impl RunningCall {
-    pub(super) fn new(router: &Arc<Router>, call_id: &str) -> Self {
+    pub(crate) fn new(router: &Arc<Router>, call_id: &str) -> Self {
         router.calls.running().insert(call_id.to_owned());
         Self {
             router: router.clone(),
@@ -111,7 +110,7 @@ impl Drop for RunningCall {
 }
 
 /// Records the end of a call. If it is dropped early, the call is recorded as cancelled.
-pub(super) struct CallRecorder {
+pub(crate) struct CallRecorder {
     router: Arc<Router>,
     record: Option<CallRecord>,
     reads: Option<Arc<Reads>>,
@@ -119,7 +118,7 @@ pub(super) struct CallRecorder {
 }
 
 impl CallRecorder {
-    pub(super) fn start(router: &Arc<Router>, call: &ToolCall) -> Self {
+    pub(crate) fn start(router: &Arc<Router>, call: &ToolCall) -> Self {
         let started = SystemTime::now().duration_since(UNIX_EPOCH);
         let record = CallRecord {
             call_id: call.call_id.clone(),
@@ -142,14 +141,14 @@ impl CallRecorder {
     }
 
     /// Records the result of a call.
-    pub(super) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
+    pub(crate) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
         if let Some(record) = self.record.take() {
             self.router.calls.put(self.with_result(record, result));
         }
     }
 
     /// The record of a call with this result.
-    pub(super) fn ended(
+    pub(crate) fn ended(
         &self,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> Option<CallRecord> {
@@ -157,12 +156,12 @@ impl CallRecorder {
     }
 
     /// Records nothing, because the log has the record.
-    pub(super) fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.record = None;
     }
 
     /// Records the outcome of a call without a response.
-    pub(super) fn record_outcome(mut self, outcome: LoggedOutcome) {
+    pub(crate) fn record_outcome(mut self, outcome: LoggedOutcome) {
         self.send(outcome);
     }
 

@@ -5,6 +5,8 @@
 //! all callers the same response: a round ends as lost in the log before the next one begins, and all later rounds end
 //! with the request id under which the first one would commit.
 
+mod token_user;
+
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -17,12 +19,11 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_storage::StateStore;
 use tonic::Code;
 
-use super::call_log::RunningCall;
-use super::commit::CallEnd;
-use super::execute::{end_id, ending_with_result, stopped};
-use super::journal::{cancelled, digests_of_same_call, lost_with_node};
-use super::outcome::LoggedOutcome;
-use super::token_user::TokenUser;
+use self::token_user::TokenUser;
+use super::journal::{
+    CallEnd, LoggedOutcome, RunningCall, cancelled, digests_of_same_call, end_id,
+    ending_with_result, lost_with_node, stopped,
+};
 use crate::error_kind::ErrorKind;
 use crate::failure::{Failure, after_lost_attempt, marked_status, request_id_reused};
 use crate::replica::history::event_at;

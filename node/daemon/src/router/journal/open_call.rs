@@ -6,14 +6,12 @@ use snakepit_machine::EndCall;
 use snakepit_pool::ToolCall;
 use tokio::task::JoinHandle;
 
-use super::call_log::RunningCall;
-use super::execute::{end_id, start_id, stopped};
-use super::journal::{cancelled, failed};
+use super::{RunningCall, cancelled, end_id, failed, start_id, stopped};
 use crate::failure::Failure;
 use crate::router::Router;
 
 /// A call whose start is in the log. If it is dropped, the log gets its end as cancelled.
-pub(super) struct OpenCall {
+pub(crate) struct OpenCall {
     router: Arc<Router>,
     call: Arc<ToolCall>,
     /// `None` after its end.
@@ -22,7 +20,7 @@ pub(super) struct OpenCall {
 
 impl OpenCall {
     /// Logs the start of a call. If the caller goes away meanwhile, the end follows.
-    pub(super) async fn start(router: &Arc<Router>, call: &Arc<ToolCall>) -> Result<Self, Failure> {
+    pub(crate) async fn start(router: &Arc<Router>, call: &Arc<ToolCall>) -> Result<Self, Failure> {
         let start = {
             let (router, call) = (router.clone(), call.clone());
             async move {
@@ -41,12 +39,12 @@ impl OpenCall {
     }
 
     /// Logs the end of the call. This continues if the caller goes away.
-    pub(super) async fn end(mut self, ending: EndCall) -> Result<(), Failure> {
+    pub(crate) async fn end(mut self, ending: EndCall) -> Result<(), Failure> {
         self.spawn_end(ending).await.map_err(stopped)?
     }
 
     /// Logs nothing, because a commit has written the end.
-    pub(super) fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.running = None;
     }
 

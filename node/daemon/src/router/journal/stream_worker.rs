@@ -9,7 +9,7 @@ use snakepit_pool::{Assigned, Assignment, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::Status;
 
-use super::outcome::LoggedOutcome;
+use super::LoggedOutcome;
 use crate::messages::convert::ResponseStream;
 
 /// An encoded `CallReads` with `left_out = 0`. Nodes of all releases keep a chunk with reads from their caller.
@@ -20,7 +20,7 @@ const WORKER: &str = "worker";
 const QUEUED_US: &str = "queued_us";
 
 /// Measures a stream on the node that records it.
-pub(super) struct StreamRun {
+pub(crate) struct StreamRun {
     node: u64,
     began: Instant,
     assignment: Arc<Assignment>,
@@ -28,7 +28,7 @@ pub(super) struct StreamRun {
 
 impl StreamRun {
     /// Begins to measure, if the call notes its worker. `node` is this node.
-    pub(super) fn begin(call: &ToolCall, node: u64) -> Option<Self> {
+    pub(crate) fn begin(call: &ToolCall, node: u64) -> Option<Self> {
         call.assignment.clone().map(|assignment| Self {
             node,
             began: Instant::now(),
@@ -37,7 +37,7 @@ impl StreamRun {
     }
 
     /// Adds the worker and the times to the end of the stream.
-    pub(super) fn add_to_end(&self, end: &mut EndCall) {
+    pub(crate) fn add_to_end(&self, end: &mut EndCall) {
         if end.outcome == LoggedOutcome::Refused.as_str() {
             return;
         }
@@ -51,7 +51,7 @@ impl StreamRun {
     }
 
     /// Like [`Self::add_to_end`], for a record.
-    pub(super) fn add_to_record(&self, record: &mut CallRecord) {
+    pub(crate) fn add_to_record(&self, record: &mut CallRecord) {
         let mut end = EndCall {
             outcome: record.outcome.clone(),
             pool: record.pool.clone(),
@@ -90,7 +90,7 @@ fn chunk_of(assigned: Assigned) -> ToolChunk {
 }
 
 /// Notes the worker in the stream of another node.
-pub(super) fn note_worker<S>(
+pub(crate) fn note_worker<S>(
     assignment: Option<Arc<Assignment>>,
     node: u64,
     chunks: S,

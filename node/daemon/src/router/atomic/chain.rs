@@ -16,11 +16,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::habits::Wanted;
 use super::line::{PATIENCE, Waiter};
 use super::moment::Moment;
-use super::placement::{Target, candidates};
 use super::sent_values::SharedMoment;
 use crate::failure::Failure;
 use crate::replica::is_sealed;
 use crate::router::Router;
+use crate::router::placement::{Target, candidates};
 
 /// Calls that ran with the changes of earlier links.
 const LINKS: &str = "snakepit_tool_links_total";

@@ -53,7 +53,7 @@ struct Table {
 
 /// Whose turn it is, in each busy session.
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<Table>);
+pub(crate) struct Turns(Mutex<Table>);
 
 impl Turns {
     fn table(&self) -> MutexGuard<'_, Table> {

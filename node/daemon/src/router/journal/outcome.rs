@@ -4,7 +4,7 @@ use crate::text_enum::text_enum;
 
 text_enum! {
     /// How a call ended. The log contains the text, see [`snakepit_machine::CALL_OUTCOMES`].
-    pub(super) enum LoggedOutcome {
+    pub(crate) enum LoggedOutcome {
         Ok = "ok",
         /// The tool raised an exception.
         Raised = "raised",

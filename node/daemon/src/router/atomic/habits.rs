@@ -79,7 +79,7 @@ impl Habit {
 
 /// The habits of the tools that have run on this node.
 #[derive(Debug, Default)]
-pub(super) struct Habits(Mutex<HashMap<String, Habit>>);
+pub(crate) struct Habits(Mutex<HashMap<String, Habit>>);
 
 impl Habits {
     fn tools(&self) -> MutexGuard<'_, HashMap<String, Habit>> {
@@ -93,7 +93,7 @@ impl Habits {
     }
 
     /// A call has read these names.
-    pub(super) fn learn<'a>(&self, tool: String, read: impl Iterator<Item = &'a str>) {
+    pub(crate) fn learn<'a>(&self, tool: String, read: impl Iterator<Item = &'a str>) {
         let mut tools = self.tools();
         if tools.len() == TOOLS_MAX && !tools.contains_key(&tool) {
             tools.clear();

@@ -1,5 +1,9 @@
 //! Calls that return a stream. A stream that has started is not started again.
 
+mod chunk_log;
+mod repetition;
+mod resume;
+
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _, stream};
@@ -7,13 +11,12 @@ use snakepit_pool::{CallError, Journal, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::{Code, Status};
 
+use self::repetition::Repetition;
 use super::call::{start_span, to_peer};
-use super::call_log::CallRecorder;
-use super::journal::{outcome_of_failure, outcome_of_status};
-use super::outcome::LoggedOutcome;
-use super::reads::{note_reads, take_stream_reads};
-use super::repetition::Repetition;
-use super::stream_worker::note_worker;
+use super::journal::{
+    CallRecorder, LoggedOutcome, note_reads, note_worker, outcome_of_failure, outcome_of_status,
+    take_stream_reads,
+};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;

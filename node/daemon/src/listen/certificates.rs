@@ -13,8 +13,8 @@ use snakepit_proto::transport::{NodeKeys, Security, provider};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use super::Port;
 use super::certificate_end::{CertificateEnd, DaysLeft};
-use super::listener::Port;
 use super::tls::Tls;
 use crate::config::Settings;
 

@@ -11,10 +11,8 @@ use hyper_util::service::TowerToHyperService;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 
+use super::IDLE_MAX;
 use super::listener::Listener;
-
-/// A connection without traffic is closed after this time.
-pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Serve HTTP until `stop`, then wait up to `grace` for running requests. A connection without traffic is closed
 /// after 30 s. The extensions of each request contain a [`Remote`](super::Remote).

@@ -14,10 +14,10 @@ use tokio_util::either::Either;
 use super::caller::{Caller, Proof, Trust};
 use super::certificates::Certificates;
 use super::connection::Connection;
-use super::http::IDLE_MAX;
 use super::limit::{Limit, Place};
 use super::tls::{Socket, Tls};
 use super::write_batching::BatchedWrites;
+use super::{IDLE_MAX, Port};
 use crate::config::Settings;
 use crate::telemetry::CONNECTIONS;
 
@@ -37,27 +37,6 @@ pub(crate) struct Listeners {
     pub(crate) http: Listener,
     /// For MCP clients and browsers, if the settings name an address.
     pub(crate) web: Option<Listener>,
-}
-
-/// What a listener is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Port {
-    Client,
-    Peer,
-    Http,
-    Web,
-}
-
-impl Port {
-    /// The name in the section `[listen]` and in metrics.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::Peer => "peer",
-            Self::Http => "http",
-            Self::Web => "web",
-        }
-    }
 }
 
 impl Listeners {

@@ -1,5 +1,5 @@
-//! The room for connections: binds the addresses of a node, accepts connections, limits their number, and finds out who
-//! is at the other end. gRPC and HTTP get the same kind of connection.
+//! Binds the addresses of a node, accepts connections, limits their number, and finds out who is at the other end.
+//! gRPC and HTTP get the same kind of connection.
 
 mod caller;
 mod certificate_end;
@@ -16,9 +16,35 @@ mod tls;
 pub(crate) mod tool_frames;
 mod write_batching;
 
+use std::time::Duration;
+
 pub(crate) use caller::{Caller, Remote, Stranger};
 pub(crate) use certificates::Certificates;
 pub(crate) use http::serve_http;
 pub(crate) use listener::{Listener, Listeners};
 pub use local_user::user_of_own_connection;
 pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
+
+/// A connection without traffic is closed after this time.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// What a listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Port {
+    Client,
+    Peer,
+    Http,
+    Web,
+}
+
+impl Port {
+    /// The name in the section `[listen]` and in metrics.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Peer => "peer",
+            Self::Http => "http",
+            Self::Web => "web",
+        }
+    }
+}

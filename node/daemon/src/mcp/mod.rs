@@ -54,6 +54,8 @@ use crate::services::Node;
 const INSTRUCTIONS: &str = "Tools with the argument session_id keep their state in a session. Call create_session once, and pass its session_id to all of them.";
 /// How long clients may keep the description of the server, in milliseconds.
 const DISCOVERY_TTL_MS: u64 = 60_000;
+/// The metadata of a tool with the JSON of its annotations.
+const ANNOTATIONS: &str = "mcp_annotations";
 
 /// What all requests to the endpoint share.
 #[derive(Debug)]

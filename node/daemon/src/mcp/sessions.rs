@@ -13,8 +13,7 @@ use tonic::Status;
 
 use super::client::{McpClient, bridge_method};
 use super::content::Content;
-use super::random_id;
-use super::tools::ANNOTATIONS;
+use super::{ANNOTATIONS, random_id};
 use crate::replica::{VerifiedUser, is_sealed};
 use crate::services::Node;
 use crate::services::bridge::{cleanup_session, initialize_session};

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::client::McpClient;
 use super::text::Text;
-use super::{Endpoint, sessions};
+use super::{ANNOTATIONS, Endpoint, sessions};
 use crate::services::Node;
 use crate::services::serve::Method;
 
@@ -24,8 +24,6 @@ const LIST_TTL_MS: u64 = 5_000;
 const REPORTED_MAX: usize = 1_000;
 /// The APIs of models refuse all tools if one has such a keyword at the top of its schema.
 const NOT_AT_TOP: [&str; 3] = ["anyOf", "oneOf", "allOf"];
-/// The metadata of a tool with the JSON of its annotations.
-pub(super) const ANNOTATIONS: &str = "mcp_annotations";
 /// Clients refuse the whole list if an annotation has another type.
 const ANNOTATION_TYPES: [(&str, JsonType); 5] = [
     ("title", JsonType::String),

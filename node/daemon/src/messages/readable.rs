@@ -10,7 +10,6 @@ use snakepit_machine::types::ANY;
 use snakepit_machine::{ListItems, Origin, Rejection, Rows, RowsExt as _, Value, VariableRow};
 use snakepit_proto::values::{self, Arrays};
 
-use super::lists;
 use super::shown::ShownVariables;
 use crate::failure::Failure;
 use crate::subject_keys::{Decryptor, program_aad, variable_aad};
@@ -201,7 +200,9 @@ impl<'a> Readable<'a> {
 
     /// Some of its items as JSON texts.
     pub fn item_texts(&self, items: ListItems) -> Result<Vec<String>, Failure> {
-        lists::open(&self.view.decryptor, self.session_id, self.name, items)
+        self.view
+            .decryptor
+            .open_items(self.session_id, self.name, items)
     }
 
     /// Some of its items as clients receive them.
@@ -212,8 +213,13 @@ impl<'a> Readable<'a> {
 
     /// Some of its items as a list.
     pub fn list(&self, items: ListItems) -> Result<Value, Failure> {
-        Ok(Value::List(lists::join(&self.item_texts(items)?)))
+        Ok(Value::List(join_items(&self.item_texts(items)?)))
     }
+}
+
+/// The JSON text of a list with these items.
+pub(crate) fn join_items(items: &[String]) -> String {
+    format!("[{}]", items.join(","))
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use snakepit_machine::{Sealed, Value};
+use snakepit_machine::{ListItems, Sealed, Value};
 use snakepit_proto::events;
 
 use super::{Key, KeyId, KeyStore};
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
 
 /// Decrypts values with the keys that this node has.
 #[derive(Clone, Debug)]
@@ -27,8 +27,24 @@ impl Decryptor {
         Ok(Cow::Owned(value))
     }
 
+    /// The JSON texts of items, decrypted if necessary.
+    pub(crate) fn open_items(
+        &self,
+        session_id: &str,
+        name: &str,
+        items: ListItems,
+    ) -> Result<Vec<String>, Failure> {
+        let aad = item_aad(session_id, name);
+        let mut texts = items.json;
+        for item in items.sealed {
+            let plain = self.open_sealed(&aad, &item)?;
+            texts.push(String::from_utf8(plain).map_err(invalid_data)?);
+        }
+        Ok(texts)
+    }
+
     /// Decrypt bytes.
-    pub(crate) fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
+    fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
         let plain = self.key(&sealed.key_id)?.open(aad, &sealed.data);
         plain.map_err(damaged)
     }

@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
-    ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Value,
-    VariableChange,
+    ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Sealed,
+    Value, VariableChange,
 };
 use snakepit_raft::Consistency;
 
 use super::{INVALID_VALUE, quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
-use crate::messages::lists;
 use crate::replica::{Replica, RequestContext};
-use crate::subject_keys::{Key, variable_aad};
+use crate::subject_keys::{Key, item_aad, variable_aad};
 
 impl Replica {
     pub(super) async fn seal_commit(
@@ -36,7 +35,7 @@ impl Replica {
             let Ok(items) = &mut list.items else {
                 continue;
             };
-            *items = lists::seal(key, session_id, name, std::mem::take(items));
+            *items = seal_items(key, session_id, name, std::mem::take(items));
             if deleted.contains(name) {
                 continue;
             }
@@ -75,7 +74,7 @@ impl Replica {
         Ok(match &*self.decryptor().open(&aad, &row.value)? {
             Value::List(text) => Ok(Some(OpenedList {
                 position: row.position(),
-                items: lists::seal(key, session_id, name, ListItems::of_text(text)),
+                items: seal_items(key, session_id, name, ListItems::of_text(text)),
             })),
             other => Err(Rejection::invalid(format!(
                 "variable {name}: its value has type {}, which is not a list; hint: set it to a list first",
@@ -103,5 +102,18 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
         // The log must not get the value. Nothing equals a sealed one anyway, so the commit has a conflict.
         ChangeAction::Expect { value, .. } => *value = Value::Null,
         ChangeAction::List(_) | ChangeAction::TrimmedList { .. } | ChangeAction::Delete => {}
+    }
+}
+
+/// Encrypt items.
+fn seal_items(key: &Key, session_id: &str, name: &str, items: ListItems) -> ListItems {
+    let aad = item_aad(session_id, name);
+    let sealed = items.json.iter().map(|text| Sealed {
+        key_id: key.id().to_string(),
+        data: key.seal(&aad, text.as_bytes()),
+    });
+    ListItems {
+        sealed: sealed.collect(),
+        json: Vec::new(),
     }
 }

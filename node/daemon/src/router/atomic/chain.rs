@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join;
 use snakepit_machine::CHAINS_SINCE;
@@ -14,7 +15,6 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::habits::Wanted;
-use super::line::{PATIENCE, Waiter};
 use super::moment::Moment;
 use super::sent_values::SharedMoment;
 use crate::failure::Failure;
@@ -24,6 +24,8 @@ use crate::router::placement::{Target, candidates};
 
 /// Calls that ran with the changes of earlier links.
 const LINKS: &str = "snakepit_tool_links_total";
+/// If no call of a round ends for this long, the next round begins.
+pub(super) const PATIENCE: Duration = Duration::from_millis(150);
 
 static NEXT_CHAIN: AtomicU64 = AtomicU64::new(1);
 
@@ -107,14 +109,15 @@ impl Router {
         !workers.iter().any(|(_, is_free)| *is_free) && self.peers.free_slots(pool) > 0
     }
 
-    /// A link for each call, or none if they cannot form a chain.
-    pub(super) async fn make_chain(&self, session_id: &str, waiters: &[Waiter]) -> Vec<Link> {
-        let pool = waiters.get(1).and_then(|second| second.chain_pool.as_ref());
-        let Some(pool) = pool else {
-            return Vec::new();
-        };
+    /// A link for each of `count` calls of these tools, or none if they cannot form a chain.
+    pub(super) async fn make_chain(
+        &self,
+        session_id: &str,
+        pool: &str,
+        tools: BTreeSet<&String>,
+        count: usize,
+    ) -> Vec<Link> {
         let mut wanted = Wanted::default();
-        let tools: BTreeSet<_> = waiters.iter().map(|waiter| &waiter.tool).collect();
         for tool in tools {
             wanted.add(&self.habits.wanted(tool));
         }
@@ -126,12 +129,12 @@ impl Router {
         let (mut admitted, mut proposed) = (None, None);
         let link = |number| Link {
             link: ChainLink { chain, number },
-            pool: pool.clone(),
+            pool: pool.to_owned(),
             moment: moment.clone(),
             admission: Baton::after(&mut admitted),
             proposal: Baton::after(&mut proposed),
         };
-        (1..).take(waiters.len()).map(link).collect()
+        (1..).take(count).map(link).collect()
     }
 
     /// Runs a call as a link. Returns its response and the baton for its commit, or `None` if it has not run.

@@ -11,7 +11,7 @@ use snakepit_pool::ToolCall;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::chain::Link;
+use super::chain::{Link, PATIENCE};
 use super::pace::{Pace, Report};
 use crate::router::Router;
 
@@ -19,8 +19,6 @@ use crate::router::Router;
 const LINES_MAX: usize = 1_024;
 /// A tool that runs longer would hold up the others, so it does not use the line.
 pub(super) const SLOW: Duration = Duration::from_millis(50);
-/// If no call of a round ends for this long, the next round begins.
-pub(super) const PATIENCE: Duration = Duration::from_millis(150);
 /// An empty line ends after this time. Callers often come back at once.
 const LINGER: Duration = Duration::from_millis(100);
 /// After this time, the other nodes get their turn before the next round.
@@ -30,12 +28,12 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A call that waits.
 #[derive(Debug)]
-pub(super) struct Waiter {
+struct Waiter {
     /// When it came for the first time.
     since: Instant,
-    pub(super) tool: String,
+    tool: String,
     /// The pool on this node in which it can be a link of a chain.
-    pub(super) chain_pool: Option<String>,
+    chain_pool: Option<String>,
     start: oneshot::Sender<Place>,
 }
 
@@ -227,7 +225,12 @@ impl OpenLine {
         let count_max = if may_chain { self.pace.links() } else { 1 };
         let waiters = router.lines.take(session_id, count_max);
         let count = waiters.len();
-        let mut links = router.make_chain(session_id, &waiters).await.into_iter();
+        let mut links = Vec::new().into_iter();
+        if let Some(pool) = waiters.get(1).and_then(|second| second.chain_pool.as_ref()) {
+            let tools = waiters.iter().map(|waiter| &waiter.tool).collect();
+            let chain = router.make_chain(session_id, pool, tools, count);
+            links = chain.await.into_iter();
+        }
         let chain = links.as_slice().first().map(Link::chain);
         let (reports, mut received) = mpsc::channel(count.max(1));
         for waiter in waiters {

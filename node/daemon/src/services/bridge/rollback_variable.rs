@@ -104,8 +104,8 @@ fn old_value(
             "fork the session at that moment instead",
         )
     })?;
-    let items = lists::open(decryptor, session_id, &row.name, items)?;
-    Ok((row.id.clone(), Value::List(lists::join(&items))))
+    let items = decryptor.open_items(session_id, &row.name, items)?;
+    Ok((row.id.clone(), Value::List(readable::join_items(&items))))
 }
 
 /// The variable after the rollback, from its event. A repeated request gets the same response, even if the variable has

@@ -13,8 +13,7 @@ use snakepit_storage::{StateStore, StoredEvent};
 
 use crate::failure::{Failure, invalid_data};
 use crate::messages::convert::ViewContext;
-use crate::messages::lists;
-use crate::messages::readable::Readable;
+use crate::messages::readable::{Readable, join_items};
 use crate::replica::history::event_at;
 use crate::replica::last_rules::{Earlier, LastRules};
 use crate::services::room::Room;
@@ -254,7 +253,7 @@ impl Viewer<'_> {
         if (shown.len() as u64) < length {
             shown.insert(0, "…".into());
         }
-        Ok(lists::join(&shown))
+        Ok(join_items(&shown))
     }
 }
 

@@ -56,7 +56,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_machine::{
-    Answer, Body, Command, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow, incomplete,
+    Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
+    incomplete,
 };
 use snakepit_raft::{Barrier, Consistency, Group, ReadError};
 use snakepit_storage::StateStore;
@@ -174,6 +175,18 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         self.propose_with_origin(context, (*context.origin).clone(), body)
             .await
+    }
+
+    /// Proposes a command in the name of a principal.
+    pub(crate) async fn propose_for(
+        &self,
+        principal: &Principal,
+        request_id: &str,
+        body: Body,
+    ) -> Result<Answer, Failure> {
+        let mut context = self.internal_context(principal)?;
+        Arc::make_mut(&mut context.origin).request_id = request_id.to_owned();
+        Ok(self.propose(&context, body).await?.1)
     }
 
     /// Like [`Self::propose`], with a different origin than that of the request.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
-use super::journal::{CallRecorder, outcome_of_failure};
+use super::journal::outcome_of_failure;
 use crate::failure::Failure;
 use crate::router::Router;
 
@@ -66,11 +66,11 @@ impl Router {
                 .any(|is_atomic| is_atomic)
     }
 
-    /// The version in the metadata of a call's tool.
-    pub(super) fn marked_version(&self, call: &ToolCall) -> Option<String> {
+    /// The version in the metadata of a call's tool; empty if it has none.
+    pub(super) fn tool_version(&self, call: &ToolCall) -> String {
         let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
         let versions = self.read_providers(call.tool(), &call.pool, version);
-        versions.flatten().next()
+        versions.flatten().next().unwrap_or_default()
     }
 
     /// What the log contains about a call.
@@ -184,7 +184,7 @@ impl Router {
             return Ok(());
         }
         let is_recorded = self.journal_of(call) != Journal::Off;
-        let recorder = is_recorded.then(|| Box::new(CallRecorder::start(self, call)));
+        let recorder = is_recorded.then(|| Box::new(self.recorder(call)));
         let waited = Box::pin(self.wait_for_tool(call.tool(), &call.pool, call.deadline)).await;
         match (recorder, &waited) {
             (Some(recorder), Ok(())) => recorder.discard(),

@@ -31,7 +31,7 @@ impl Router {
         match journal {
             Journal::Off => self.run(&call, &mut CallEnd::Off).await,
             Journal::Outcome => {
-                let mut end = CallEnd::Record(CallRecorder::start(self, &call).into());
+                let mut end = CallEnd::Record(self.recorder(&call).into());
                 let result = self.run(&call, &mut end).await;
                 if let CallEnd::Record(recorder) = end {
                     recorder.record(&result);
@@ -42,12 +42,17 @@ impl Router {
         }
     }
 
+    /// Begins the record of a call.
+    pub(super) fn recorder(&self, call: &ToolCall) -> CallRecorder {
+        CallRecorder::start(&self.journal, call, &self.tool_version(call))
+    }
+
     /// Logs the start of a call, runs it, and logs its end before the response.
     async fn run_with_log(
         self: &Arc<Self>,
         call: Arc<ToolCall>,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let open = OpenCall::start(self, &call).await?;
+        let open = OpenCall::start(&self.journal, &call, self.tool_version(&call)).await?;
         let mut call_end = CallEnd::Event;
         let result = self.run(&call, &mut call_end).await;
         match call_end {

@@ -236,7 +236,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     );
     let guard = node.replica.group.guard();
     let recorder_stop = CancellationToken::new();
-    let recorder = tokio::spawn(router.clone().run_call_log(recorder_stop.clone()));
+    let recorder = tokio::spawn(router.journal.clone().run_call_log(recorder_stop.clone()));
 
     let result = tokio::select! {
         // `stop` also ends a server, so check `stop` first.

@@ -5,20 +5,17 @@
 use std::sync::Arc;
 
 use snakepit_machine::{
-    Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, EndedCall, Payload, Rejection,
-    RejectionKind, stored,
+    Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, Rejection, RejectionKind,
 };
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status};
+use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;
 use crate::router::journal::{
-    CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, stopped,
+    CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, other_attempt,
 };
 
 /// What became of the changes of one attempt.
@@ -72,7 +69,7 @@ impl Router {
             Ok(CommitOutcome::Earlier(earlier)) => Ok(*earlier),
             // If the session has ended, no other start can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
-            Err(failure) => Err(self.not_logged(call, failure)),
+            Err(failure) => Err(self.journal.not_logged(call, failure)),
         }
     }
 
@@ -96,7 +93,7 @@ impl Router {
                 (outcome, end)
             }
         };
-        let (outcome, returned_end) = self.tasks.spawn(commit).await.map_err(stopped)?;
+        let (outcome, returned_end) = self.journal.spawn(commit).await?;
         *end = returned_end;
         outcome
     }
@@ -145,7 +142,7 @@ impl Router {
             ) => {
                 // The event may be that of another call.
                 self.replica.wait_until_applied(&context, index).await?;
-                if self.committed_call(call, &ended).await? == call.call_id {
+                if self.journal.committed_call(call, &ended).await? == call.call_id {
                     return Ok(CommitOutcome::Committed(index));
                 }
                 let superseded = EndCall {
@@ -154,8 +151,11 @@ impl Router {
                     ..ending(&result)
                 };
                 let request_id = end_id(&call.call_id);
-                let _ = self.log_end_or_warn(call, &request_id, superseded).await;
-                let response = self.committed_response(call, ended).await?;
+                let _ = self
+                    .journal
+                    .log_end_or_warn(call, &request_id, superseded)
+                    .await;
+                let response = self.journal.committed_response(call, ended).await?;
                 Ok(CommitOutcome::Earlier(response.into()))
             }
             (end, Answer::Committed { attempt: done, .. }) if done == attempt => {
@@ -185,24 +185,6 @@ impl Router {
         call.tool().clone_into(&mut origin.tool);
         response.worker_id.clone_into(&mut origin.worker);
         Ok(context)
-    }
-
-    /// The id of the call whose changes were committed with this end.
-    async fn committed_call(&self, call: &ToolCall, ended: &EndedCall) -> Result<String, Failure> {
-        match self.event_at(ended.position).await?.payload {
-            Payload::CallEnded(stored::CallEnded { call_id, .. }) => Ok(call_id),
-            _ => Err(other_attempt(call)),
-        }
-    }
-
-    /// The response that the log has for a committed call.
-    pub(in crate::router) async fn committed_response(
-        &self,
-        call: &ToolCall,
-        ended: EndedCall,
-    ) -> Result<ExecuteToolResponse, Failure> {
-        let call_id = self.committed_call(call, &ended).await?;
-        self.recorded_response(call, &call_id, ended.result).await
     }
 }
 
@@ -240,20 +222,6 @@ pub(super) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> E
 
 pub(super) fn split_hint(message: &str) -> (&str, &str) {
     message.split_once("; hint: ").unwrap_or((message, ""))
-}
-
-/// The log has the end of another attempt, for example because the call was cancelled meanwhile.
-fn other_attempt(call: &ToolCall) -> Failure {
-    let message = format!(
-        "an earlier attempt of call {} has ended it; it may be done; hint: check whether it is",
-        call.call_id
-    );
-    Failure::Remote(marked_status(
-        Code::Unknown,
-        ErrorKind::Unknown,
-        true,
-        message,
-    ))
 }
 
 #[cfg(test)]

@@ -13,20 +13,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use snakepit_machine::{Answer, Body, Event, HoldCallKey, Payload, RowsExt as _, stored};
+use snakepit_machine::{Answer, Body, HoldCallKey, Payload, RowsExt as _, stored};
 use snakepit_pool::{CallError, Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
-use snakepit_storage::StateStore;
 use tonic::Code;
 
 use self::token_user::TokenUser;
 use super::journal::{
-    CallEnd, LoggedOutcome, RunningCall, cancelled, digests_of_same_call, end_id,
-    ending_with_result, lost_with_node, stopped,
+    CallEnd, LoggedOutcome, cancelled, digests_of_same_call, end_id, ending_with_result, lost,
+    lost_with_node,
 };
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, after_lost_attempt, marked_status, request_id_reused};
-use crate::replica::history::event_at;
+use crate::failure::{Failure, after_lost_attempt, request_id_reused};
 use crate::replica::{RequestContext, RequestPermit};
 use crate::router::Router;
 
@@ -111,8 +108,7 @@ impl Router {
             let run = self
                 .clone()
                 .run_with_key(call, ids.clone(), journal, user, permit);
-            let owner = self.tasks.spawn(run).await;
-            let owner = owner.unwrap_or_else(|error| Err(stopped(error)));
+            let owner = self.journal.spawn(run).await.flatten();
             let other = match owner.map_err(|failure| self.in_round(round, failure))? {
                 KeyOwner::This(response) => return Ok(*response),
                 KeyOwner::Other(this, other) => {
@@ -160,8 +156,8 @@ impl Router {
         let shared = request_key(&call.idempotency_key);
         let first = KeyIds::new(&shared, 1);
         if let Some(Answer::CallStarted { position, .. }) =
-            self.stored_answer(call, &first.start).await?
-            && let Ok(event) = self.event_at(position).await
+            self.journal.stored_answer(call, &first.start).await?
+            && let Ok(event) = self.journal.event_at(position).await
             && event.principal.name == call.principal.name
         {
             return Ok(shared);
@@ -174,7 +170,11 @@ impl Router {
     /// Whether the log has the start of a call with this key.
     pub(super) async fn has_started(&self, call: &ToolCall) -> Result<bool, Failure> {
         let ids = KeyIds::new(&self.key_of(call).await?, 1);
-        Ok(self.logged_answer(call, &ids.start).await?.is_some())
+        Ok(self
+            .journal
+            .logged_answer(call, &ids.start)
+            .await?
+            .is_some())
     }
 
     /// Runs a call and logs its end, unless another call has its key. Holds the permit until then.
@@ -187,14 +187,19 @@ impl Router {
         _permit: Option<RequestPermit>,
     ) -> Result<KeyOwner, Failure> {
         if !call.request.parameters_if_declared.is_empty()
-            && self.logged_answer(&call, &ids.start).await?.is_none()
+            && self
+                .journal
+                .logged_answer(&call, &ids.start)
+                .await?
+                .is_none()
         {
             Box::pin(self.add_declared_arguments(&mut call, true)).await?;
         }
-        // Other nodes may see the start in the log before this one gets the answer.
-        let _running = RunningCall::new(&self, &call.call_id);
-        let with_arguments = journal == Journal::Full;
-        let start = self.log_start(&call, &ids.start, ids.round, with_arguments);
+        let _running = self.journal.mark_running(&call.call_id);
+        let (version, with_arguments) = (self.tool_version(&call), journal == Journal::Full);
+        let start = self
+            .journal
+            .log_start(&call, &version, &ids.start, ids.round, with_arguments);
         let start = start.await;
         if start.as_ref().is_err_and(Failure::maybe_done) {
             // The log may have the start of this call, which will not run.
@@ -261,6 +266,7 @@ impl Router {
         if did_not_run && self.release_key(call, ids).await {
             // The next call with this key uses the other request id.
             let _ = self
+                .journal
                 .log_end_or_warn(call, &end_id(&call.call_id), ending)
                 .await;
             return result.map(Some);
@@ -269,7 +275,7 @@ impl Router {
             // The log must not forget the start before the end.
             self.renew_key(call, ids).await;
         }
-        let logged = self.log_end(call, &ids.end, ending).await?;
+        let logged = self.journal.log_end(call, &ids.end, ending).await?;
         let response = result?;
         let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if outcome == LoggedOutcome::Lost.as_str());
         Ok((!counts_as_lost || !self.is_idempotent(call)).then_some(response))
@@ -319,7 +325,9 @@ impl Router {
             call_id: call.call_id.clone(),
             released,
         });
-        self.propose_for(&call.principal, &ids.start, body).await
+        self.replica
+            .propose_for(&call.principal, &ids.start, body)
+            .await
     }
 
     /// Refuses a key that belongs to a call with different arguments.
@@ -335,7 +343,7 @@ impl Router {
         }
         // The leader has answered. This node may not have the start of the call yet.
         self.replica.barrier(&context).await?;
-        match self.event_at(position).await?.payload {
+        match self.journal.event_at(position).await?.payload {
             Payload::CallStarted(stored::CallStarted { arguments_digest, .. }) if digests.contains(&arguments_digest) => Ok(()),
             _ => Err(Failure::Invalid(
                 "the idempotency key has named a call with another tool or other arguments; hint: give each call a key of its own".into(),
@@ -354,21 +362,24 @@ impl Router {
         loop {
             // Check this first: if the call ends between the two checks, its end is in the log.
             let may_run = self.may_run(&mut other).await;
-            let end = self.logged_end(call, &ids.end).await?;
+            let end = self.journal.logged_end(call, &ids.end).await?;
             if end.is_some() && self.has_other_owner(call, ids, &call_id).await? {
                 return Ok(Waited::KeyIsFree);
             }
             if let Some(Answer::Committed {
                 call: Some(ended), ..
-            }) = self.logged_answer(call, &ids.commit).await?
+            }) = self.journal.logged_answer(call, &ids.commit).await?
             {
-                let response = self.committed_response(call, ended).await?;
+                let response = self.journal.committed_response(call, ended).await?;
                 return Ok(Waited::Ended(Box::new(response)));
             }
             match end {
                 Some((outcome, result)) => match LoggedOutcome::from_text(&outcome) {
                     Some(LoggedOutcome::Ok | LoggedOutcome::Raised) if !result.is_empty() => {
-                        let response = self.recorded_response(call, &call_id, result).await?;
+                        let response = self
+                            .journal
+                            .recorded_response(call, &call_id, result)
+                            .await?;
                         return Ok(Waited::Ended(Box::new(response)));
                     }
                     Some(LoggedOutcome::Refused) => return Ok(Waited::Lost),
@@ -384,7 +395,9 @@ impl Router {
                         ..call.clone()
                     };
                     // The real end may still come first. The next check finds out.
-                    self.log_end(&lost_call, &ids.end, lost_with_node()).await?;
+                    self.journal
+                        .log_end(&lost_call, &ids.end, lost_with_node())
+                        .await?;
                 }
                 None => return Err(lost(&call_id, LoggedOutcome::Lost.as_str())),
             }
@@ -404,25 +417,9 @@ impl Router {
         Ok(self.is_idempotent(call))
     }
 
-    /// The response to a call with an idempotency key, as the log has it.
-    pub(super) async fn recorded_response(
-        &self,
-        call: &ToolCall,
-        call_id: &str,
-        result: Vec<u8>,
-    ) -> Result<ExecuteToolResponse, Failure> {
-        if result.is_empty() {
-            return Err(lost(call_id, "ok, but its result is too large for the log"));
-        }
-        let result = self.open(call, call_id, result).await?;
-        let mut response = ExecuteToolResponse::decode(result.as_slice())?;
-        response.recorded = true;
-        Ok(response)
-    }
-
     /// Whether a call has its key, according to the log.
     async fn has_key(&self, call: &ToolCall, ids: &KeyIds, call_id: &str) -> Result<bool, Failure> {
-        let start = self.logged_answer(call, &ids.start).await?;
+        let start = self.journal.logged_answer(call, &ids.start).await?;
         Ok(matches!(start, Some(Answer::CallStarted { call_id: owner, .. }) if owner == call_id))
     }
 
@@ -433,7 +430,7 @@ impl Router {
         ids: &KeyIds,
         call_id: &str,
     ) -> Result<bool, Failure> {
-        let start = self.logged_answer(call, &ids.start).await?;
+        let start = self.journal.logged_answer(call, &ids.start).await?;
         Ok(matches!(start, Some(Answer::CallStarted { call_id: owner, .. }) if owner != call_id))
     }
 
@@ -468,56 +465,6 @@ impl Router {
             }
         }
     }
-
-    /// The stored answer to a request for this call's session.
-    pub(super) async fn logged_answer(
-        &self,
-        call: &ToolCall,
-        request_id: &str,
-    ) -> Result<Option<Answer>, Failure> {
-        let context = self.replica.internal_context(&call.principal)?;
-        self.replica.barrier(&context).await?;
-        self.stored_answer(call, request_id).await
-    }
-
-    /// Like [`Self::logged_answer`], but without waiting for the latest writes.
-    async fn stored_answer(
-        &self,
-        call: &ToolCall,
-        request_id: &str,
-    ) -> Result<Option<Answer>, Failure> {
-        let (session_id, request_id) = (call.session_id().to_owned(), request_id.to_owned());
-        let read = self.replica.read_blocking(move |state| {
-            let answer = match state.rows().answer_to(&session_id, &request_id) {
-                // If the session ended before the call, the answer belongs to no session.
-                Ok(None) if !session_id.is_empty() => state.rows().answer_to("", &request_id),
-                answer => answer,
-            };
-            answer.map_err(std::io::Error::other)
-        });
-        read.await
-    }
-
-    /// The outcome and the result of a call, from the answer to the request that logged its end. `None` if the call has
-    /// not ended.
-    pub(super) async fn logged_end(
-        &self,
-        call: &ToolCall,
-        end_id: &str,
-    ) -> Result<Option<(String, Vec<u8>)>, Failure> {
-        match self.logged_answer(call, end_id).await? {
-            Some(Answer::CallEnded {
-                outcome, result, ..
-            }) => Ok(Some((outcome, result))),
-            Some(_) => Err(request_id_reused()),
-            None => Ok(None),
-        }
-    }
-
-    pub(super) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
-        let read = move |state: &StateStore| event_at(state, position);
-        self.replica.read_blocking(read).await
-    }
 }
 
 /// A call that was started by another request, and whether its node can be reached.
@@ -526,11 +473,4 @@ pub(super) struct OtherCall {
     call_id: String,
     unreachable_since: Option<Instant>,
     unreachable_max: Duration,
-}
-
-fn lost(call_id: &str, outcome: &str) -> Failure {
-    let message = format!(
-        "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it is, and use another key to run it again"
-    );
-    Failure::Remote(marked_status(Code::Unknown, ErrorKind::Lost, true, message))
 }

@@ -1,14 +1,13 @@
 //! Writes records of finished calls to the log, many in one entry, without delaying the responses.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use snakepit_machine::{
-    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, Principal, RECORDED_CALLS_MAX,
-    RECORDED_READS_MAX, RecordCalls,
+    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, ID_BYTES_MAX, Principal,
+    RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls,
 };
 use snakepit_pool::{Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -16,13 +15,11 @@ use snakepit_raft::ProposeError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::digests::{arguments_digest, result_digest, unless_sealed};
+use super::outcome::{LoggedOutcome, clip, ending};
 use super::reads::snapshot;
-use super::{
-    LoggedOutcome, StreamRun, arguments_digest, ending, is_temporary, result_digest, shortened,
-    unless_sealed,
-};
+use super::{CallJournal, RETRY_PAUSE, StreamRun, is_temporary};
 use crate::failure::Failure;
-use crate::router::Router;
 
 /// Maximum number of records that wait for the log. Further ones are dropped, so that no response waits for its record,
 /// for example while the disks are full.
@@ -30,18 +27,15 @@ const RECORDS_WAITING_MAX: usize = 8_192;
 /// How long records are collected for one entry. An entry with many records costs little more than one with a single
 /// record.
 const COLLECT_TIME: Duration = Duration::from_millis(50);
-/// The pause before records are proposed again, for example because there was no leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Records that are not in the log, because too many others were waiting, or because they were refused.
 const DROPPED: &str = "snakepit_journal_dropped_total";
 
-/// Records that wait for the log, and the recorded calls that run now.
+/// Records that wait for the log.
 #[derive(Debug)]
-pub(crate) struct CallLog {
+pub(super) struct CallLog {
     records: mpsc::Sender<CallRecord>,
     /// Taken by the task that writes the records.
     receiver: Mutex<Option<mpsc::Receiver<CallRecord>>>,
-    running: Mutex<HashSet<String>>,
     /// Number of dropped records that are not reported yet.
     dropped: AtomicU64,
 }
@@ -52,18 +46,12 @@ impl Default for CallLog {
         Self {
             records,
             receiver: Mutex::new(Some(receiver)),
-            running: Mutex::default(),
             dropped: AtomicU64::new(0),
         }
     }
 }
 
 impl CallLog {
-    /// Whether a call runs that this node has accepted.
-    pub(crate) fn is_running(&self, call_id: &str) -> bool {
-        self.running().contains(call_id)
-    }
-
     fn put(&self, record: CallRecord) {
         if self.records.try_send(record).is_err() {
             metrics::counter!(DROPPED).increment(1);
@@ -81,51 +69,25 @@ impl CallLog {
             );
         }
     }
-
-    fn running(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Marks a call as running until it is dropped.
-pub(crate) struct RunningCall {
-    router: Arc<Router>,
-    call_id: String,
-}
-
-impl RunningCall {
-    pub(crate) fn new(router: &Arc<Router>, call_id: &str) -> Self {
-        router.calls.running().insert(call_id.to_owned());
-        Self {
-            router: router.clone(),
-            call_id: call_id.to_owned(),
-        }
-    }
-}
-
-impl Drop for RunningCall {
-    fn drop(&mut self) {
-        self.router.calls.running().remove(&self.call_id);
-    }
 }
 
 /// Records the end of a call. If it is dropped early, the call is recorded as cancelled.
 pub(crate) struct CallRecorder {
-    router: Arc<Router>,
+    journal: Arc<CallJournal>,
     record: Option<CallRecord>,
     reads: Option<Arc<Reads>>,
     stream: Option<StreamRun>,
 }
 
 impl CallRecorder {
-    pub(crate) fn start(router: &Arc<Router>, call: &ToolCall) -> Self {
+    pub(crate) fn start(journal: &Arc<CallJournal>, call: &ToolCall, tool_version: &str) -> Self {
         let started = SystemTime::now().duration_since(UNIX_EPOCH);
         let record = CallRecord {
             call_id: call.call_id.clone(),
             session_id: call.session_id().to_owned(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            tool_version: router.tool_version(call),
+            tool_version: clip(tool_version),
             principal: shortened(&call.principal.name),
             request_id: call.request_id.clone(),
             arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call)),
@@ -133,9 +95,9 @@ impl CallRecorder {
             ..CallRecord::default()
         };
         Self {
-            router: router.clone(),
+            journal: journal.clone(),
             reads: call.reads.clone(),
-            stream: StreamRun::begin(call, router.replica.id()),
+            stream: StreamRun::begin(call, journal.replica.id()),
             record: Some(record),
         }
     }
@@ -143,7 +105,7 @@ impl CallRecorder {
     /// Records the result of a call.
     pub(crate) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
         if let Some(record) = self.record.take() {
-            self.router.calls.put(self.with_result(record, result));
+            self.journal.records.put(self.with_result(record, result));
         }
     }
 
@@ -197,7 +159,7 @@ impl CallRecorder {
             if let Some(stream) = &self.stream {
                 stream.add_to_record(&mut record);
             }
-            self.router.calls.put(self.with_reads(record));
+            self.journal.records.put(self.with_reads(record));
         }
     }
 }
@@ -208,11 +170,11 @@ impl Drop for CallRecorder {
     }
 }
 
-impl Router {
+impl CallJournal {
     /// Writes the records of calls to the log until `stop`, and then the remaining ones. Also waits until the log has the
     /// ends of all other calls.
-    pub async fn run_call_log(self: Arc<Self>, stop: CancellationToken) {
-        let receiver = self.calls.receiver.lock();
+    pub(crate) async fn run_call_log(self: Arc<Self>, stop: CancellationToken) {
+        let receiver = self.records.receiver.lock();
         let receiver = receiver.unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut receiver) = receiver else { return };
         let mut records = Vec::new();
@@ -252,7 +214,7 @@ impl Router {
         while !records.is_empty() {
             let rest = records.split_off(entry_len(records));
             let calls = std::mem::replace(records, rest);
-            self.calls.report_dropped();
+            self.records.report_dropped();
             for (record, failure) in write_all(calls, |calls| self.log_entry(calls)).await {
                 metrics::counter!(DROPPED).increment(1);
                 tracing::error!(call_id = record.call_id, %failure, "the record of a call was refused");
@@ -267,7 +229,11 @@ impl Router {
         let request_id = format!("calls:{}", uuid::Uuid::now_v7());
         let body = Body::RecordCalls(RecordCalls { calls });
         loop {
-            match self.propose_for(&nobody, &request_id, body.clone()).await {
+            match self
+                .replica
+                .propose_for(&nobody, &request_id, body.clone())
+                .await
+            {
                 Ok(_) => return Ok(()),
                 Err(
                     failure @ (Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))),
@@ -296,6 +262,7 @@ impl Router {
         });
         loop {
             match self
+                .replica
                 .propose_for(&principal, &request_id, body.clone())
                 .await
             {
@@ -305,6 +272,17 @@ impl Router {
             }
         }
     }
+}
+
+/// A name that fits into the log. A longer one ends with a hash, so that different names stay different.
+fn shortened(name: &str) -> String {
+    if name.len() <= ID_BYTES_MAX {
+        return name.to_owned();
+    }
+    let hash = blake3::hash(name.as_bytes()).to_hex();
+    let end = format!("…{}", &hash[..32]);
+    let kept = name.floor_char_boundary(ID_BYTES_MAX - end.len());
+    format!("{}{end}", &name[..kept])
 }
 
 /// Whether a call may have made only some of its changes. Readers of its session need its end to understand them.

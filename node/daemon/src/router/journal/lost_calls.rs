@@ -149,7 +149,9 @@ impl Router {
                     }
                     // If the node only stands still, it logs the real end later, under another request id.
                     let request_id = format!("call:{}:lost", call.call_id);
-                    let logged = self.log_end_or_warn(call, &request_id, lost_with_node());
+                    let logged = self
+                        .journal
+                        .log_end_or_warn(call, &request_id, lost_with_node());
                     is_done &= logged.await.is_ok();
                 }
                 _ => (*missing, is_done) = (Some((Instant::now(), answers)), false),

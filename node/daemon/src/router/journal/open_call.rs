@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use snakepit_machine::EndCall;
 use snakepit_pool::ToolCall;
-use tokio::task::JoinHandle;
 
-use super::{RunningCall, cancelled, end_id, failed, start_id, stopped};
+use super::{CallJournal, RunningCall, cancelled, end_id, failed, start_id};
 use crate::failure::Failure;
-use crate::router::Router;
 
 /// A call whose start is in the log. If it is dropped, the log gets its end as cancelled.
 pub(crate) struct OpenCall {
-    router: Arc<Router>,
+    journal: Arc<CallJournal>,
     call: Arc<ToolCall>,
     /// `None` after its end.
     running: Option<RunningCall>,
@@ -20,27 +18,32 @@ pub(crate) struct OpenCall {
 
 impl OpenCall {
     /// Logs the start of a call. If the caller goes away meanwhile, the end follows.
-    pub(crate) async fn start(router: &Arc<Router>, call: &Arc<ToolCall>) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        journal: &Arc<CallJournal>,
+        call: &Arc<ToolCall>,
+        tool_version: String,
+    ) -> Result<Self, Failure> {
         let start = {
-            let (router, call) = (router.clone(), call.clone());
+            let (journal, call) = (journal.clone(), call.clone());
             async move {
-                // Other nodes may see the start in the log before this one gets the answer.
-                let running = Some(RunningCall::new(&router, &call.call_id));
+                let running = Some(journal.mark_running(&call.call_id));
                 let request_id = start_id(&call.call_id);
-                router.log_start(&call, &request_id, 1, true).await?;
+                journal
+                    .log_start(&call, &tool_version, &request_id, 1, true)
+                    .await?;
                 Ok(Self {
-                    router,
+                    journal,
                     call,
                     running,
                 })
             }
         };
-        router.tasks.spawn(start).await.map_err(stopped)?
+        journal.spawn(start).await?
     }
 
     /// Logs the end of the call. This continues if the caller goes away.
     pub(crate) async fn end(mut self, ending: EndCall) -> Result<(), Failure> {
-        self.spawn_end(ending).await.map_err(stopped)?
+        self.spawn_end(ending).await?
     }
 
     /// Logs nothing, because a commit has written the end.
@@ -48,12 +51,16 @@ impl OpenCall {
         self.running = None;
     }
 
-    fn spawn_end(&mut self, ending: EndCall) -> JoinHandle<Result<(), Failure>> {
-        let (router, call, running) = (self.router.clone(), self.call.clone(), self.running.take());
-        self.router.tasks.spawn(async move {
+    fn spawn_end(
+        &mut self,
+        ending: EndCall,
+    ) -> impl Future<Output = Result<Result<(), Failure>, Failure>> + use<> {
+        let (journal, call, running) =
+            (self.journal.clone(), self.call.clone(), self.running.take());
+        self.journal.spawn(async move {
             let _running = running;
             let request_id = end_id(&call.call_id);
-            router.log_end_or_warn(&call, &request_id, ending).await
+            journal.log_end_or_warn(&call, &request_id, ending).await
         })
     }
 }

@@ -1,5 +1,14 @@
 //! How calls end.
 
+use prost::Message as _;
+use snakepit_machine::EndCall;
+use snakepit_pool::{CallError, CallErrorKind, ToolCall};
+use snakepit_proto::bridge::ExecuteToolResponse;
+use tonic::{Code, Status};
+
+use super::reads::snapshot;
+use crate::error_kind::ErrorKind;
+use crate::failure::{Failure, error_kind, maybe_done};
 use crate::text_enum::text_enum;
 
 text_enum! {
@@ -16,4 +25,117 @@ text_enum! {
         /// It did not run.
         Refused = "refused",
     }
+}
+
+/// Maximum length of an error's type and of a tool's version in the log, in bytes.
+const LABEL_BYTES_MAX: usize = 256;
+
+/// How a call ended, without its result and the fields that [`end_command`] adds.
+pub(crate) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+    match result {
+        Ok(response) => EndCall {
+            outcome: outcome_of_response(response).as_str().to_owned(),
+            error_type: clip(response.error.as_ref().map_or("", |error| &error.r#type)),
+            worker: response.worker_id.clone(),
+            node: response.node_id,
+            duration_us: response.execution_time_us,
+            queued_us: response.queued_us,
+            attempts: response.attempts,
+            ..EndCall::default()
+        },
+        Err(failure) => failed(failure),
+    }
+}
+
+/// How a call ended, with its response.
+pub(crate) fn ending_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+    let response = result.as_ref().ok();
+    EndCall {
+        result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
+        ..ending(result)
+    }
+}
+
+/// Like [`ending`], for a call without a response.
+pub(crate) fn failed(failure: &Failure) -> EndCall {
+    let error_type = match failure {
+        Failure::Call(error) => format!("{:?}", error.kind()),
+        Failure::Remote(status) => format!("{:?}", status.code()),
+        _ => String::new(),
+    };
+    EndCall {
+        outcome: outcome_of_failure(failure).as_str().to_owned(),
+        error_type,
+        ..EndCall::default()
+    }
+}
+
+/// The end of a call whose node has forgotten it, or does not answer.
+pub(crate) fn lost_with_node() -> EndCall {
+    EndCall {
+        outcome: LoggedOutcome::Lost.as_str().to_owned(),
+        error_type: "NodeLost".into(),
+        ..EndCall::default()
+    }
+}
+
+/// The failure of a call whose caller has gone away.
+pub(crate) fn cancelled() -> Failure {
+    CallError::Cancelled { maybe: true }.into()
+}
+
+fn outcome_of_response(response: &ExecuteToolResponse) -> LoggedOutcome {
+    match response.success {
+        true => LoggedOutcome::Ok,
+        false => LoggedOutcome::Raised,
+    }
+}
+
+pub(crate) fn outcome_of_failure(failure: &Failure) -> LoggedOutcome {
+    match failure {
+        Failure::Call(error) => match error.kind() {
+            CallErrorKind::Unknown => LoggedOutcome::Lost,
+            CallErrorKind::Deadline => LoggedOutcome::Deadline,
+            CallErrorKind::Cancelled => LoggedOutcome::Cancelled,
+            CallErrorKind::Tool => LoggedOutcome::Raised,
+            _ => LoggedOutcome::Refused,
+        },
+        Failure::Remote(status) => outcome_of_status(status),
+        _ if failure.maybe_done() => LoggedOutcome::Lost,
+        _ => LoggedOutcome::Refused,
+    }
+}
+
+/// The outcome for the status of another node or of a stream.
+pub(crate) fn outcome_of_status(status: &Status) -> LoggedOutcome {
+    match status.code() {
+        _ if error_kind(status) == Some(ErrorKind::Tool) => LoggedOutcome::Raised,
+        Code::DeadlineExceeded => LoggedOutcome::Deadline,
+        Code::Cancelled => LoggedOutcome::Cancelled,
+        _ if maybe_done(status) == Some(true) => LoggedOutcome::Lost,
+        _ => LoggedOutcome::Refused,
+    }
+}
+
+/// The command that logs the end of a call.
+pub(crate) fn end_command(call: &ToolCall, ending: EndCall) -> EndCall {
+    let result_digest = match &*ending.result {
+        [] => Vec::new(),
+        result => blake3::hash(result).as_bytes().to_vec(),
+    };
+    EndCall {
+        session_id: call.session_id().to_owned(),
+        of_session: call.session_id().to_owned(),
+        call_id: call.call_id.clone(),
+        pool: call.pool.clone(),
+        tool: call.tool().to_owned(),
+        result_digest,
+        idempotency_key: call.idempotency_key.clone(),
+        reads: snapshot(call.reads.as_ref()),
+        ..ending
+    }
+}
+
+pub(super) fn clip(text: &str) -> String {
+    text[..text.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
 }

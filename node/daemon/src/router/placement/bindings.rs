@@ -102,7 +102,7 @@ impl Router {
             pool: pool.to_owned(),
             worker: worker.to_owned(),
         });
-        self.propose_for(&call.principal, "", body).await?;
+        self.replica.propose_for(&call.principal, "", body).await?;
         events::affinity_broken(pool, call.session_id(), worker, "worker_lost");
         Ok(())
     }

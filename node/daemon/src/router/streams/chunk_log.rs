@@ -36,7 +36,7 @@ impl Router {
         repetition: Repetition,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let call = Arc::new(call);
-        let open = OpenCall::start(self, &call).await?;
+        let open = OpenCall::start(&self.journal, &call, self.tool_version(&call)).await?;
         let run = StreamRun::begin(&call, self.replica.id());
         let chunks = match self.start_stream(&call).await {
             Ok(chunks) => chunks,
@@ -123,8 +123,11 @@ impl Router {
                     chunks: new_chunks.iter().map(ToolChunk::encode_to_vec).collect(),
                 });
                 let request_id = batch_id(&call.call_id, batch);
-                let logged = self.propose_for(&call.principal, &request_id, body).await;
-                logged.map_err(|failure| self.not_logged(call, failure))?;
+                let logged = self
+                    .replica
+                    .propose_for(&call.principal, &request_id, body)
+                    .await;
+                logged.map_err(|failure| self.journal.not_logged(call, failure))?;
                 batch += 1;
             }
             for chunk in new_chunks {

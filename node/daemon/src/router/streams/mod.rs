@@ -40,7 +40,7 @@ impl Router {
         match journal {
             Journal::Off => self.start_stream(&call).await,
             Journal::Outcome => {
-                let recorder = CallRecorder::start(self, &call);
+                let recorder = self.recorder(&call);
                 match self.start_stream(&call).await {
                     Ok(chunks) => Ok(record_end(chunks, recorder)),
                     Err(failure) => {

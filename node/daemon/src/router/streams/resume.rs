@@ -39,12 +39,14 @@ impl Router {
                 "no stream of call {call_id} is in the log of this session; hint: only streams of pools with journal full are resumed, within ten minutes, by the principal that started them"
             ))
         };
-        let Some(Answer::CallStarted { node, position, .. }) =
-            self.logged_answer(&call, &start_id(&call_id)).await?
+        let Some(Answer::CallStarted { node, position, .. }) = self
+            .journal
+            .logged_answer(&call, &start_id(&call_id))
+            .await?
         else {
             return Err(not_found());
         };
-        let start = self.event_at(position).await?;
+        let start = self.journal.event_at(position).await?;
         if start.principal.name != call.principal.name {
             return Err(not_found());
         }
@@ -54,7 +56,7 @@ impl Router {
         else {
             return Err(request_id_reused());
         };
-        let arguments = self.open(&call, &call_id, arguments).await?;
+        let arguments = self.journal.open(&call, &call_id, arguments).await?;
         let request = ExecuteToolRequest::decode(arguments.as_slice())?;
         // The caller may use the session that it has named, but perhaps not another one.
         if request.session_id != call.session_id() {
@@ -88,16 +90,18 @@ impl Router {
         loop {
             // Check this first: what the call logs before it ends is then found below.
             let may_run = self.may_run(&mut original).await;
-            while let Some(Answer::CallChunksPut { position, .. }) =
-                self.logged_answer(&call, &batch_id(call_id, batch)).await?
+            while let Some(Answer::CallChunksPut { position, .. }) = self
+                .journal
+                .logged_answer(&call, &batch_id(call_id, batch))
+                .await?
             {
                 batch += 1;
-                let payload = self.event_at(position).await?.payload;
+                let payload = self.journal.event_at(position).await?.payload;
                 let Payload::CallChunksPut(stored::CallChunksPut { chunks, .. }) = payload else {
                     return Err(request_id_reused());
                 };
                 for bytes in chunks {
-                    let bytes = self.open(&call, call_id, bytes).await?;
+                    let bytes = self.journal.open(&call, call_id, bytes).await?;
                     let chunk = ToolChunk::decode(bytes.as_slice())?;
                     logged.add(&chunk);
                     if chunk.number < next {
@@ -109,10 +113,10 @@ impl Router {
                     }
                 }
             }
-            match self.logged_end(&call, &end_id(call_id)).await? {
+            match self.journal.logged_end(&call, &end_id(call_id)).await? {
                 Some((outcome, _)) if outcome == LoggedOutcome::Ok.as_str() => return Ok(()),
                 Some((outcome, result)) if outcome == LoggedOutcome::Raised.as_str() => {
-                    let message = self.open(&call, call_id, result).await?;
+                    let message = self.journal.open(&call, call_id, result).await?;
                     let message = String::from_utf8_lossy(&message);
                     let status = marked_status(Code::Unknown, ErrorKind::Tool, true, message);
                     return Err(Failure::Remote(status));
@@ -164,18 +168,5 @@ impl Router {
             }
         }
         Ok(())
-    }
-
-    /// Decrypts the arguments or the result of a call from the log, if its session is sealed.
-    pub(crate) async fn open(
-        &self,
-        call: &ToolCall,
-        call_id: &str,
-        bytes: Vec<u8>,
-    ) -> Result<Vec<u8>, Failure> {
-        let context = self.replica.internal_context(&call.principal)?;
-        self.replica
-            .open_bytes(&context, call.session_id(), call_id, bytes)
-            .await
     }
 }

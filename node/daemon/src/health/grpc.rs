@@ -62,7 +62,7 @@ mod tests {
     use tonic_health::server::HealthService;
 
     use super::*;
-    use crate::http::{Check, Verdict};
+    use crate::health::{Check, Verdict};
 
     #[derive(Default)]
     struct Checks(AtomicBool);

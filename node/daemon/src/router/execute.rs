@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 
-use super::journal::{CallEnd, CallRecorder, OpenCall, note_reads};
+use super::journal::{CallEnd, CallRecorder, OpenCall, note_reads, ending_with_result};
 use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;
@@ -60,5 +59,32 @@ impl Router {
             _ => open.end(ending_with_result(&result)).await?,
         }
         result
+    }
+
+    /// Runs a call on a suitable worker. Only the calls of atomic tools need more than that.
+    pub(super) async fn run(
+        self: &Arc<Self>,
+        call: &ToolCall,
+        end: &mut CallEnd,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let mut first_run = None;
+        if !self.takes_values(call) {
+            let run = |node, call| {
+                self.run_at(
+                    node,
+                    ToolCall {
+                        read_index: 0,
+                        ..call
+                    },
+                )
+            };
+            let (mut response, attempts) = self.run_with_retries(call, None, run).await?;
+            response.attempts = attempts;
+            if response.commit.is_empty() && !response.outdated {
+                return Ok(response);
+            }
+            first_run = Some(Box::new(response));
+        }
+        self.run_until_committed(call, first_run, end).await
     }
 }

@@ -16,4 +16,4 @@ mod tests;
 
 pub use self::log::init_log;
 pub use self::metrics::{CERTIFICATE_DAYS, CONNECTIONS, HTTP_REQUESTS, Metrics};
-pub use self::trace::{RequestSpan, Traces, init_traces};
+pub use self::trace::{RequestSpan, init_traces};

@@ -1,7 +1,10 @@
-//! Runs a call until its changes are committed. Only atomic tools have changes.
+//! Runs the call of an atomic tool until its changes are committed.
 //!
 //! The worker keeps what the tool has read and changed. Nothing is written before the commit, so the tool can run again after
 //! a conflict, or after its worker was lost.
+//!
+//! The tool gets variables with its call (`habits`, `moment`, `sent_values`). Calls of a busy session wait for each other
+//! (`line`, `pace`, `turns`), and can go to a worker together (`chain`). `commit` writes the changes.
 
 mod chain;
 mod commit;
@@ -57,6 +60,7 @@ struct Runs<'a> {
     call: &'a ToolCall,
     /// Whether the tool can get values with its call.
     takes_values: bool,
+    first_run: Option<Box<ExecuteToolResponse>>,
     /// Rows at this log index are new enough for the next run; 0 if none is known.
     read_index: u64,
     count: u32,
@@ -64,8 +68,9 @@ struct Runs<'a> {
 }
 
 /// How a run has ended.
+#[expect(clippy::large_enum_variant, reason = "nearly all runs are done")]
 enum Run {
-    Done(Box<ExecuteToolResponse>),
+    Done(ExecuteToolResponse),
     /// It was in vain. `is_slow` says whether the tool took too long for a line.
     Conflict {
         conflict: Rejection,
@@ -76,16 +81,18 @@ enum Run {
 }
 
 impl Router {
-    /// Runs a call on a suitable worker. The call of an atomic tool runs until its changes are committed.
-    pub(super) async fn run(
+    /// Runs the call of an atomic tool until its changes are committed. A tool that gets no values has had its `first_run`.
+    pub(super) async fn run_until_committed(
         self: &Arc<Self>,
         call: &ToolCall,
+        first_run: Option<Box<ExecuteToolResponse>>,
         end: &mut CallEnd,
     ) -> Result<ExecuteToolResponse, Failure> {
         let mut runs = Runs {
             router: self,
             call,
-            takes_values: self.takes_values(call),
+            takes_values: first_run.is_none(),
+            first_run,
             read_index: call.read_index,
             count: 0,
             running_time: Duration::ZERO,
@@ -122,7 +129,7 @@ impl Router {
             let (conflict, is_slow) = match run {
                 Run::Done(response) => {
                     leave(false);
-                    return Ok(*response);
+                    return Ok(response);
                 }
                 Run::Skipped => {
                     waiting = self.join_line(call, since);
@@ -201,7 +208,7 @@ impl Runs<'_> {
             Box::pin(baton.wait()).await;
         }
         if changes.is_empty() {
-            return Ok(Run::Done(response.into()));
+            return Ok(Run::Done(response));
         }
         let request = CommitRequest::decode(changes.as_ref())?;
         let mut body = match baton {
@@ -221,10 +228,10 @@ impl Runs<'_> {
                 if let Some(report) = report {
                     report.index = index;
                 }
-                Run::Done(response.into())
+                Run::Done(response)
             }
-            CommitOutcome::Earlier(response) => Run::Done(response),
-            CommitOutcome::Refused(rejection) => Run::Done(refused(response, &rejection).into()),
+            CommitOutcome::Earlier(response) => Run::Done(*response),
+            CommitOutcome::Refused(rejection) => Run::Done(refused(response, &rejection)),
             CommitOutcome::Conflict(conflict) => Run::Conflict { conflict, is_slow },
         })
     }
@@ -234,6 +241,10 @@ impl Runs<'_> {
         &mut self,
         link: Option<Link>,
     ) -> Result<Option<(ExecuteToolResponse, Option<Baton>)>, Failure> {
+        if let Some(response) = self.first_run.take() {
+            self.count += 1;
+            return Ok(Some((*response, None)));
+        }
         if self.takes_values && self.read_index == 0 {
             Box::pin(self.know_read_index()).await;
         }

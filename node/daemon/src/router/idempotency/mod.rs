@@ -12,7 +12,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message as _;
 use snakepit_machine::{Answer, Body, HoldCallKey, Payload, RowsExt as _, stored};
 use snakepit_pool::{CallError, Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;

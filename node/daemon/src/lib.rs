@@ -1,7 +1,6 @@
 //! The daemon of a node: its settings, its services, and how it starts and stops.
 
 pub mod config;
-mod error_kind;
 mod failure;
 mod gate;
 mod health;

@@ -16,8 +16,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tower::Layer;
 
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 
 /// Compares the histories of this node and of its clients.
 #[derive(Clone)]

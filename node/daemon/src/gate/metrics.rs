@@ -9,8 +9,7 @@ use super::permissions::Permission;
 use super::refusals::Refusals;
 use super::users::Users;
 use super::{denied, take_token};
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 use crate::listen::{Caller, Stranger};
 
 /// The place of refusals in the node's output. The path of a request can be any text.

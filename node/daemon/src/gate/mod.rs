@@ -46,8 +46,7 @@ use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{Admission, Visitor, WebGate};
 use crate::config::Settings;
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
 

@@ -18,8 +18,7 @@ use tonic::{Code, Status};
 use super::denied;
 use super::permissions::{Permission, is_allowed, roles_with};
 use super::token_end::TokenEnd;
-use crate::error_kind::ErrorKind;
-use crate::failure::{invalid_data, marked_status};
+use crate::failure::{ErrorKind, invalid_data, marked_status};
 use crate::replica::{Replica, VerifiedUser};
 
 /// Time between two reads of the users.

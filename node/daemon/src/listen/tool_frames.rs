@@ -28,8 +28,7 @@ use tonic::Code;
 use tonic::body::Body;
 use tower::{Service, ServiceExt as _};
 
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 
 /// The file name of the socket. It must not be longer than the name of the gRPC socket.
 const NAME: &str = "tools.sock";

@@ -12,8 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
 use super::message::Meta;
-use crate::error_kind::ErrorKind;
-use crate::failure::{error_kind, maybe_done};
+use crate::failure::{ErrorKind, error_kind, maybe_done};
 use crate::gate::{Admission, Visitor};
 use crate::replica::VerifiedUser;
 use crate::services::serve::Method;

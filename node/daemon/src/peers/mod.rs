@@ -26,8 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 pub(crate) use self::keys::KEYS_PER_REQUEST_MAX;
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 
 /// Pause between two requests for a node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

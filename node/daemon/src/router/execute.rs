@@ -5,7 +5,7 @@ use std::sync::Arc;
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 
-use super::journal::{CallEnd, CallRecorder, OpenCall, note_reads, ending_with_result};
+use super::journal::{CallEnd, CallRecorder, OpenCall, ending_with_result, note_reads};
 use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;

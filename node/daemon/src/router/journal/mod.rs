@@ -39,8 +39,7 @@ pub(crate) use self::reads::{
 };
 pub(super) use self::recorded::{lost, other_attempt};
 pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status};
+use crate::failure::{ErrorKind, Failure, marked_status};
 use crate::replica::Replica;
 
 /// How long a node tries to log the end of a call with an idempotency key, for example while there is no leader. Without

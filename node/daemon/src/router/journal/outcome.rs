@@ -7,8 +7,7 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::{Code, Status};
 
 use super::reads::snapshot;
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, error_kind, maybe_done};
+use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
 use crate::text_enum::text_enum;
 
 text_enum! {

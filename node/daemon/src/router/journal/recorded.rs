@@ -8,8 +8,7 @@ use snakepit_storage::StateStore;
 use tonic::Code;
 
 use super::CallJournal;
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status, request_id_reused};
+use crate::failure::{ErrorKind, Failure, marked_status, request_id_reused};
 use crate::replica::history::event_at;
 
 impl CallJournal {

@@ -4,8 +4,7 @@
 use snakepit_proto::bridge::ToolChunk;
 use tonic::Code;
 
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status};
+use crate::failure::{ErrorKind, Failure, marked_status};
 
 /// The digest of the first chunks of a stream. It leaves out their metadata, which may have times.
 #[derive(Default)]

@@ -15,8 +15,7 @@ use tonic::{Code, Status};
 
 use super::chunk_log::batch_id;
 use super::repetition::{ChunkDigest, Repetition};
-use crate::error_kind::ErrorKind;
-use crate::failure::{Failure, marked_status, request_id_reused};
+use crate::failure::{ErrorKind, Failure, marked_status, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;
 use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};

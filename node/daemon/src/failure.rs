@@ -1,10 +1,10 @@
 //! Converts all errors to gRPC statuses. The message says what happened and what to do. The metadata contains the kind
-//! of the error, and whether the request may have taken effect.
+//! of the error, whether the request may have taken effect, and the missing object or the limit.
 
 use std::error::Error;
 use std::io;
 
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::{Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
@@ -58,9 +58,9 @@ pub enum Failure {
     /// The current state does not allow the request.
     #[error("{0}")]
     Refused(String),
-    /// A limit is reached.
+    /// A limit is reached. It may have a setting.
     #[error("{0}")]
-    Exhausted(String),
+    Exhausted(String, Option<&'static str>),
     /// The client of a watch reads too slowly.
     #[error("{0}")]
     FellBehind(String),
@@ -90,6 +90,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The failure of a call that may have run.
+    pub(crate) fn uncertain(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self::Remote(marked_status(Code::Unknown, kind, true, message))
+    }
+
     /// Whether the request may have taken effect.
     pub(crate) fn maybe_done(&self) -> bool {
         match self {
@@ -107,7 +112,35 @@ impl Failure {
         if code == Code::DataLoss {
             tracing::error!(failure = ?self, "a request found damaged data");
         }
-        marked_status(code, kind, maybe_done, self.to_string())
+        let mut status = marked_status(code, kind, maybe_done, self.to_string());
+        let mut set = |name, value| status.metadata_mut().insert(name, value);
+        if let Some(limit) = self.limit() {
+            set(headers::LIMIT, MetadataValue::from_static(limit));
+        }
+        if let Self::Rejected(rejection) = &self
+            && let Some(object) = rejection.missing()
+        {
+            set(headers::MISSING, MetadataValue::from_static(object.name()));
+        }
+        if let Self::Call(CallError::CircuitOpen { retry_after, .. }) = self {
+            set(
+                headers::RETRY_AFTER_MS,
+                (retry_after.as_millis() as u64).into(),
+            );
+        }
+        status
+    }
+
+    /// The setting whose limit is reached.
+    fn limit(&self) -> Option<&'static str> {
+        match self {
+            Self::Exhausted(_, setting) => *setting,
+            Self::Rejected(rejection) => rejection.limit(),
+            Self::Call(error) => error.limit(),
+            // A leader on another node sends only this text.
+            Self::Propose(ProposeError::Exhausted(text)) => wording::limit(text),
+            _ => None,
+        }
     }
 }
 
@@ -143,7 +176,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
         Failure::Refused(_) | Failure::Propose(ProposeError::Unsupported(_)) => {
             (ErrorKind::Refused, Code::FailedPrecondition, false)
         }
-        Failure::Exhausted(_) | Failure::Propose(ProposeError::Exhausted(_)) => {
+        Failure::Exhausted(..) | Failure::Propose(ProposeError::Exhausted(_)) => {
             (ErrorKind::Exhausted, Code::ResourceExhausted, false)
         }
         Failure::FellBehind(_) => (ErrorKind::FellBehind, Code::Aborted, false),
@@ -252,6 +285,19 @@ pub(crate) fn marked_status(
     status
 }
 
+/// The status for a request that this node does not serve now.
+pub(crate) fn unavailable(reason: impl Into<String>) -> Status {
+    Failure::Unavailable(reason.into()).into_status()
+}
+
+/// A status as a page of plain text, with the hint in a line of its own.
+pub(crate) fn plain_page(status: &Status) -> String {
+    match wording::split_hint(status.message()) {
+        (message, Some(hint)) => format!("{message}\nhint: {hint}\n"),
+        (message, None) => format!("{message}\n"),
+    }
+}
+
 /// The kind of the error in a status from [`marked_status`]. `None` if this release does not know it.
 pub(crate) fn error_kind(status: &Status) -> Option<ErrorKind> {
     ErrorKind::from_text(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
@@ -265,7 +311,7 @@ pub(crate) fn maybe_done(status: &Status) -> Option<bool> {
 /// The status of a call whose last attempt did not run, although an earlier one may have run.
 pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     // The hint says that the call did not run.
-    let reason = last.message().split("; hint:").next().unwrap_or_default();
+    let reason = wording::without_hint(last.message());
     let message = format!(
         "{reason}; an earlier attempt of the call may have run; hint: check whether it has, or retry if this does no harm"
     );
@@ -315,6 +361,52 @@ mod tests {
         assert!(shortened.starts_with("xxx") && shortened.ends_with("; hint: é"));
         let longest = "x".repeat(MESSAGE_BYTES_MAX);
         assert_eq!(shorten(longest.clone()), longest);
+    }
+
+    /// The headers of a failure: the missing object, the limit and the time until a retry.
+    fn data(status: &Status) -> [&str; 3] {
+        let value = |name| {
+            status
+                .metadata()
+                .get(name)
+                .map_or("", |value| value.to_str().unwrap())
+        };
+        [headers::MISSING, headers::LIMIT, headers::RETRY_AFTER_MS].map(value)
+    }
+
+    #[test]
+    fn headers_do_not_depend_on_names() {
+        let long = "名".repeat(10_000);
+        for name in [
+            "é",
+            &long,
+            "a; hint: b",
+            "Program not found: the limit pools_max",
+        ] {
+            for (failure, expected) in [
+                (Rejection::no_session(name).into(), ["session", "", ""]),
+                (Rejection::no_variable(name).into(), ["variable", "", ""]),
+                (Rejection::no_program(name).into(), ["program", "", ""]),
+                (
+                    Failure::Exhausted(name.into(), Some("watches_max")),
+                    ["", "watches_max", ""],
+                ),
+                (Failure::Exhausted(name.into(), None), ["", "", ""]),
+                (Failure::Invalid(name.into()), ["", "", ""]),
+            ] {
+                let status = failure.into_status();
+                assert_eq!(data(&status), expected, "{status}");
+                assert_eq!(data(&after_lost_attempt(&status)), expected, "{status}");
+                assert_eq!(data(&Failure::Remote(status).into_status()), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_queue_of_the_leader_names_its_limit() {
+        let text = "2 writes are waiting, the limit propose_queue_max; hint: back off and retry";
+        let status = Failure::from(ProposeError::Exhausted(text.into())).into_status();
+        assert_eq!(data(&status), ["", "propose_queue_max", ""]);
     }
 
     #[test]

@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use crate::config::{NodeSettings, Settings};
-use crate::gate::{Users, WebGate};
+use crate::failure::plain_page;
+use crate::gate::{Users, WebGate, is_wrong_form};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
 use crate::mcp;
 pub use crate::mcp::unchecked_parts;
@@ -105,10 +106,10 @@ fn console(
         let (mut head, body) = request.into_parts();
         let problem = match gate.check(&mut head).await {
             Ok(visitor) if visitor.is_trusted() => return next.run(Request::from_parts(head, body)).await,
-            Err(status) if status.code() == tonic::Code::PermissionDenied || crate::gate::is_wrong_form(&status) => status.message().replace("; hint:", "\nhint:"),
-            _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`".into(),
+            Err(status) if status.code() == tonic::Code::PermissionDenied || is_wrong_form(&status) => plain_page(&status),
+            _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`\n".into(),
         };
-        (StatusCode::FORBIDDEN, problem + "\n").into_response()
+        (StatusCode::FORBIDDEN, problem).into_response()
     };
     snakepit_console::router(client, host).route_layer(middleware::from_fn_with_state(gate, check))
 }

@@ -10,13 +10,12 @@ use hyper::header::HeaderValue;
 use snakepit_proto::headers;
 use snakepit_proto::history::HistoryRank;
 use snakepit_storage::{StateStorage as _, StateStore};
-use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tower::Layer;
 
-use crate::failure::{ErrorKind, marked_status};
+use crate::failure::unavailable;
 
 /// Compares the histories of this node and of its clients.
 #[derive(Clone)]
@@ -61,7 +60,7 @@ where
         {
             let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
                  hint: stop the old nodes; if the restore was a mistake, restart the client";
-            let status = marked_status(Code::Unavailable, ErrorKind::Unavailable, false, reason);
+            let status = unavailable(reason);
             return Either::Right(Either::Left(ready(Ok(status.into_http()))));
         }
         let history = self.state.history().ok().flatten();

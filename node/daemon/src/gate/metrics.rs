@@ -9,7 +9,7 @@ use super::permissions::Permission;
 use super::refusals::Refusals;
 use super::users::Users;
 use super::{denied, take_token};
-use crate::failure::{ErrorKind, marked_status};
+use crate::failure::unavailable;
 use crate::listen::{Caller, Stranger};
 
 /// The place of refusals in the node's output. The path of a request can be any text.
@@ -69,12 +69,7 @@ impl MetricsGate {
 }
 
 fn starting() -> Status {
-    marked_status(
-        Code::Unavailable,
-        ErrorKind::Unavailable,
-        false,
-        "the node is starting, and does not know its users yet; hint: retry",
-    )
+    unavailable("the node is starting, and does not know its users yet; hint: retry")
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 
+use crate::failure::Failure;
+
 /// The total size of all bodies that are being received, and its limit.
 #[derive(Debug)]
 pub(super) struct ReceiveLimit {
@@ -57,10 +59,12 @@ impl http_body::Body for CountedBody {
             self.bytes += data.len();
             let before = self.limit.bytes.fetch_add(data.len(), Ordering::Relaxed);
             if before + data.len() > self.limit.bytes_max {
-                return Poll::Ready(Some(Err(Status::resource_exhausted(format!(
+                let message = format!(
                     "incomplete requests exceed limits.received_bytes_max, {} bytes; hint: back off and retry",
                     self.limit.bytes_max
-                )))));
+                );
+                let failure = Failure::Exhausted(message, Some("received_bytes_max"));
+                return Poll::Ready(Some(Err(failure.into_status())));
             }
         }
         Poll::Ready(frame)

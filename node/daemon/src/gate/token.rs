@@ -3,12 +3,14 @@
 //! Callers on the node's machine may have all rights without a token. So a token in a wrong form is refused: if it were
 //! ignored, its sender would believe that it has only the rights of the token.
 
+use std::error::Error;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, COOKIE, REFERER};
+use hyper::header::{AUTHORIZATION, COOKIE, HeaderName, REFERER};
 use tonic::{Code, Status};
 
 use super::denied;
@@ -17,7 +19,13 @@ use super::users::TokenHash;
 /// A token is this prefix, the name of its user, `_` and a secret.
 const PREFIX: &str = "sp_";
 const SECRET_CHARS: usize = 43;
-const WRONG_FORM: &str = "has a token of Snakepit in a wrong form; hint: send exactly `authorization: Bearer TOKEN`, where TOKEN is the part of the connection string between `snakepit://` and `@`";
+
+/// The source of the status for a header with a token in a wrong form.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the header {0} has a token of Snakepit in a wrong form; hint: send exactly `authorization: Bearer TOKEN`, where TOKEN is the part of the connection string between `snakepit://` and `@`"
+)]
+struct WrongForm(HeaderName);
 
 /// Take the token of a user from the headers of a request, so that no later code can log it. Other credentials are for a
 /// proxy in front of the node, and are ignored.
@@ -33,7 +41,7 @@ pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<TokenHash>, S
 
 /// Whether a request was refused because of the form of its token.
 pub(crate) fn is_wrong_form(status: &Status) -> bool {
-    status.message().ends_with(WRONG_FORM)
+    status.source().is_some_and(<dyn Error>::is::<WrongForm>)
 }
 
 fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
@@ -54,8 +62,10 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
             value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS..=SECRET_CHARS)
         };
         if has_token {
-            let reason = format!("the header {name} {WRONG_FORM}");
-            return Err(denied(Code::Unauthenticated, reason));
+            let error = WrongForm(name.clone());
+            let mut status = denied(Code::Unauthenticated, error.to_string());
+            status.set_source(Arc::new(error));
+            return Err(status);
         }
     }
     Ok(None)

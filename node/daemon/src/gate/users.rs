@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::denied;
 use super::permissions::{Permission, is_allowed, roles_with};
 use super::token_end::TokenEnd;
-use crate::failure::{ErrorKind, invalid_data, marked_status};
+use crate::failure::{ErrorKind, invalid_data, marked_status, unavailable};
 use crate::replica::{Replica, VerifiedUser};
 
 /// Time between two reads of the users.
@@ -107,12 +107,7 @@ impl Users {
         }
         if self.replica.group.status().members.is_empty() {
             let reason = "this node has not joined a cluster, so it knows no users; hint: use another node, or --node-key";
-            return Err(marked_status(
-                Code::Unavailable,
-                ErrorKind::Unavailable,
-                false,
-                reason,
-            ));
+            return Err(unavailable(reason));
         }
         if !self.read_latest().await {
             return Err(unconfirmed(false));

@@ -6,6 +6,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tonic::{Code, Status};
 
+use crate::failure::plain_page;
 use crate::gate::MetricsGate;
 use crate::listen::{Caller, Remote, Stranger};
 
@@ -36,7 +37,7 @@ fn refusal(status: &Status) -> Response {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let page = status.message().replacen("; hint: ", "\nhint: ", 1) + "\n";
+    let page = plain_page(status);
     // HTTP requires this header together with status 401.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
 }

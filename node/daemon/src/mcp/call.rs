@@ -8,12 +8,14 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
+use snakepit_machine::wording::{MissingObject, without_hint};
 use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::headers;
 use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::cancellation::Cancellation;
 use super::client::{McpClient, bridge_method};
@@ -23,7 +25,7 @@ use super::mirrors::Mirrors;
 use super::response::{Envelope, Fault, JSON_WAIT_MAX, Running, SILENCE_MAX, Update};
 use super::{Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
-use crate::replica::{MISSING_SESSION, VerifiedUser};
+use crate::replica::VerifiedUser;
 use crate::services::bridge::{execute_streaming_tool, execute_tool};
 use crate::services::serve::Method;
 
@@ -185,11 +187,11 @@ impl Call {
 
 /// If the session of a call does not exist, give a hint that a model can follow. The usual one names commands.
 fn with_session_hint(status: Status) -> Status {
-    let reason = status.message().split("; hint:").next().unwrap_or_default();
-    match status.code() {
-        Code::NotFound if reason.starts_with(MISSING_SESSION) => Status::not_found(format!(
-            "{reason}; hint: {CREATE_SESSION} creates a new one"
-        )),
-        _ => status,
+    if headers::missing(&status) != Some(MissingObject::Session) {
+        return status;
     }
+    let reason = without_hint(status.message());
+    Status::not_found(format!(
+        "{reason}; hint: {CREATE_SESSION} creates a new one"
+    ))
 }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 pub(crate) use self::keys::KEYS_PER_REQUEST_MAX;
-use crate::failure::{ErrorKind, marked_status};
+use crate::failure::{ErrorKind, marked_status, unavailable};
 
 /// Pause between two requests for a node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -480,7 +480,7 @@ fn call_error(node: u64, status: Status) -> Status {
     if never_begun(&status) {
         let message =
             format!("node {node} cannot be reached: {reason}; hint: the call did not run, retry");
-        return marked_status(Code::Unavailable, ErrorKind::Unavailable, false, message);
+        return unavailable(message);
     }
     let message = format!(
         "the connection to node {node} broke during the call: {reason}; the call may have run; hint: retry only if running it twice does no harm"

@@ -2,13 +2,14 @@
 
 use snakepit_machine::access::Action;
 use snakepit_machine::prepare::{Time, prepare};
+use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_machine::{
     Answer, Body, ChangeAction, Command, Commit, Origin, Rejection, RejectionKind, RowsExt as _,
     SeenVariable, TouchSession,
 };
 use snakepit_storage::StateStore;
 
-use super::sealing::{INVALID_VALUE, is_sealed};
+use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::replica::history::event_at;
@@ -42,11 +43,9 @@ impl Replica {
                     Ok(last_author(state, &session_id, &seen, &view).unwrap_or_default())
                 };
                 let author = self.read_blocking(read).await.unwrap_or_default();
-                author.map(|author| with_author(&rejection, &author))
+                author.and_then(|author| with_author(&rejection, &author))
             }
-            (RejectionKind::Invalid, Some((origin, body)))
-                if rejection.message.contains(INVALID_VALUE) =>
-            {
+            (_, Some((origin, body))) if rejection.is_unquoted_invalid_value() => {
                 self.find_invalid_value(origin, body).await
             }
             _ => None,
@@ -140,9 +139,8 @@ fn last_author(
     Ok(None)
 }
 
-fn with_author(rejection: &Rejection, author: &str) -> Rejection {
-    let message = rejection
-        .message
-        .replacen("; hint:", &format!(", by {author}; hint:"), 1);
-    Rejection::new(rejection.kind, message)
+fn with_author(rejection: &Rejection, author: &str) -> Option<Rejection> {
+    let (message, hint) = split_hint(&rejection.message);
+    let message = join_hint(&format!("{message}, by {author}"), hint?);
+    Some(Rejection::new(rejection.kind, message))
 }

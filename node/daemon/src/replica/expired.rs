@@ -9,9 +9,6 @@ use snakepit_storage::StateStore;
 use super::Replica;
 use crate::failure::{Failure, invalid_data};
 
-/// Begins the message of [`Rejection::no_session`].
-pub(crate) const MISSING_SESSION: &str = "Session not found: ";
-
 /// The end of a session that has expired.
 struct Expiry {
     /// Position of the event.
@@ -23,28 +20,21 @@ struct Expiry {
 impl Replica {
     /// Completes the error for a missing session if it has expired. Only such errors read something: one event.
     pub(crate) async fn explain(&self, failure: Failure) -> Failure {
-        let Some(session_id) = missing_session(&failure) else {
+        let Failure::Rejected(rejection) = &failure else {
             return failure;
         };
-        let id = session_id.clone();
+        let Some(id) = rejection.missing_session().map(str::to_owned) else {
+            return failure;
+        };
         let Ok(Some(expiry)) = self.read_blocking(move |state| expiry(state, &id)).await else {
             return failure;
         };
         let (expired, before) = (time(expiry.deadline_ms), expiry.position - 1);
         let message = format!(
-            "{MISSING_SESSION}{session_id}; it expired at {expired}; hint: `snakepit session fork ID --at {before} --as ID` brings it back"
+            "{}; it expired at {expired}; hint: `snakepit session fork ID --at {before} --as ID` brings it back",
+            rejection.message
         );
         Rejection::new(RejectionKind::NotFound, message).into()
-    }
-}
-
-fn missing_session(failure: &Failure) -> Option<String> {
-    match failure {
-        Failure::Rejected(Rejection {
-            kind: RejectionKind::NotFound,
-            message,
-        }) => message.strip_prefix(MISSING_SESSION).map(str::to_owned),
-        _ => None,
     }
 }
 

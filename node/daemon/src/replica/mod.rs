@@ -65,7 +65,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use self::disk_space::{DiskSpace, too_full};
-pub(crate) use self::expired::MISSING_SESSION;
 pub use self::integrity::{Integrity, Standing};
 pub(crate) use self::options::RequestOptions;
 pub use self::options::VerifiedUser;

@@ -79,10 +79,11 @@ impl Replica {
         let mut context = self.context_in_any_state(options);
         if context.call.is_none() {
             let Ok(permit) = self.request_permits.clone().try_acquire_owned() else {
-                return Err(Failure::Exhausted(format!(
+                let message = format!(
                     "this node already serves {} requests, the limit concurrent_requests_max; hint: back off and retry",
                     self.settings.limits.concurrent_requests_max
-                )));
+                );
+                return Err(Failure::Exhausted(message, Some("concurrent_requests_max")));
             };
             context.permit = Some(Arc::new(permit));
         }

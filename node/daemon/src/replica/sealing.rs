@@ -20,9 +20,6 @@ use crate::subject_keys::{Decryptor, Key, damaged, program_aad, variable_aad};
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
-/// Replaces the error of an invalid value, because errors are logged and may quote the value.
-pub(super) const INVALID_VALUE: &str =
-    "the value does not match the type or the constraints; hint: set it alone to see the error";
 
 /// Whether a session's values are sealed.
 pub(crate) fn is_sealed(session_id: &str) -> bool {
@@ -299,7 +296,7 @@ impl Replica {
 }
 
 /// Encrypt one value of a batch. If the value is invalid and the only one, this returns its error. In larger batches,
-/// the general message [`INVALID_VALUE`] replaces the error.
+/// [`Rejection::unquoted_invalid_value`] replaces the error.
 fn seal_update(
     key: &Key,
     session_id: &str,
@@ -314,16 +311,14 @@ fn seal_update(
         (Some(_), Err(rejection)) if is_only_update => return Err(rejection.clone().into()),
         (Some(_), Err(rejection)) if quotes_no_value(rejection) => {}
         // If the variable does not exist, the state machine reports that instead.
-        _ => update.value = Err(Rejection::invalid(INVALID_VALUE)),
+        _ => update.value = Err(Rejection::unquoted_invalid_value()),
     }
     Ok(())
 }
 
 /// Whether the log may contain a rejection: it is about rights, or about the size of a value.
 fn quotes_no_value(rejection: &Rejection) -> bool {
-    rejection.kind == RejectionKind::Denied
-        || rejection.message.starts_with("the value of ")
-            && rejection.message.ends_with("split it or raise the limit")
+    rejection.kind == RejectionKind::Denied || rejection.is_value_too_large()
 }
 
 fn seal_end(key: &Key, end: &mut EndCall) {

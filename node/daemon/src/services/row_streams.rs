@@ -18,9 +18,10 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) fn allow(node: &Node) -> Result<OwnedSemaphorePermit, Failure> {
     let permit = node.row_readers.clone().try_acquire_owned();
     permit.map_err(|_| {
-        Failure::Exhausted(format!(
+let message = format!(
             "{STREAMS_MAX} clients are reading many rows of this node; hint: retry later, or use another node"
-        ))
+        );
+        Failure::Exhausted(message, None)
     })
 }
 

@@ -9,7 +9,7 @@ use snakepit_machine::{
 };
 use snakepit_raft::Consistency;
 
-use super::{INVALID_VALUE, quotes_no_value, seal_end, seal_value};
+use super::{quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
 use crate::replica::{Replica, RequestContext};
 use crate::subject_keys::{Key, item_aad, variable_aad};
@@ -90,7 +90,7 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
         ChangeAction::Set { value, .. } => match value {
             Ok(plain) => *plain = seal_value(key, &variable_aad(session_id, &change.name), plain),
             Err(rejection) if quotes_no_value(rejection) => {}
-            Err(_) => *value = Err(Rejection::invalid(INVALID_VALUE)),
+            Err(_) => *value = Err(Rejection::unquoted_invalid_value()),
         },
         ChangeAction::Add { amount, bounds } => {
             *bounds = Bounds::default();

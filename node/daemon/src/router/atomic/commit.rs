@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
     Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, Rejection, RejectionKind,
 };
@@ -204,6 +205,7 @@ fn outcome_of(rejection: Rejection) -> Result<CommitOutcome, Failure> {
 /// The response to a call whose changes are not allowed: the error that the tool would get if it wrote them itself.
 pub(super) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolResponse {
     let (message, hint) = split_hint(&rejection.message);
+    let hint = hint.unwrap_or_default();
     ExecuteToolResponse {
         success: false,
         result: None,
@@ -218,10 +220,6 @@ pub(super) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> E
         }),
         ..response
     }
-}
-
-pub(super) fn split_hint(message: &str) -> (&str, &str) {
-    message.split_once("; hint: ").unwrap_or((message, ""))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use prost::Message as _;
+use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Commit, Rejection, RejectionKind, VariableChange};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -26,7 +27,7 @@ use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
 use self::chain::{Baton, Link};
-use self::commit::{CommitOutcome, refused, split_hint};
+use self::commit::{CommitOutcome, refused};
 pub(super) use self::habits::Habits;
 pub(super) use self::line::Lines;
 use self::line::{Place, SLOW};
@@ -301,7 +302,7 @@ fn has_another_run(call: &ToolCall, runs: u32, running_time: Duration, pause: Du
 fn gave_up(call: &ToolCall, runs: u32, conflict: &Rejection) -> Rejection {
     let message = format!(
         "{}; tool {} ran {runs} times, and each time another caller was faster; hint: use add, append or peek, or call transact in a tool with session: Session",
-        split_hint(&conflict.message).0,
+        without_hint(&conflict.message),
         call.tool()
     );
     Rejection::new(RejectionKind::Conflict, message)

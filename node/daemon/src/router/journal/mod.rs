@@ -22,7 +22,6 @@ use snakepit_machine::{Answer, Body, EndCall, RejectionKind, StartCall};
 use snakepit_pool::ToolCall;
 use snakepit_raft::ProposeError;
 use tokio_util::task::TaskTracker;
-use tonic::Code;
 
 use self::call_log::CallLog;
 pub(super) use self::call_log::CallRecorder;
@@ -39,7 +38,7 @@ pub(crate) use self::reads::{
 };
 pub(super) use self::recorded::{lost, other_attempt};
 pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
-use crate::failure::{ErrorKind, Failure, marked_status};
+use crate::failure::{ErrorKind, Failure};
 use crate::replica::Replica;
 
 /// How long a node tries to log the end of a call with an idempotency key, for example while there is no leader. Without
@@ -255,11 +254,6 @@ impl CallJournal {
             call.call_id,
             self.replica.status(failure).message()
         );
-        Failure::Remote(marked_status(
-            Code::Unknown,
-            ErrorKind::Unknown,
-            true,
-            message,
-        ))
+        Failure::uncertain(ErrorKind::Unknown, message)
     }
 }

@@ -5,10 +5,9 @@ use snakepit_machine::{Answer, EndedCall, Event, Payload, RowsExt as _, stored};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_storage::StateStore;
-use tonic::Code;
 
 use super::CallJournal;
-use crate::failure::{ErrorKind, Failure, marked_status, request_id_reused};
+use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::replica::history::event_at;
 
 impl CallJournal {
@@ -119,7 +118,7 @@ pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
     let message = format!(
         "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it is, and use another key to run it again"
     );
-    Failure::Remote(marked_status(Code::Unknown, ErrorKind::Lost, true, message))
+    Failure::uncertain(ErrorKind::Lost, message)
 }
 
 /// The log has the end of another attempt, for example because the call was cancelled meanwhile.
@@ -128,10 +127,5 @@ pub(crate) fn other_attempt(call: &ToolCall) -> Failure {
         "an earlier attempt of call {} has ended it; it may be done; hint: check whether it is",
         call.call_id
     );
-    Failure::Remote(marked_status(
-        Code::Unknown,
-        ErrorKind::Unknown,
-        true,
-        message,
-    ))
+    Failure::uncertain(ErrorKind::Unknown, message)
 }

@@ -2,9 +2,8 @@
 //! answer and the end of another.
 
 use snakepit_proto::bridge::ToolChunk;
-use tonic::Code;
 
-use crate::failure::{ErrorKind, Failure, marked_status};
+use crate::failure::{ErrorKind, Failure};
 
 /// The digest of the first chunks of a stream. It leaves out their metadata, which may have times.
 #[derive(Default)]
@@ -61,8 +60,7 @@ impl Repetition {
             "the stream of call {} was lost before chunk {}; its tool ran again, but yielded other chunks than the first time; hint: start a new stream; the tool and its call must not be marked as idempotent",
             self.lost_call_id, self.from
         );
-        let status = marked_status(Code::Unknown, ErrorKind::Lost, true, message);
-        Err(Failure::Remote(status))
+        Err(Failure::uncertain(ErrorKind::Lost, message))
     }
 }
 

@@ -11,11 +11,11 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::chunk_log::batch_id;
 use super::repetition::{ChunkDigest, Repetition};
-use crate::failure::{ErrorKind, Failure, marked_status, request_id_reused};
+use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;
 use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};
@@ -117,8 +117,7 @@ impl Router {
                 Some((outcome, result)) if outcome == LoggedOutcome::Raised.as_str() => {
                     let message = self.journal.open(&call, call_id, result).await?;
                     let message = String::from_utf8_lossy(&message);
-                    let status = marked_status(Code::Unknown, ErrorKind::Tool, true, message);
-                    return Err(Failure::Remote(status));
+                    return Err(Failure::uncertain(ErrorKind::Tool, message));
                 }
                 None if may_run => {}
                 _ => {
@@ -147,8 +146,7 @@ impl Router {
             let message = format!(
                 "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that does no harm; only a tool that yields the same chunks in each run may be marked as idempotent, and then continues"
             );
-            let status = marked_status(Code::Unknown, ErrorKind::Lost, true, message);
-            return Err(Failure::Remote(status));
+            return Err(Failure::uncertain(ErrorKind::Lost, message));
         }
         tracing::info!(
             call_id,

@@ -1,4 +1,4 @@
-use snakepit_machine::RowsExt;
+use snakepit_machine::{Rejection, RowsExt};
 use snakepit_proto::bridge::{BatchGetVariablesRequest, BatchGetVariablesResponse};
 use snakepit_storage::StateView;
 
@@ -15,10 +15,10 @@ pub(crate) async fn handle(
     let replica = &scope.node.replica;
     let limit = replica.settings.limits.batch_variables_max;
     if request.variable_identifiers.len() as u64 > limit {
-        return Err(Failure::Invalid(format!(
+        return Err(Failure::Rejected(Rejection::invalid(format!(
             "the batch names {} variables, the limit batch_variables_max is {limit}; hint: use several batches",
             request.variable_identifiers.len()
-        )));
+        ))));
     }
     let session_id = request.session_id.clone();
     replica.use_cache(&mut scope.context, &session_id, request.bypass_cache);
@@ -79,10 +79,11 @@ fn read(
         } else if request.allow_unsent {
             response.unsent_variables.push(identifier);
         } else {
-            return Err(Failure::Exhausted(format!(
+            let message = format!(
                 "the response has more than {} bytes, the limit message_bytes_max; hint: request less at once",
                 view.message_bytes_max
-            )));
+            );
+            return Err(Failure::Exhausted(message, Some("message_bytes_max")));
         }
     }
     Ok(response)

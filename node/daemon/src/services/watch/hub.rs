@@ -77,10 +77,11 @@ impl Hub {
     pub(super) fn subscribe(node: &Arc<Node>, session_id: &str) -> Result<Subscription, Failure> {
         let hub = &node.watches;
         let Ok(permit) = hub.permits.clone().try_acquire_owned() else {
-            return Err(Failure::Exhausted(format!(
+            let message = format!(
                 "this node has too many watches, watches_max is {}; hint: watch on another node, or raise the limit",
                 hub.watches_max
-            )));
+            );
+            return Err(Failure::Exhausted(message, Some("watches_max")));
         };
         metrics::gauge!(WATCHES).increment(1);
         let mut inner = hub.inner();

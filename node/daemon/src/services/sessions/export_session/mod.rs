@@ -29,9 +29,10 @@ struct Parts {
 pub(crate) async fn handle(scope: Scope, request: ExportSessionRequest) -> Reply<SessionExport> {
     let bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;
     let refuse = move |_: SessionExport| {
-        Err(Failure::Exhausted(format!(
+        let message = format!(
             "the session does not fit into one message, message_bytes_max is {bytes_max}; hint: use `snakepit session export`"
-        )))
+        );
+        Err(Failure::Exhausted(message, Some("message_bytes_max")))
     };
     let parts = Parts {
         bytes_max,

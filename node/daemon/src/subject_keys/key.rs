@@ -82,13 +82,8 @@ impl Key {
     }
 
     fn new(bytes: [u8; KEY_BYTES]) -> Self {
-        let digest = Sha256::digest(bytes);
-        let id = digest[..ID_BYTES]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
         Self {
-            id: KeyId(id),
+            id: KeyId(snakepit_proto::hex(&Sha256::digest(bytes)[..ID_BYTES])),
             cipher: XChaCha20Poly1305::new(&bytes.into()),
             bytes,
         }

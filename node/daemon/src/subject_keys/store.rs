@@ -1,12 +1,12 @@
 //! The keys on this node. Each key has its own file, which is overwritten before it is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use snakepit_proto::files::{self, Readers};
 use snakepit_storage::DataDir;
 
 use super::{Key, KeyId};
@@ -147,7 +147,7 @@ impl KeyStore {
             .collect();
         if !new.is_empty() {
             new.iter().try_for_each(|key| self.write(key))?;
-            File::open(&self.dir)?.sync_all()?;
+            files::sync(&self.dir)?;
             let new = new.into_iter().map(|key| (key.id().clone(), key.clone()));
             self.lock().keys.extend(new);
         }
@@ -167,7 +167,7 @@ impl KeyStore {
                 tracing::warn!(key = %id, "the file of a key is missing or damaged; it is written again");
                 create_folder(&self.dir)?;
                 self.write(&key)?;
-                File::open(&self.dir)?.sync_all()?;
+                files::sync(&self.dir)?;
             }
         }
         Ok(())
@@ -178,13 +178,7 @@ impl KeyStore {
         let path = self.path(key.id());
         let random = uuid::Uuid::now_v7().simple();
         let temporary = path.with_extension(format!("{random}{TEMPORARY_SUFFIX}"));
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(key.bytes())?;
-        file.sync_all()?;
+        files::create(&temporary, key.bytes(), Readers::Owner)?;
         let replaced = self.lock().unknown.take(&format!("{}{SUFFIX}", key.id()));
         if let Some(replaced) = replaced {
             let aside = format!("{}.{random}{UNKNOWN_SUFFIX}", key.id());
@@ -224,7 +218,7 @@ impl KeyStore {
             self.lock().unknown.remove(&name);
         }
         if existed {
-            File::open(&self.dir)?.sync_all()?;
+            files::sync(&self.dir)?;
         }
         Ok(existed)
     }

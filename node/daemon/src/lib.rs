@@ -6,6 +6,7 @@ mod gate;
 mod health;
 mod http;
 pub mod listen;
+mod locks;
 mod mcp;
 mod messages;
 mod peers;

@@ -1,7 +1,7 @@
 //! The servers for MCP clients and browsers: that of a node, and that of `snakepit console`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -17,6 +17,7 @@ use crate::config::{NodeSettings, Settings};
 use crate::failure::plain_page;
 use crate::gate::{Users, WebGate, is_wrong_form};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
+use crate::locks::Locked as _;
 use crate::mcp;
 pub use crate::mcp::unchecked_parts;
 use crate::services::Node;
@@ -67,7 +68,7 @@ impl OwnClient {
     /// The node key can change while the node runs.
     fn get(&self) -> Client {
         let digest = key_digest(&self.settings);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.locked();
         if digest != current.1
             && let Ok(client) = connect(&self.settings, self.address)
         {

@@ -1,11 +1,13 @@
 //! Warns about principals with control characters. Programs may use any text as a name, so they are not refused.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
 use snakepit_evidence::terminal::is_control;
 use snakepit_proto::headers;
+
+use crate::locks::Locked as _;
 
 /// Minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
@@ -20,7 +22,7 @@ pub(super) fn warn_about_principal(request: &HeaderMap) {
         && let Ok(Some(principal)) = headers::text(request, headers::PRINCIPAL)
         && principal.contains(is_control)
     {
-        let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = WARNED.locked();
         if warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             tracing::warn!(

@@ -1,10 +1,12 @@
 //! Reports refused requests in a metric and in the node's output. They are not events, because a stranger could fill
 //! the event log, and events are never deleted.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
+
+use crate::locks::Locked as _;
 
 /// Minimum time between two records in the output.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +30,7 @@ impl Refusals {
             _ => return,
         };
         metrics::counter!("snakepit_refused_requests_total", "code" => code).increment(1);
-        let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted = self.0.locked();
         counted.refused += 1;
         let recorded = counted.recorded;
         if recorded.is_none_or(|recorded| recorded.elapsed() >= RECORD_INTERVAL) {

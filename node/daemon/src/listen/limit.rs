@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::locks::Locked as _;
 
 /// Counts the connections of a listener.
 #[derive(Debug)]
@@ -35,7 +37,7 @@ impl Limit {
     /// Count a new connection until the place is dropped. Returns `None` if there are too many, and all their callers are
     /// known.
     pub(super) fn enter(self: &Arc<Self>) -> Option<Place> {
-        let mut places = self.places();
+        let mut places = self.places.locked();
         if places.taken < self.connections_max {
             places.taken += 1;
         } else {
@@ -55,10 +57,6 @@ impl Limit {
             ended: CancellationToken::new().drop_guard(),
         })
     }
-
-    fn places(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The place of one connection.
@@ -77,14 +75,14 @@ impl Place {
     pub(super) fn keep(&self) -> bool {
         let is_new = !self.is_kept.swap(true, Ordering::Relaxed);
         if is_new {
-            self.limit.places().unknown.remove(&self.number);
+            self.limit.places.locked().unknown.remove(&self.number);
         }
         is_new
     }
 
     /// Let others take over the place again, because the caller has lost its access.
     fn release(&self) {
-        let mut places = self.limit.places();
+        let mut places = self.limit.places.locked();
         if self.is_kept.swap(false, Ordering::Relaxed) && !self.closed.is_cancelled() {
             places.unknown.insert(self.number, self.closed.clone());
         }
@@ -114,7 +112,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut places = self.limit.places();
+        let mut places = self.limit.places.locked();
         if !self.closed.is_cancelled() {
             places.unknown.remove(&self.number);
             places.taken -= 1;
@@ -144,8 +142,8 @@ mod tests {
         let last = limit.enter().unwrap();
         assert!(!newest.closed().is_cancelled());
         drop((known, newest, last));
-        assert_eq!(limit.places().taken, 0);
-        assert!(limit.places().unknown.is_empty());
+        assert_eq!(limit.places.locked().taken, 0);
+        assert!(limit.places.locked().unknown.is_empty());
     }
 
     #[tokio::test]
@@ -165,6 +163,6 @@ mod tests {
         };
         assert!(removed.closed().is_cancelled() && !known.closed().is_cancelled());
         drop((removed, known, newest));
-        assert_eq!(limit.places().taken, 0);
+        assert_eq!(limit.places.locked().taken, 0);
     }
 }

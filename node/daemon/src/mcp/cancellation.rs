@@ -1,10 +1,12 @@
 //! The running calls of legacy clients. These cancel a call with a notification, and may leave its connection open.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use axum::http::HeaderValue;
 use tokio_util::sync::CancellationToken;
+
+use crate::locks::Locked as _;
 
 /// The id that `initialize` has given to a client, and the id of its request.
 type Key = (HeaderValue, String);
@@ -27,7 +29,7 @@ impl Cancellations {
         let cancelled = CancellationToken::new();
         let key = session.map(|session| (session.clone(), id.to_owned()));
         if let Some(key) = &key {
-            self.calls().insert(key.clone(), cancelled.clone());
+            self.0.locked().insert(key.clone(), cancelled.clone());
         }
         let calls = self.clone();
         Cancellation {
@@ -39,20 +41,16 @@ impl Cancellations {
 
     /// Cancel a call. It may have ended, or run on another node.
     pub(super) fn cancel(&self, session: &HeaderValue, id: &str) {
-        if let Some(call) = self.calls().get(&(session.clone(), id.to_owned())) {
+        if let Some(call) = self.0.locked().get(&(session.clone(), id.to_owned())) {
             call.cancel();
         }
-    }
-
-    fn calls(&self) -> MutexGuard<'_, HashMap<Key, CancellationToken>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Cancellation {
     fn drop(&mut self) {
         if let Some(key) = &self.key {
-            self.calls.calls().remove(key);
+            self.calls.0.locked().remove(key);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the compiled schemas of tools, and runs checks so that none can stop the node.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use snakepit_proto::bridge::ToolSpec;
@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::schema::Checker;
 use super::schema::budget::{Budget, STACK_BYTES_MAX};
+use crate::locks::Locked as _;
 
 /// If the schemas need more memory, or if there are more, all are dropped.
 const KEPT_BYTES_MAX: usize = 256 << 20;
@@ -93,7 +94,7 @@ impl Checkers {
 
     fn schema(&self, text: &str) -> Arc<Schema> {
         let hash = blake3::hash(text.as_bytes());
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.locked();
         if let Some(schema) = kept.get(&hash) {
             return schema.clone();
         }

@@ -1,6 +1,6 @@
 //! Makes the requests of an MCP client to the services of the node, with the rights of this client.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
@@ -14,6 +14,7 @@ use tonic::{Extensions, Request, Status};
 use super::message::Meta;
 use crate::failure::{ErrorKind, error_kind, maybe_done};
 use crate::gate::{Admission, Visitor};
+use crate::locks::Locked as _;
 use crate::replica::VerifiedUser;
 use crate::services::serve::Method;
 use crate::services::{Node, Reply, Scope};
@@ -94,7 +95,7 @@ impl McpClient {
         }
         let session_id = &call.session_id.clone();
         let (unsent, handle) = (&Mutex::new(Some(call)), &handle);
-        let lock = move || unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = move || unsent.locked();
         let send = |scope: Scope, ()| async move {
             if !session_id.is_empty() {
                 scope.read_rows(session_id, |_, _, _| Ok(())).await?;

@@ -1,7 +1,6 @@
 //! `tools/list`: the tools of the cluster, as MCP clients see them.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use jsonschema::JsonType;
@@ -15,6 +14,7 @@ use tonic::Status;
 use super::client::McpClient;
 use super::text::Text;
 use super::{ANNOTATIONS, Endpoint, sessions};
+use crate::locks::Locked as _;
 use crate::services::Node;
 use crate::services::serve::Method;
 
@@ -79,8 +79,7 @@ pub(super) async fn list(
 }
 
 fn report(endpoint: &Endpoint, tool: String, problem: &str) {
-    let reported = endpoint.reported.lock();
-    let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
+    let mut reported = endpoint.reported.locked();
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
         tracing::warn!(tool, "MCP clients do not get this tool: {problem}");
     }

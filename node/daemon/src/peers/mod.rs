@@ -4,7 +4,7 @@ mod keys;
 pub(crate) mod known_tools;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
@@ -27,6 +27,7 @@ use tonic::{Code, Status};
 
 pub(crate) use self::keys::KEYS_PER_REQUEST_MAX;
 use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::locks::Locked as _;
 
 /// Pause between two requests for a node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,12 +74,6 @@ struct PeerLoad {
     outages: u64,
 }
 
-impl Peer {
-    fn load(&self) -> MutexGuard<'_, PeerLoad> {
-        self.load.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl PeerLoad {
     /// The last report about a pool.
     fn pool(&mut self, name: &str) -> Option<&mut PoolCapacity> {
@@ -100,7 +95,7 @@ struct SentCall {
 
 impl SentCall {
     fn new(peer: &Arc<Peer>, call: &RoutedCall) -> Self {
-        let mut load = peer.load();
+        let mut load = peer.load.locked();
         load.new_calls += 1;
         if !call.worker.is_empty() {
             *load.worker_calls.entry(call.worker.clone()).or_default() += 1;
@@ -116,7 +111,7 @@ impl SentCall {
 
 impl Drop for SentCall {
     fn drop(&mut self) {
-        let mut load = self.peer.load();
+        let mut load = self.peer.load.locked();
         if let Some(count) = load.worker_calls.get_mut(&self.worker) {
             *count -= 1;
             load.worker_calls.retain(|_, count| *count > 0);
@@ -163,7 +158,7 @@ impl Peers {
     }
 
     fn all(&self) -> Arc<PeerMap> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.locked();
         peers.clone()
     }
 
@@ -179,7 +174,7 @@ impl Peers {
             (member.id, peer)
         });
         let peers = Arc::new(peers.collect());
-        *self.peers.lock().unwrap_or_else(PoisonError::into_inner) = peers;
+        *self.peers.locked() = peers;
     }
 
     /// Creates the clients for a node, and starts to poll its capacity.
@@ -209,7 +204,7 @@ impl Peers {
     ) -> Vec<T::Item> {
         let mut results = Vec::new();
         for (node, peer) in &*self.all() {
-            let load = peer.load();
+            let load = peer.load.locked();
             let pools = load.report.iter().flat_map(|report| &report.pools);
             results.extend(pools.flat_map(|pool| read(*node, &load, pool)));
         }
@@ -274,13 +269,13 @@ impl Peers {
 
     /// Whether each node was asked for its pools at least once.
     pub fn are_polled(&self) -> bool {
-        self.all().values().all(|peer| peer.load().polls > 0)
+        self.all().values().all(|peer| peer.load.locked().polls > 0)
     }
 
     /// The address of a node for MCP clients and browsers; `None` if the node does not respond.
     pub fn web_address(&self, node: u64) -> Option<String> {
         let peer = self.peer(node).ok()?;
-        let load = peer.load();
+        let load = peer.load.locked();
         Some(load.report.as_ref()?.web_address.clone())
     }
 
@@ -328,7 +323,7 @@ impl Peers {
     /// Records that a pool has no free slot, because its node sent a call back. Valid until the next report.
     pub fn mark_full(&self, node: u64, pool: &str) {
         if let Ok(peer) = self.peer(node)
-            && let Some(pool) = peer.load().pool(pool)
+            && let Some(pool) = peer.load.locked().pool(pool)
         {
             pool.free = 0;
         }
@@ -337,7 +332,7 @@ impl Peers {
     /// Removes a worker that has ended from the last report of its node.
     pub fn remove_worker(&self, node: u64, pool: &str, worker_id: &str) {
         if let Ok(peer) = self.peer(node)
-            && let Some(pool) = peer.load().pool(pool)
+            && let Some(pool) = peer.load.locked().pool(pool)
         {
             pool.workers.retain(|worker| worker.id != worker_id);
         }
@@ -346,7 +341,7 @@ impl Peers {
     /// Whether a node answered the last request for its capacity.
     pub fn is_reachable(&self, node: u64) -> bool {
         self.peer(node)
-            .is_ok_and(|peer| peer.load().report.is_some())
+            .is_ok_and(|peer| peer.load.locked().report.is_some())
     }
 
     /// Whether a node had a tool until a moment ago, when it stopped answering. `name` selects a pool; empty: any.
@@ -354,9 +349,13 @@ impl Peers {
         let has_tool =
             |pool: &PoolCapacity| (name.is_empty() || pool.name == name) && offers(pool, tool);
         self.all().values().any(|peer| {
-            peer.load().silent.as_ref().is_some_and(|(since, report)| {
-                since.elapsed() < LATE_MAX && report.pools.iter().any(has_tool)
-            })
+            peer.load
+                .locked()
+                .silent
+                .as_ref()
+                .is_some_and(|(since, report)| {
+                    since.elapsed() < LATE_MAX && report.pools.iter().any(has_tool)
+                })
         })
     }
 
@@ -364,7 +363,7 @@ impl Peers {
     pub fn outages(&self) -> u64 {
         self.all()
             .values()
-            .map(|peer| peer.load().outages + 1)
+            .map(|peer| peer.load.locked().outages + 1)
             .sum()
     }
 
@@ -436,13 +435,18 @@ impl Peers {
 async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     while let Some(peer) = peer.upgrade() {
         let mut client = peer.client.clone();
-        let known = peer.load().report.as_ref().map(|last| last.tools_digest);
+        let known = peer
+            .load
+            .locked()
+            .report
+            .as_ref()
+            .map(|last| last.tools_digest);
         let request = client.capacity(CapacityRequest {
             tools_digest: known.unwrap_or(0),
         });
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
         {
-            let mut load = peer.load();
+            let mut load = peer.load.locked();
             load.polls += 1;
             load.new_calls = 0;
             let response = response.ok().and_then(Result::ok);

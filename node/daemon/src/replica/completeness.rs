@@ -2,13 +2,14 @@
 //! members only when it has all of them that any member can give it.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use snakepit_proto::cluster::Missing;
 use snakepit_storage::StateStorage as _;
 use tokio_util::sync::CancellationToken;
 
+use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// Time between two checks, and the same while the members change.
@@ -62,8 +63,7 @@ pub(super) type SharedCompleteness = Mutex<Completeness>;
 
 impl Replica {
     pub(super) fn completeness(&self) -> MutexGuard<'_, Completeness> {
-        let completeness = self.completeness.lock();
-        completeness.unwrap_or_else(PoisonError::into_inner)
+        self.completeness.locked()
     }
 
     /// Record the result of a check, for the leader and the metrics.

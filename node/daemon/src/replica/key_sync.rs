@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
 use super::completeness::Lack;
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::replica::Replica;
 use crate::subject_keys::{Key, KeyId};
@@ -151,10 +152,7 @@ impl Replica {
     /// The keys that have belonged to no subject for [`UNUSED_KEY_AGE_MAX`]. Empty if this node may lack the latest
     /// rows: a key may belong to a new subject, and this may be its last copy.
     fn expired_keys(&self, unused: Vec<KeyId>) -> Vec<KeyId> {
-        let mut unused_since = self
-            .unused_keys
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut unused_since = self.unused_keys.locked();
         if !self.leader_confirmed() {
             unused_since.clear();
             return Vec::new();

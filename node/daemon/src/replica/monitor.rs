@@ -1,12 +1,13 @@
 //! Checks at regular intervals whether a leader responds, and updates the metrics of the replica.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_raft::{Consistency, GroupStatus, Role};
 use tokio_util::sync::CancellationToken;
 
+use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// Time between two checks.
@@ -76,15 +77,13 @@ impl Replica {
 
     /// Time since this node was known to have all acknowledged writes.
     pub(crate) fn confirmed_read_age(&self) -> Option<Duration> {
-        let latest = self.confirmed_read.lock();
-        let latest = latest.unwrap_or_else(PoisonError::into_inner);
+        let latest = self.confirmed_read.locked();
         latest.map(|started| started.elapsed())
     }
 
     /// Record that a leader has confirmed a read. `started` is when the read started.
     pub(crate) fn record_confirmed_read(&self, started: Instant) {
-        let latest = self.confirmed_read.lock();
-        let mut latest = latest.unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.confirmed_read.locked();
         *latest = (*latest).max(Some(started));
     }
 

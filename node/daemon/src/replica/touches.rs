@@ -1,12 +1,13 @@
 //! Extends the life of sessions that are read, at most once in a tenth of their time to live. Reads do not wait for it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::{Body, Command, Origin, SessionRow, TouchSession};
 use tokio::time::Instant;
 
+use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// Maximum number of touches in progress. Above it, a session is not touched until it is read again.
@@ -27,7 +28,7 @@ impl Replica {
         }
         let touches = self.touches.clone();
         {
-            let mut in_progress = touches.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut in_progress = touches.0.locked();
             if in_progress.len() >= TOUCHES_MAX || !in_progress.insert(session.id.clone()) {
                 return;
             }
@@ -51,8 +52,7 @@ impl Replica {
                 }
                 Err(error) => tracing::debug!(%error, session_id, "a touch was dropped"),
             }
-            let in_progress = touches.0.lock();
-            let mut in_progress = in_progress.unwrap_or_else(PoisonError::into_inner);
+            let mut in_progress = touches.0.locked();
             in_progress.remove(&session_id);
         });
     }

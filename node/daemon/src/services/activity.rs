@@ -1,7 +1,7 @@
 //! The activity of this node in the last hour, for the charts of the console. It is kept in memory only.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use snakepit_proto::bridge::bridge_service_server;
@@ -10,6 +10,7 @@ use snakepit_proto::session::sessions_server;
 
 use super::Node;
 use super::serve::Method;
+use crate::locks::Locked as _;
 
 /// Time between two samples.
 const INTERVAL_MS: u64 = 10_000;
@@ -45,7 +46,7 @@ impl Activity {
     }
 
     pub(super) fn samples(&self) -> MutexGuard<'_, Vec<Sample>> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.locked()
     }
 }
 

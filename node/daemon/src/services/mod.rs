@@ -20,7 +20,7 @@ pub(crate) mod sessions;
 mod users;
 mod watch;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use hyper::HeaderMap;
@@ -38,6 +38,7 @@ pub use sessions::SessionService;
 pub(crate) use self::serve::{Reply, Scope};
 
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::replica::{Replica, RequestContext, RequestOptions, VerifiedUser};
 use crate::router::Router;
 
@@ -110,8 +111,7 @@ impl Node {
         let Some(call) = self.router.pools.cancelled_call_of_token(token) else {
             return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
         };
-        let last = self.last_cancelled_call.lock();
-        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_cancelled_call.locked();
         if *last != call.call_id {
             tracing::warn!(
                 tool = ?call.tool,

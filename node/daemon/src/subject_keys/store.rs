@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use snakepit_proto::files::{self, Readers};
 use snakepit_storage::DataDir;
 
 use super::{Key, KeyId};
+use crate::locks::Locked as _;
 
 const SUFFIX: &str = ".key";
 
@@ -110,22 +111,18 @@ impl KeyStore {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn path(&self, id: &KeyId) -> PathBuf {
         self.dir.join(format!("{id}{SUFFIX}"))
     }
 
     /// The key with this id, if this node has it.
     pub fn get(&self, id: &KeyId) -> Option<Arc<Key>> {
-        self.lock().keys.get(id).cloned()
+        self.files.locked().keys.get(id).cloned()
     }
 
     /// The ids of all keys on this node.
     pub fn list(&self) -> Vec<KeyId> {
-        self.lock().keys.keys().cloned().collect()
+        self.files.locked().keys.keys().cloned().collect()
     }
 
     /// Store a key. When this returns, the key is on disk.
@@ -149,7 +146,7 @@ impl KeyStore {
             new.iter().try_for_each(|key| self.write(key))?;
             files::sync(&self.dir)?;
             let new = new.into_iter().map(|key| (key.id().clone(), key.clone()));
-            self.lock().keys.extend(new);
+            self.files.locked().keys.extend(new);
         }
         Ok(())
     }
@@ -157,10 +154,7 @@ impl KeyStore {
     /// Write the keys again whose files were lost or damaged while the node ran.
     pub fn repair(&self) -> io::Result<()> {
         for id in self.list() {
-            let _turn = self
-                .destroying
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _turn = self.destroying.locked();
             if let Some(key) = self.get(&id)
                 && !Self::read_copy(&self.dir, &id).is_ok_and(|copy| copy.is_some())
             {
@@ -179,11 +173,15 @@ impl KeyStore {
         let random = uuid::Uuid::now_v7().simple();
         let temporary = path.with_extension(format!("{random}{TEMPORARY_SUFFIX}"));
         files::create(&temporary, key.bytes(), Readers::Owner)?;
-        let replaced = self.lock().unknown.take(&format!("{}{SUFFIX}", key.id()));
+        let replaced = self
+            .files
+            .locked()
+            .unknown
+            .take(&format!("{}{SUFFIX}", key.id()));
         if let Some(replaced) = replaced {
             let aside = format!("{}.{random}{UNKNOWN_SUFFIX}", key.id());
             fs::rename(self.dir.join(replaced), self.dir.join(&aside))?;
-            self.lock().unknown.insert(aside);
+            self.files.locked().unknown.insert(aside);
         }
         fs::rename(&temporary, &path)
     }
@@ -191,13 +189,10 @@ impl KeyStore {
     /// Destroy a key, in memory and on disk, with all files that have its id in their name. Returns whether this node
     /// had it.
     pub fn destroy(&self, id: &KeyId) -> io::Result<bool> {
-        let _turn = self
-            .destroying
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.destroying.locked();
         let is_copy = |name: &String| name.split('.').next() == Some(id.as_str());
         let (was_loaded, mut names) = {
-            let mut files = self.lock();
+            let mut files = self.files.locked();
             let was_loaded = files.keys.remove(id).is_some();
             let copies: Vec<String> = files
                 .unknown
@@ -215,7 +210,7 @@ impl KeyStore {
                 destroy(&path)?;
                 existed = true;
             }
-            self.lock().unknown.remove(&name);
+            self.files.locked().unknown.remove(&name);
         }
         if existed {
             files::sync(&self.dir)?;

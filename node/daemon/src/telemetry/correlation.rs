@@ -2,13 +2,14 @@
 //! send it in the header `x-snakepit-correlation-id` or, for tool calls, as `correlation_id` in the metadata of the
 //! call. Responses and errors return it. A tool call without an id gets a new one.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hyper::HeaderMap;
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::headers;
 
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 
 /// Maximum length of a correlation id, in bytes.
 const CORRELATION_ID_BYTES_MAX: usize = 256;
@@ -26,14 +27,11 @@ impl CorrelationId {
     }
 
     pub(crate) fn get(&self) -> String {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.locked().clone()
     }
 
     fn set(&self, id: &str) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = id.to_owned();
+        *self.0.locked() = id.to_owned();
     }
 }
 

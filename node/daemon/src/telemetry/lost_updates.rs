@@ -1,10 +1,12 @@
 //! Reports tools that may undo the changes of other callers.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use metrics::counter;
+
+use crate::locks::Locked as _;
 
 /// Values that a tool call has replaced, although it had only read an earlier version.
 const LOST_UPDATES: &str = "snakepit_lost_updates_total";
@@ -21,7 +23,7 @@ static LOGGED: Mutex<Logged> = Mutex::new(Logged::new());
 /// Count a lost update, and write a log line unless the tool had one recently.
 pub(crate) fn report(tool: &str, variable: &str) {
     counter!(LOST_UPDATES).increment(1);
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.locked();
     if is_due(&mut logged, tool, Instant::now()) {
         tracing::warn!(
             tool,

@@ -1,7 +1,9 @@
 //! Which variables atomic tools have read lately. Their next calls will probably read the same.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::locks::Locked as _;
 
 /// Maximum number of tools. Then all are forgotten.
 const TOOLS_MAX: usize = 1_024;
@@ -82,19 +84,15 @@ impl Habit {
 pub(crate) struct Habits(Mutex<HashMap<String, Habit>>);
 
 impl Habits {
-    fn tools(&self) -> MutexGuard<'_, HashMap<String, Habit>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What the next call of a tool should get.
     pub(super) fn wanted(&self, tool: &str) -> Wanted {
-        let known = self.tools().get(tool).map(Habit::wanted);
+        let known = self.0.locked().get(tool).map(Habit::wanted);
         known.unwrap_or_else(|| Habit::default().wanted())
     }
 
     /// A call has read these names.
     pub(crate) fn learn<'a>(&self, tool: String, read: impl Iterator<Item = &'a str>) {
-        let mut tools = self.tools();
+        let mut tools = self.0.locked();
         if tools.len() == TOOLS_MAX && !tools.contains_key(&tool) {
             tools.clear();
         }

@@ -4,7 +4,7 @@
 //! is one call, or a `chain` of calls. The line decides only when a call runs: the call itself commits and records, as always.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_pool::ToolCall;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::chain::{Link, PATIENCE};
 use super::pace::{Pace, Report};
+use crate::locks::Locked as _;
 use crate::router::Router;
 
 /// Maximum number of lines on a node.
@@ -80,31 +81,28 @@ struct Line {
 pub(crate) struct Lines(Mutex<HashMap<String, Line>>);
 
 impl Lines {
-    fn all(&self) -> MutexGuard<'_, HashMap<String, Line>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether new calls like this one wait in a line.
     pub(super) fn is_open_for(&self, call: &ToolCall) -> bool {
         let has_tool = |line: &Line| line.tools.contains(call.tool());
-        self.all().get(call.session_id()).is_some_and(has_tool)
+        self.0.locked().get(call.session_id()).is_some_and(has_tool)
     }
 
     /// New calls like this one no longer wait.
     pub(super) fn release_tool(&self, call: &ToolCall) {
-        if let Some(line) = self.all().get_mut(call.session_id()) {
+        if let Some(line) = self.0.locked().get_mut(call.session_id()) {
             line.tools.remove(call.tool());
         }
     }
 
     fn has_waiters(&self, session_id: &str) -> bool {
         let has_waiters = |line: &Line| !line.waiters.is_empty();
-        self.all().get(session_id).is_some_and(has_waiters)
+        self.0.locked().get(session_id).is_some_and(has_waiters)
     }
 
     /// The pool in which the first call could begin a chain.
     fn first_pool(&self, session_id: &str) -> Option<String> {
-        self.all()
+        self.0
+            .locked()
             .get(session_id)?
             .waiters
             .front()?
@@ -114,7 +112,7 @@ impl Lines {
 
     /// Takes the first call, and those behind it that can be in one chain with it.
     fn take(&self, session_id: &str, count_max: usize) -> Vec<Waiter> {
-        let mut lines = self.all();
+        let mut lines = self.0.locked();
         let Some(line) = lines.get_mut(session_id) else {
             return Vec::new();
         };
@@ -139,7 +137,7 @@ struct OpenLine {
 
 impl Drop for OpenLine {
     fn drop(&mut self) {
-        self.router.lines.all().remove(&self.session_id);
+        self.router.lines.0.locked().remove(&self.session_id);
     }
 }
 
@@ -153,7 +151,7 @@ impl Router {
             chain_pool: self.chain_pool(call),
             start,
         };
-        let mut lines = self.lines.all();
+        let mut lines = self.lines.0.locked();
         let is_new = !lines.contains_key(call.session_id());
         if is_new && lines.len() == LINES_MAX {
             return None;

@@ -15,7 +15,7 @@ mod pace;
 mod sent_values;
 mod turns;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
@@ -35,6 +35,7 @@ use self::pace::Report;
 pub(super) use self::turns::Turns;
 use super::journal::CallEnd;
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::messages::requests;
 use crate::router::Router;
 
@@ -258,7 +259,7 @@ impl Runs<'_> {
         let first = link.as_ref().map(Link::target);
         let link = Mutex::new(link);
         let run = |node, mut call: ToolCall| {
-            let link = link.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let link = link.locked().take();
             call.read_index = read_index;
             async move {
                 Ok(match link {

@@ -3,7 +3,7 @@
 //! The rows have at least [`ToolCall::read_index`], so they show a moment after the call began. The commit checks what the
 //! tool has read, as it does after requests. Whatever fails here, the tool can still ask.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
@@ -14,6 +14,7 @@ use snakepit_proto::worker::SessionValues;
 
 use super::moment::{Moment, WholeVariable};
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::messages::convert::{self, ViewContext};
 use crate::replica::Replica;
 use crate::router::Router;
@@ -46,7 +47,7 @@ struct SentValues {
 impl ValueSource for SentValues {
     fn values(&self, bytes_max: usize) -> Option<SessionValues> {
         let moment = {
-            let mut moment = self.moment.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut moment = self.moment.0.locked();
             if self.renews {
                 *moment = moment.take()?.renewed(&self.replica.state);
             }

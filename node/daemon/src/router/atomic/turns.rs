@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_proto::peer::{TurnRequest, TurnResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use crate::locks::Locked as _;
 use crate::router::Router;
 
 /// A turn ends after this time.
@@ -56,13 +57,9 @@ struct Table {
 pub(crate) struct Turns(Mutex<Table>);
 
 impl Turns {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the turn of a node, if it has it.
     fn end(&self, session_id: &str, node: u64) {
-        let sessions = &mut self.table().sessions;
+        let sessions = &mut self.0.locked().sessions;
         if let Some(turns) = sessions.get_mut(session_id) {
             turns.holder.take_if(|holder| holder.node == node);
             if turns.is_unused() {
@@ -78,7 +75,7 @@ impl Turns {
         let mut permit = pin!(queue.acquire_owned());
         loop {
             let granted = timeout(TURN_MAX / 4, &mut permit).await;
-            let mut table = self.table();
+            let mut table = self.0.locked();
             let Some(turns) = table.sessions.get_mut(session_id) else {
                 return is_shared;
             };
@@ -96,7 +93,7 @@ impl Turns {
     }
 
     fn queue_of(&self, session_id: &str) -> Arc<Semaphore> {
-        let mut table = self.table();
+        let mut table = self.0.locked();
         if table.sessions.len() >= table.cleanup_at {
             table.sessions.retain(|_, turns| {
                 turns.end_overdue();
@@ -165,7 +162,7 @@ mod tests {
         assert!(third.await);
         turns.end("s", 3);
         turns.end("other", 2);
-        assert!(turns.table().sessions.is_empty());
+        assert!(turns.0.locked().sessions.is_empty());
     }
 
     #[tokio::test]
@@ -176,10 +173,10 @@ mod tests {
         for number in 0..1_000 {
             let session_id = number.to_string();
             turns.begin(&session_id, 1).await;
-            let mut table = turns.table();
+            let mut table = turns.0.locked();
             let holder = &mut table.sessions.get_mut(&session_id).unwrap().holder;
             holder.as_mut().unwrap().since -= TURN_MAX;
         }
-        assert!(turns.table().sessions.len() < 30);
+        assert!(turns.0.locked().sessions.len() < 30);
     }
 }

@@ -1,7 +1,7 @@
 //! Writes records of finished calls to the log, many in one entry, without delaying the responses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
@@ -20,6 +20,7 @@ use super::outcome::{LoggedOutcome, clip, ending};
 use super::reads::snapshot;
 use super::{CallJournal, RETRY_PAUSE, StreamRun, is_temporary};
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 
 /// Maximum number of records that wait for the log. Further ones are dropped, so that no response waits for its record,
 /// for example while the disks are full.
@@ -174,8 +175,7 @@ impl CallJournal {
     /// Writes the records of calls to the log until `stop`, and then the remaining ones. Also waits until the log has the
     /// ends of all other calls.
     pub(crate) async fn run_call_log(self: Arc<Self>, stop: CancellationToken) {
-        let receiver = self.records.receiver.lock();
-        let receiver = receiver.unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.records.receiver.locked().take();
         let Some(mut receiver) = receiver else { return };
         let mut records = Vec::new();
         loop {

@@ -13,7 +13,7 @@ mod recorded;
 mod stream_worker;
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt as _;
@@ -39,6 +39,7 @@ pub(crate) use self::reads::{
 pub(super) use self::recorded::{lost, other_attempt};
 pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
 use crate::failure::{ErrorKind, Failure};
+use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// How long a node tries to log the end of a call with an idempotency key, for example while there is no leader. Without
@@ -98,7 +99,7 @@ pub(super) struct RunningCall {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
-        self.journal.running().remove(&self.call_id);
+        self.journal.running.locked().remove(&self.call_id);
     }
 }
 
@@ -126,7 +127,7 @@ impl CallJournal {
 
     /// Do this before the start is logged: other nodes may see it in the log before this one gets the answer.
     pub(super) fn mark_running(self: &Arc<Self>, call_id: &str) -> RunningCall {
-        self.running().insert(call_id.to_owned());
+        self.running.locked().insert(call_id.to_owned());
         RunningCall {
             journal: self.clone(),
             call_id: call_id.to_owned(),
@@ -134,11 +135,7 @@ impl CallJournal {
     }
 
     pub(super) fn is_running(&self, call_id: &str) -> bool {
-        self.running().contains(call_id)
-    }
-
-    fn running(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.locked().contains(call_id)
     }
 
     /// Logs that a call starts.

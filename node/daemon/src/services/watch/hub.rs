@@ -1,13 +1,14 @@
 //! Reads new events once and sends their changes to all watches of the session. Runs only while there are watches.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
 
 use super::change::{self, Change};
 use crate::config::LimitSettings;
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::services::Node;
 
 /// Maximum number and total size of the events in one read.
@@ -62,13 +63,9 @@ impl Hub {
         }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Remove all feeds. Without its feed, a watch ends with an error.
     pub(crate) fn stop(&self) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.locked();
         inner.feeds.clear();
         inner.running = false;
     }
@@ -84,7 +81,7 @@ impl Hub {
             return Err(Failure::Exhausted(message, Some("watches_max")));
         };
         metrics::gauge!(WATCHES).increment(1);
-        let mut inner = hub.inner();
+        let mut inner = hub.inner.locked();
         if !inner.running {
             inner.running = true;
             inner.position = node.replica.state.head().position;
@@ -111,7 +108,7 @@ async fn send_changes(node: Arc<Node>) {
             return node.watches.stop();
         }
         {
-            let mut inner = node.watches.inner();
+            let mut inner = node.watches.inner.locked();
             inner.feeds.retain(|_, feed| feed.receiver_count() > 0);
             inner.running = !inner.feeds.is_empty();
             if !inner.running {
@@ -128,7 +125,7 @@ async fn send_changes(node: Arc<Node>) {
 async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
     loop {
         let end = node.replica.state.head().position;
-        let from = node.watches.inner().position + 1;
+        let from = node.watches.inner.locked().position + 1;
         if from > end {
             return Ok(());
         }
@@ -139,13 +136,13 @@ async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
             let (mut changes, mut last_rules) = (Vec::new(), Default::default());
             for event in &events {
                 let is_watched =
-                    |session_id: &str| reader.watches.inner().feeds.contains_key(session_id);
+                    |session_id: &str| reader.watches.inner.locked().feeds.contains_key(session_id);
                 changes.extend(change::read(state, event, is_watched, &mut last_rules)?);
             }
             Ok((last, changes))
         });
         let (last, changes) = read.await?;
-        let mut inner = node.watches.inner();
+        let mut inner = node.watches.inner.locked();
         for (session_id, change) in changes {
             let ended = matches!(change, Change::Ended(_));
             if let Some(feed) = inner.feeds.get(&session_id) {

@@ -114,17 +114,6 @@ pub struct Replica {
     last_sealed_write: AtomicU64,
 }
 
-/// What a node has on disk, except the Raft log.
-#[derive(Clone)]
-pub struct Stored {
-    /// Rows and events.
-    pub state: Arc<StateStore>,
-    /// Keys of sealed sessions.
-    pub keys: Arc<KeyStore>,
-    /// Signs checkpoints of the log. `None` if the node has no key.
-    pub signing_key: Option<SigningKey>,
-}
-
 impl std::fmt::Debug for Replica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Replica")
@@ -135,16 +124,23 @@ impl std::fmt::Debug for Replica {
 
 impl Replica {
     /// Combines the parts of a replica.
-    pub fn new(settings: Settings, group: Group, stored: Stored, peers: Peers) -> Arc<Self> {
+    pub fn new(
+        settings: Settings,
+        group: Group,
+        state: Arc<StateStore>,
+        keys: Arc<KeyStore>,
+        signing_key: Option<SigningKey>,
+        peers: Peers,
+    ) -> Arc<Self> {
         let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
         let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         let replica = Arc::new(Self {
             settings,
             group,
-            state: stored.state,
-            signing_key: stored.signing_key,
-            keys: stored.keys,
+            state,
+            signing_key,
+            keys,
             integrity: Integrity::default(),
             peers,
             user,

@@ -32,7 +32,7 @@ use crate::gate::{MetricsGate, Users};
 use crate::health::{ProcessChecks, Progress, Readiness};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
-use crate::replica::{DiskSpace, Replica, Stored, too_full};
+use crate::replica::{DiskSpace, Replica, too_full};
 use crate::router::{Router, wanted_pools};
 use crate::services::Node;
 use crate::subject_keys::KeyStore;
@@ -177,12 +177,8 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     let pools = Pools::start(pool_settings, settings.node.id, socket)?;
     let keys = Arc::new(KeyStore::open(&settings.node.data_dir)?);
     let peers = Peers::start(&group, PEER_MESSAGE_BYTES_MAX, &stop);
-    let stored = Stored {
-        state: stores.state.clone(),
-        keys,
-        signing_key,
-    };
-    let replica = Replica::new(settings, group, stored, peers.clone());
+    let state = stores.state.clone();
+    let replica = Replica::new(settings, group, state, keys, signing_key, peers.clone());
     let router = Router::new(replica.clone(), pools, peers);
     let node = Node::new(replica.clone(), router.clone());
     if let HealOutcome::NoOtherCopy(reason) = &heal_outcome {

@@ -24,9 +24,7 @@ use tower::{Layer as _, Service as _};
 use crate::gate::{Gate, HistoryGate, Users};
 use crate::health::{Readiness, report_health};
 use crate::listen::{Listener, tool_frames, with_grace_period};
-use crate::services::{
-    AuditService, Bridge, CallService, ClusterService, KeyService, Node, SessionService,
-};
+use crate::services::{Grpc, Node};
 
 /// Time between two pings of an idle client, and time that the client has to respond.
 const CLIENT_PING: Duration = Duration::from_secs(20);
@@ -49,9 +47,9 @@ fn server() -> Server {
 
 /// A service of this node for messages of the size that the settings allow.
 macro_rules! sized_service {
-    ($server:ident, $service:expr, $node:expr) => {{
+    ($server:ident, $node:expr) => {{
         let limit = $node.replica.settings.limits.message_bytes_max;
-        $server::new($service)
+        $server::new(Grpc($node.clone()))
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit)
     }};
@@ -95,18 +93,10 @@ pub(crate) async fn serve_clients(
         .build_v1()?;
     let mut routes = Routes::builder();
     routes
-        .add_service(sized_service!(
-            BridgeServiceServer,
-            Bridge(node.clone()),
-            node
-        ))
-        .add_service(ClusterServer::new(ClusterService(node.clone())))
-        .add_service(AuditServer::new(AuditService(node.clone())))
-        .add_service(sized_service!(
-            SessionsServer,
-            SessionService(node.clone()),
-            node
-        ))
+        .add_service(sized_service!(BridgeServiceServer, node))
+        .add_service(ClusterServer::new(Grpc(node.clone())))
+        .add_service(AuditServer::new(Grpc(node.clone())))
+        .add_service(sized_service!(SessionsServer, node))
         .add_service(
             node.router
                 .pools
@@ -126,10 +116,10 @@ pub(crate) async fn serve_peers(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let guard = node.replica.group.guard();
-    let calls = CallsServer::new(CallService(node.clone()))
+    let calls = CallsServer::new(Grpc(node.clone()))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    let keys = KeysServer::new(KeyService(node.clone()));
+    let keys = KeysServer::new(Grpc(node.clone()));
     let services = node.replica.group.services();
     let routes = services
         .add_service(copies)
@@ -165,8 +155,8 @@ pub(crate) async fn serve_workers(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let gate = Gate::for_workers(&node.replica.settings);
-    let mut bridge = sized_service!(BridgeServiceServer, Bridge(node.clone()), node);
-    let mut sessions = sized_service!(SessionsServer, SessionService(node.clone()), node);
+    let mut bridge = sized_service!(BridgeServiceServer, node);
+    let mut sessions = sized_service!(SessionsServer, node);
     let grpc = server()
         .layer(gate.clone())
         .add_service(bridge.clone())

@@ -10,14 +10,10 @@ use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::peers::known_tools;
 use crate::router::{from_peer, send_reads, send_stream_reads, send_worker};
-use crate::services::{Node, Reply, Scope};
-
-/// Serves [`calls_server::Calls`].
-#[derive(Clone, Debug)]
-pub struct CallService(pub Arc<Node>);
+use crate::services::{Reply, Scope};
 
 service! {
-    impl calls_server::Calls for CallService {
+    impl calls_server::Calls {
         type ExecuteStreamStream = ResponseStream<ToolChunk>;
     }
     always "Execute" execute(RoutedCall) -> ExecuteToolResponse = execute;

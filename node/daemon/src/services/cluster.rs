@@ -1,7 +1,6 @@
 //! Requests of operators: status, sessions, tools, workers and pools.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -25,12 +24,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time to wait until the log says that workers were told to end.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves [`cluster_server::Cluster`].
-#[derive(Clone, Debug)]
-pub struct ClusterService(pub Arc<Node>);
-
 service! {
-    impl cluster_server::Cluster for ClusterService {}
+    impl cluster_server::Cluster {}
     always "Status" status(StatusRequest) -> StatusResponse = status;
     always "Initialize" initialize(InitializeRequest) -> InitializeResponse = members::initialize;
     always "TransferLeader" transfer_leader(TransferLeaderRequest)

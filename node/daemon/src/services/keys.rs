@@ -1,20 +1,14 @@
 //! Exchange of subjects' keys between nodes.
 
-use std::sync::Arc;
-
 use snakepit_proto::peer::*;
 
 use super::serve::service;
 use crate::failure::Failure;
-use crate::services::{Node, Reply, Scope};
+use crate::services::{Reply, Scope};
 use crate::subject_keys::{Key, KeyId};
 
-/// Serves [`keys_server::Keys`].
-#[derive(Clone, Debug)]
-pub struct KeyService(pub Arc<Node>);
-
 service! {
-    impl keys_server::Keys for KeyService {}
+    impl keys_server::Keys {}
     always "PutKey" put_key(PutKeyRequest) -> PutKeyResponse = put_key;
     always "GetKey" get_key(GetKeyRequest) -> GetKeyResponse = get_key;
     always "GetKeys" get_keys(GetKeysRequest) -> GetKeysResponse = get_keys;

@@ -28,19 +28,16 @@ use snakepit_pool::CallContext;
 use snakepit_proto::headers;
 use tokio::sync::Semaphore;
 
-pub use audit::AuditService;
-pub use bridge::Bridge;
-pub use calls::CallService;
-pub use cluster::ClusterService;
-pub use keys::KeyService;
-pub use sessions::SessionService;
-
 pub(crate) use self::serve::{Reply, Scope};
 
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::{Replica, RequestContext, RequestOptions, VerifiedUser};
 use crate::router::Router;
+
+/// Implements all gRPC services.
+#[derive(Clone, Debug)]
+pub struct Grpc(pub Arc<Node>);
 
 /// What the services of a node share.
 #[derive(Debug)]

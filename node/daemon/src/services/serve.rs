@@ -28,11 +28,11 @@ use crate::telemetry::trace::keys;
 /// requests do not count as being served.
 macro_rules! service {
     (
-        impl $module:ident::$service:ident for $server:ident { $($streams:tt)* }
+        impl $module:ident::$service:ident { $($streams:tt)* }
         $($($mark:ident)? $name:literal $method:ident($request:ty) -> $response:ty $(= $handle:path)?;)+
     ) => {
         #[tonic::async_trait]
-        impl $module::$service for $server {
+        impl $module::$service for $crate::services::Grpc {
             $($streams)*
 
             $(

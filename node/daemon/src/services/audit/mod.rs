@@ -1,7 +1,9 @@
 //! Requests of auditors: stored events, their Merkle tree, and rows.
+//!
+//! Events and the tree contain all writes that were acknowledged before the request, if a leader confirms this in time. Rows
+//! are read from this node without such a check. To read rows that contain a write, first request a digest with its log index.
 
 use std::io;
-use std::sync::Arc;
 
 use snakepit_proto::cluster::*;
 use tokio::sync::mpsc;
@@ -9,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::serve::service;
 use crate::messages::convert::ResponseStream;
-use crate::services::{Node, Reply, Scope, row_streams};
+use crate::services::{Reply, Scope, row_streams};
 
 mod events;
 mod tree;
@@ -17,14 +19,8 @@ mod tree;
 /// Maximum number of messages that wait for the client.
 const MESSAGE_BUFFER: usize = 256;
 
-/// Serves [`audit_server::Audit`]. Events and the tree contain all writes that were acknowledged before the request, if
-/// a leader confirms this in time. Rows are read from this node without such a check. To read rows that contain a
-/// write, first request a digest with the write's log index.
-#[derive(Clone, Debug)]
-pub struct AuditService(pub Arc<Node>);
-
 service! {
-    impl audit_server::Audit for AuditService {
+    impl audit_server::Audit {
         type ReadEventsStream = ResponseStream<StoredEvent>;
         type ReadRowsStream = ResponseStream<RowBytes>;
     }

@@ -27,20 +27,13 @@ pub(crate) mod stream_telemetry;
 mod telemetry_filter;
 pub(crate) mod watch_variables;
 
-use std::sync::Arc;
-
 use snakepit_proto::bridge::*;
 
 use crate::messages::convert::ResponseStream;
-use crate::services::Node;
 use crate::services::serve::service;
 
-/// Serves [`bridge_service_server::BridgeService`], for clients and for workers.
-#[derive(Clone, Debug)]
-pub struct Bridge(pub Arc<Node>);
-
 service! {
-    impl bridge_service_server::BridgeService for Bridge {
+    impl bridge_service_server::BridgeService {
         type ExecuteStreamingToolStream = ResponseStream<ToolChunk>;
         type WatchVariablesStream = ResponseStream<VariableUpdate>;
         type StreamTelemetryStream = ResponseStream<TelemetryEvent>;

@@ -10,20 +10,14 @@ pub(crate) mod remove_dependency;
 pub(crate) mod set_access;
 mod view_session;
 
-use std::sync::Arc;
-
 use snakepit_proto::session::*;
 
 use crate::messages::convert::ResponseStream;
 use crate::services::serve::service;
-use crate::services::{Node, Reply, Scope};
-
-/// Serves [`sessions_server::Sessions`].
-#[derive(Clone, Debug)]
-pub struct SessionService(pub Arc<Node>);
+use crate::services::{Reply, Scope};
 
 service! {
-    impl sessions_server::Sessions for SessionService {
+    impl sessions_server::Sessions {
         type ExportPartsStream = ResponseStream<SessionExport>;
     }
     "Commit" commit(CommitRequest) -> CommitResponse;

@@ -2,6 +2,7 @@
 //! of the error, whether the request may have taken effect, and the missing object or the limit.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::io;
 
 use snakepit_machine::{Rejection, RejectionKind, wording};
@@ -90,6 +91,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The caller lacks a right.
+    pub(crate) fn denied(message: String) -> Self {
+        Rejection::new(RejectionKind::Denied, message).into()
+    }
+
     /// The failure of a call that may have run.
     pub(crate) fn uncertain(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self::Remote(marked_status(Code::Unknown, kind, true, message))
@@ -319,6 +325,20 @@ pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     let done = MetadataValue::from_static("maybe");
     status.metadata_mut().insert(headers::DONE, done);
     status
+}
+
+/// Refuses a text in a request that is too long.
+pub(crate) fn check_length(
+    field: impl Display,
+    text: &str,
+    bytes_max: usize,
+) -> Result<(), Failure> {
+    match text.len() {
+        bytes if bytes > bytes_max => Err(Failure::Invalid(format!(
+            "{field} has {bytes} bytes, the limit is {bytes_max}; hint: shorten it"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The stored answer belongs to a different kind of request with the same request id.

@@ -60,7 +60,7 @@ const REQUEST_STREAMS: [&str; 3] = [
 /// Who uses the node key instead of a token. In the event log, the declared name follows after `node-key/`.
 static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
     Arc::new(VerifiedUser {
-        name: "node-key".to_owned(),
+        name: VerifiedUser::NODE_KEY.to_owned(),
         roles: vec!["admin".to_owned()],
         sessions: Vec::new(),
     })

@@ -235,11 +235,7 @@ fn by_token(
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
     for (name, row) in rows {
-        let user = Arc::new(VerifiedUser {
-            name: name.clone(),
-            roles: row.roles.clone(),
-            sessions: row.sessions.clone(),
-        });
+        let user = Arc::new(VerifiedUser::of_row(name, row));
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()

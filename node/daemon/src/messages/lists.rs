@@ -4,7 +4,7 @@ use snakepit_machine::{ListKey, Rejection, Rows, VariableRow};
 use snakepit_proto::bridge;
 
 use super::convert;
-use super::readable::Readable;
+use super::readable::{Readable, ViewContext};
 use crate::failure::Failure;
 
 /// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
@@ -29,8 +29,14 @@ pub(crate) fn variable(
     convert::variable(readable, row, &row.value)
 }
 
-/// The hint for readers.
-pub(crate) const READ_IN_PARTS: &str = "read it in parts with ReadList";
+/// Refuses a list that was left out, for a reader that cannot ask for its parts.
+pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Result<(), Failure> {
+    let hint = "read it in parts with ReadList";
+    match variable.unsent_items {
+        0 => Ok(()),
+        length => Err(too_long(&variable.name, length, view.value_bytes_max, hint)),
+    }
+}
 
 /// The refusal to treat a long list as one value.
 pub(crate) fn too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {

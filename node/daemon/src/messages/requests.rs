@@ -1,5 +1,7 @@
 //! Converts parts of requests to parts of commands.
 
+use std::fmt::Display;
+
 use prost_types::Any;
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
@@ -21,13 +23,31 @@ pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, R
     values::decode(any, payload).map_err(|error| Rejection::invalid(error.0))
 }
 
+/// Check that a number in a request is not negative.
+pub(crate) fn unsigned(
+    field: &str,
+    number: impl Into<i64>,
+    hint: impl Display,
+) -> Result<u64, Failure> {
+    let number = number.into();
+    let negative = |_| Failure::Invalid(format!("{field} is {number}; hint: {hint}"));
+    u64::try_from(number).map_err(negative)
+}
+
+/// Like [`unsigned`], for a number where 0 selects a default.
+pub(crate) fn or_default(
+    field: &str,
+    number: impl Into<i64>,
+    default: u64,
+) -> Result<u64, Failure> {
+    let hint = format_args!("give a positive number, or 0 for {default}");
+    unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
+}
+
 /// Check an expected version from a request. 0 accepts any version.
 pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
-    u64::try_from(version).map_err(|_| {
-        Failure::Invalid(format!(
-            "expected_version is {version}; hint: versions begin at 1; 0 accepts any version"
-        ))
-    })
+    let hint = "versions begin at 1; 0 accepts any version";
+    unsigned("expected_version", version, hint)
 }
 
 /// The commit that a client or a tool requests.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::HeaderMap;
-use snakepit_machine::{ID_BYTES_MAX, Principal, glob};
+use snakepit_machine::{ID_BYTES_MAX, Principal, UserRow, glob};
 use snakepit_pool::CallContext;
 use snakepit_proto::headers;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::telemetry::correlation;
 use crate::telemetry::trace::TraceContext;
 
@@ -40,6 +40,17 @@ pub struct VerifiedUser {
 }
 
 impl VerifiedUser {
+    /// The name of callers with the node key. No row has it.
+    pub(crate) const NODE_KEY: &str = "node-key";
+
+    pub(crate) fn of_row(name: &str, row: &UserRow) -> Self {
+        Self {
+            name: name.to_owned(),
+            roles: row.roles.clone(),
+            sessions: row.sessions.clone(),
+        }
+    }
+
     /// Whether the user may use a session. Data that belongs to no session is allowed.
     pub(crate) fn may_use(&self, session_id: &str) -> bool {
         let matches = |pattern: &String| glob::matches(pattern, session_id);
@@ -132,12 +143,7 @@ fn subtract_margin(timeout: Duration) -> Duration {
 /// The name or the id in a header; empty if the header is missing.
 fn id_header(headers: &HeaderMap, name: &str) -> Result<String, Failure> {
     let id = headers::text(headers, name)?.unwrap_or_default();
-    if id.len() > ID_BYTES_MAX {
-        return Err(Failure::Invalid(format!(
-            "{name} has {} bytes, the limit is {ID_BYTES_MAX}; hint: shorten it",
-            id.len()
-        )));
-    }
+    check_length(name, &id, ID_BYTES_MAX)?;
     Ok(id.into_owned())
 }
 

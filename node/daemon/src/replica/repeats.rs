@@ -10,7 +10,7 @@ use snakepit_raft::ProposeError;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::{Replica, RequestContext, VerifiedUser};
 
 /// Maximum number and total size of the events in one read. The first attempt is nearly always recent.
 const READ_EVENTS: usize = 64;
@@ -84,8 +84,8 @@ fn author(
 /// Releases without users have recorded only the declared name of a caller with the node key.
 fn is_same(author: &Principal, caller: &Principal) -> bool {
     let declared = match caller.name.split_once('/') {
-        Some(("node-key", declared)) => Some(declared),
-        _ => (caller.name == "node-key").then_some(""),
+        Some((VerifiedUser::NODE_KEY, declared)) => Some(declared),
+        _ => (caller.name == VerifiedUser::NODE_KEY).then_some(""),
     };
     author.name == caller.name || (!author.verified && declared == Some(&author.name))
 }

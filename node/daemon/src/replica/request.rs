@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Origin, Principal, Rejection, RejectionKind};
+use snakepit_machine::{Origin, Principal};
 use snakepit_pool::CallContext;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
@@ -162,23 +162,17 @@ impl RequestContext {
         if let Some(user) = &self.user
             && !user.may_use(session_id)
         {
-            return Err(Failure::Rejected(Rejection::new(
-                RejectionKind::Denied,
-                format!(
-                    "user {} may not use session {session_id:?}; hint: its sessions are {}",
-                    user.name,
-                    user.sessions.join(", ")
-                ),
+            return Err(Failure::denied(format!(
+                "user {} may not use session {session_id:?}; hint: its sessions are {}",
+                user.name,
+                user.sessions.join(", ")
             )));
         }
         match &self.call {
             Some(call) if !session_id.is_empty() && session_id != call.session_id => {
-                Err(Failure::Rejected(Rejection::new(
-                    RejectionKind::Denied,
-                    format!(
-                        "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",
-                        call.tool, call.session_id
-                    ),
+                Err(Failure::denied(format!(
+                    "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",
+                    call.tool, call.session_id
                 )))
             }
             _ => Ok(()),

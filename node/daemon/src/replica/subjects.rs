@@ -11,9 +11,6 @@ use crate::failure::{Failure, request_id_reused};
 use crate::replica::{Replica, RequestContext};
 use crate::subject_keys::{Key, KeyId};
 
-/// Default and maximum number of subjects on a page.
-const PAGE: usize = 1_000;
-
 impl Replica {
     /// The key of a subject. For a new subject, this creates the key. A majority of the voters has it on disk before
     /// values are encrypted with it.
@@ -140,51 +137,6 @@ impl Replica {
             session::EraseSubjectResponse {
                 erased: existed,
                 pending_nodes,
-            },
-        ))
-    }
-
-    /// A page of subjects, sorted by name.
-    pub(crate) async fn list_subjects(
-        &self,
-        context: &RequestContext,
-        request: session::ListSubjectsRequest,
-    ) -> Result<(u64, session::ListSubjectsResponse), Failure> {
-        let size = match usize::try_from(request.page_size) {
-            Ok(0) => PAGE,
-            Ok(size) if size <= PAGE => size,
-            _ => {
-                return Err(Failure::Invalid(format!(
-                    "page_size is {}; hint: give 1 to {PAGE}, or 0 for {PAGE}",
-                    request.page_size
-                )));
-            }
-        };
-        let index = self.barrier(context).await?.index;
-        let after_name = (!request.page_token.is_empty()).then_some(request.page_token);
-        let rows = self
-            .read_blocking(move |state| {
-                state.with_view(|view| view.list_subjects(after_name.as_deref(), size + 1))
-            })
-            .await?;
-        let has_more = rows.len() > size;
-        let subjects: Vec<_> = rows
-            .into_iter()
-            .take(size)
-            .map(|row| session::Subject {
-                name: row.name,
-                key_id: row.key_id,
-                created_ms: row.created_ms,
-                erased_ms: row.erased_ms,
-            })
-            .collect();
-        let last = subjects.last().filter(|_| has_more);
-        let next_page_token = last.map(|last| last.name.clone()).unwrap_or_default();
-        Ok((
-            index,
-            session::ListSubjectsResponse {
-                subjects,
-                next_page_token,
             },
         ))
     }

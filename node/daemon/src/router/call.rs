@@ -9,7 +9,7 @@ use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::peer;
 use snakepit_raft::Consistency;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::replica::RequestContext;
 use crate::router::Router;
 use crate::telemetry::correlation;
@@ -175,12 +175,7 @@ fn metadata_id(
     bytes_max: usize,
 ) -> Result<String, Failure> {
     let id = request.metadata.get(key).cloned().unwrap_or_default();
-    if id.len() > bytes_max {
-        return Err(Failure::Invalid(format!(
-            "metadata {key} has {} bytes, the limit is {bytes_max}; hint: shorten it",
-            id.len()
-        )));
-    }
+    check_length(format_args!("metadata {key}"), &id, bytes_max)?;
     Ok(id)
 }
 

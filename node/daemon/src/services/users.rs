@@ -9,10 +9,8 @@ use snakepit_proto::transport::NodeKeys;
 
 use crate::failure::{Failure, invalid_data, request_id_reused};
 use crate::gate::{INVITATION, role_names};
+use crate::replica::VerifiedUser;
 use crate::services::{Node, Reply, Scope};
-
-/// Name of callers without a user, who would otherwise be confused with one in the event log.
-const NODE_KEY: &str = "node-key";
 
 pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutUserResponse> {
     check(&request)?;
@@ -37,7 +35,8 @@ fn check(request: &PutUserRequest) -> Result<(), Failure> {
     if name == INVITATION && (request.roles.is_empty() || request.roles == [INVITATION]) {
         return Ok(());
     }
-    if [INVITATION, NODE_KEY].contains(&name.as_str()) {
+    // In the event log, a user with one of these names could be confused with others.
+    if [INVITATION, VerifiedUser::NODE_KEY].contains(&name.as_str()) {
         return Err(Failure::Invalid(format!(
             "no user can have the name {name}; hint: use a different one"
         )));

@@ -8,7 +8,7 @@ use hyper::HeaderMap;
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::headers;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::locks::Locked as _;
 
 /// Maximum length of a correlation id, in bytes.
@@ -38,7 +38,7 @@ impl CorrelationId {
 /// The correlation id in the headers of a request; empty if there is none.
 pub(crate) fn of_headers(headers: &HeaderMap) -> Result<String, Failure> {
     let id = headers::text(headers, headers::CORRELATION_ID)?.unwrap_or_default();
-    check(headers::CORRELATION_ID, &id)?;
+    check_length(headers::CORRELATION_ID, &id, CORRELATION_ID_BYTES_MAX)?;
     Ok(id.into_owned())
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn of_call(
 ) -> Result<String, Failure> {
     let metadata = &mut call.metadata;
     if let Some(id) = metadata.get(METADATA_KEY).filter(|id| !id.is_empty()) {
-        check("metadata correlation_id", id)?;
+        check_length("metadata correlation_id", id, CORRELATION_ID_BYTES_MAX)?;
         of_request.set(id);
         return Ok(id.clone());
     }
@@ -61,16 +61,6 @@ pub(crate) fn of_call(
     }
     metadata.insert(METADATA_KEY.to_owned(), id.clone());
     Ok(id)
-}
-
-fn check(field: &str, id: &str) -> Result<(), Failure> {
-    if id.len() > CORRELATION_ID_BYTES_MAX {
-        return Err(Failure::Invalid(format!(
-            "{field} has {} bytes, the limit is {CORRELATION_ID_BYTES_MAX}; hint: shorten it",
-            id.len()
-        )));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -183,7 +183,6 @@ fn wording(error: &ValidationError<'_>) -> Mismatch {
         Kind::MaxContains { limit } => {
             format!("must contain at most {limit} items that match `contains`")
         }
-        Kind::OneOfMultipleValid { .. } => "must match only one choice of `oneOf`".into(),
         Kind::Not { .. } | Kind::FalseSchema => "is not allowed".into(),
         Kind::UnevaluatedItems { .. } => "has items that are not allowed".into(),
         Kind::PropertyNames { error } => format!("has a key that {}", wording(error).problem),

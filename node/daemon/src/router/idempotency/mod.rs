@@ -362,7 +362,8 @@ impl Router {
             // Check this first: if the call ends between the two checks, its end is in the log.
             let may_run = self.may_run(&mut other).await;
             let end = self.journal.logged_end(call, &ids.end).await?;
-            if end.is_some() && self.has_other_owner(call, ids, &call_id).await? {
+            if end.is_some() && self.has_key(call, ids, &call_id).await? == Some(false) {
+                // The end belongs to another call.
                 return Ok(Waited::KeyIsFree);
             }
             if let Some(Answer::Committed {
@@ -386,7 +387,9 @@ impl Router {
                     _ => return Err(lost(&call_id, &outcome)),
                 },
                 None if may_run => {}
-                None if !self.has_key(call, ids, &call_id).await? => return Ok(Waited::KeyIsFree),
+                None if self.has_key(call, ids, &call_id).await? != Some(true) => {
+                    return Ok(Waited::KeyIsFree);
+                }
                 None if self.may_run_again(call).await? => {
                     let lost_call = ToolCall {
                         call_id: call_id.clone(),
@@ -416,21 +419,17 @@ impl Router {
         Ok(self.is_idempotent(call))
     }
 
-    /// Whether a call has its key, according to the log.
-    async fn has_key(&self, call: &ToolCall, ids: &KeyIds, call_id: &str) -> Result<bool, Failure> {
-        let start = self.journal.logged_answer(call, &ids.start).await?;
-        Ok(matches!(start, Some(Answer::CallStarted { call_id: owner, .. }) if owner == call_id))
-    }
-
-    /// Whether another call has this call's key, according to the log. Then a logged end belongs to the other call.
-    async fn has_other_owner(
+    /// Whether the key belongs to this call, according to the log. `None` if the key is free.
+    async fn has_key(
         &self,
         call: &ToolCall,
         ids: &KeyIds,
         call_id: &str,
-    ) -> Result<bool, Failure> {
-        let start = self.journal.logged_answer(call, &ids.start).await?;
-        Ok(matches!(start, Some(Answer::CallStarted { call_id: owner, .. }) if owner != call_id))
+    ) -> Result<Option<bool>, Failure> {
+        Ok(match self.journal.logged_answer(call, &ids.start).await? {
+            Some(Answer::CallStarted { call_id: owner, .. }) => Some(owner == call_id),
+            _ => None,
+        })
     }
 
     /// A call that may run on another node. `call` decides how long that node may be unreachable: an idempotent call can

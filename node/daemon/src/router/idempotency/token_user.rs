@@ -12,8 +12,6 @@ use crate::router::Router;
 
 /// Time between two checks of a user.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The user of requests with the node key. No row has it.
-const NODE_KEY: &str = "node-key";
 
 /// Who has made a call with a token.
 #[derive(Clone)]
@@ -34,7 +32,9 @@ impl TokenUser {
                 let name = principal.name.split('/').next().unwrap_or_default();
                 Self::ThroughTool(name.to_owned())
             }
-            (None, Some(user)) if user.name != NODE_KEY => Self::Direct(user.name.clone()),
+            (None, Some(user)) if user.name != VerifiedUser::NODE_KEY => {
+                Self::Direct(user.name.clone())
+            }
             _ => Self::Nobody,
         }
     }
@@ -64,11 +64,7 @@ impl Router {
             .replica
             .read_blocking(|state| state.rows().users().map_err(invalid_data));
         let users = users.await.ok()?;
-        let user = users.get(name).map(|row| VerifiedUser {
-            name: name.to_owned(),
-            roles: row.roles.clone(),
-            sessions: row.sessions.clone(),
-        });
+        let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
         Some(user.is_some_and(|user| may_call_tools(&user) && user.may_use(session_id)))
     }
 }

@@ -14,13 +14,8 @@ pub(crate) async fn handle(
     let read = scope.read_rows(session_id, move |rows, session, view| {
         let row = readable::find(rows, &session.id, &identifier)?;
         let variable = lists::variable(view.readable(&session.id, &row)?, rows, &row, u64::MAX)?;
-        if variable.unsent_items > 0 && !allow_unsent {
-            return Err(lists::too_long(
-                &row.name,
-                variable.unsent_items,
-                view.value_bytes_max,
-                lists::READ_IN_PARTS,
-            ));
+        if !allow_unsent {
+            lists::check_sent(&variable, view)?;
         }
         Ok(variable)
     });

@@ -7,6 +7,7 @@ use snakepit_proto::times;
 use crate::failure::Failure;
 use crate::messages::convert;
 use crate::messages::readable::{self, Readable};
+use crate::messages::requests::unsigned;
 use crate::replica::history::{self, Version};
 use crate::services::rows::{self, page_size};
 use crate::services::{Reply, Scope};
@@ -19,16 +20,9 @@ pub(crate) async fn handle(
     request: GetVariableHistoryRequest,
 ) -> Reply<GetVariableHistoryResponse> {
     let limit = page_size("limit", request.limit, PAGE_SIZE)?;
-    let from = match u64::try_from(request.before_version) {
-        Ok(0) => u64::MAX,
-        Ok(before) => before - 1,
-        Err(_) => {
-            return Err(Failure::Invalid(format!(
-                "before_version is {}; hint: versions begin at 1; 0 starts with the newest",
-                request.before_version
-            )));
-        }
-    };
+    let hint = "versions begin at 1; 0 starts with the newest";
+    let before = unsigned("before_version", request.before_version, hint)?;
+    let from = before.checked_sub(1).unwrap_or(u64::MAX);
     let session_id = &request.session_id;
     let identifier = request.variable_identifier;
     let read = scope.read_session(session_id, move |state, session, view| {

@@ -63,13 +63,8 @@ fn read(
             &row,
             list_bytes_max,
         )?;
-        if variable.unsent_items > 0 && !request.allow_unsent {
-            return Err(lists::too_long(
-                &row.name,
-                variable.unsent_items,
-                view.value_bytes_max,
-                lists::READ_IN_PARTS,
-            ));
+        if !request.allow_unsent {
+            lists::check_sent(&variable, view)?;
         }
         if !request.include_metadata {
             variable = convert::bare(variable);

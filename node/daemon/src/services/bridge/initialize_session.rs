@@ -8,6 +8,7 @@ use snakepit_storage::StateView;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ViewContext;
 use crate::messages::lists;
+use crate::messages::requests::{or_default, unsigned};
 use crate::replica::is_sealed;
 use crate::services::room::Room;
 use crate::services::{Reply, Scope};
@@ -99,21 +100,12 @@ fn initial_variables(
     Ok((variables, 0))
 }
 
-/// Default maximum age of cached reads, in milliseconds, as in Snakepit.
-const DEFAULT_CACHE_TTL_MS: u64 = 5_000;
+/// Default maximum age of cached reads, in seconds, as in Snakepit.
+const DEFAULT_CACHE_TTL_S: u64 = 5;
 
 pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionConfig, Failure> {
-    let cache_ttl_ms = match config.cache_ttl_seconds {
-        0 => DEFAULT_CACHE_TTL_MS,
-        seconds => u64::try_from(seconds)
-            .map(|seconds| seconds * 1_000)
-            .map_err(|_| {
-                Failure::Invalid(format!(
-                    "cache_ttl_seconds is {seconds}; hint: give a positive number, or 0 for {}",
-                    DEFAULT_CACHE_TTL_MS / 1_000
-                ))
-            })?,
-    };
+    let seconds = config.cache_ttl_seconds;
+    let cache_ttl_ms = or_default("cache_ttl_seconds", seconds, DEFAULT_CACHE_TTL_S)? * 1_000;
     Ok(SessionConfig {
         enable_caching: config.enable_caching,
         cache_ttl_ms,
@@ -122,13 +114,10 @@ pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionCo
 }
 
 pub(crate) fn ttl_ms(requested_s: i64, default_s: u64) -> Result<u64, Failure> {
-    let seconds = match requested_s {
+    let hint = "give a positive number, or 0 for the default";
+    let seconds = match unsigned("ttl_seconds", requested_s, hint)? {
         0 => default_s,
-        _ => u64::try_from(requested_s).map_err(|_| {
-            Failure::Invalid(format!(
-                "ttl_seconds is {requested_s}; hint: give a positive number, or 0 for the default"
-            ))
-        })?,
+        seconds => seconds,
     };
     Ok(seconds.saturating_mul(1_000))
 }

@@ -2,7 +2,7 @@ use prost::Message as _;
 use snakepit_machine::{ID_BYTES_MAX, VariableRow};
 use snakepit_proto::bridge::{ListVariablesRequest, ListVariablesResponse};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::messages::{convert, lists};
 use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
@@ -12,12 +12,7 @@ pub(crate) async fn handle(
     request: ListVariablesRequest,
 ) -> Reply<ListVariablesResponse> {
     let pattern = request.pattern;
-    if pattern.len() > ID_BYTES_MAX {
-        return Err(Failure::Invalid(format!(
-            "pattern has {} bytes, the limit is {ID_BYTES_MAX}; hint: shorten it",
-            pattern.len()
-        )));
-    }
+    check_length("pattern", &pattern, ID_BYTES_MAX)?;
     let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
     let session_id = &request.session_id;
     let read = scope.read_session(session_id, move |state, session, view| {

@@ -2,7 +2,8 @@ use snakepit_machine::{Answer, Body, StartOptimization};
 use snakepit_proto::bridge::{StartOptimizationRequest, StartOptimizationResponse};
 use snakepit_proto::times;
 
-use crate::failure::{Failure, request_id_reused};
+use crate::failure::request_id_reused;
+use crate::messages::requests::or_default;
 use crate::services::{Reply, Scope};
 
 /// Default time until the lock expires, in milliseconds.
@@ -12,16 +13,7 @@ pub(crate) async fn handle(
     scope: Scope,
     request: StartOptimizationRequest,
 ) -> Reply<StartOptimizationResponse> {
-    let lease_ms = match u64::try_from(request.lease_ms) {
-        Ok(0) => DEFAULT_LEASE_MS,
-        Ok(lease_ms) => lease_ms,
-        Err(_) => {
-            return Err(Failure::Invalid(format!(
-                "lease_ms is {}; hint: give a positive number, or 0 for {DEFAULT_LEASE_MS}",
-                request.lease_ms
-            )));
-        }
-    };
+    let lease_ms = or_default("lease_ms", request.lease_ms, DEFAULT_LEASE_MS)?;
     let body = StartOptimization {
         session_id: request.session_id,
         identifier: request.variable_identifier,

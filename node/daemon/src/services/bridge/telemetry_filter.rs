@@ -4,7 +4,7 @@ use snakepit_machine::glob;
 use snakepit_proto::bridge::telemetry_control::Control;
 use snakepit_proto::bridge::{TelemetryControl, TelemetryEvent, TelemetrySamplingUpdate};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 
 /// Maximum number of patterns in a control message, and of patterns with their own rate.
 const PATTERNS_MAX: usize = 256;
@@ -90,13 +90,8 @@ fn matches(pattern: &str, event: &str) -> bool {
 
 fn check(patterns: &[String]) -> Result<(), Failure> {
     check_number(patterns.len())?;
-    let mut lengths = patterns.iter().map(String::len);
-    match lengths.find(|bytes| *bytes > PATTERN_BYTES_MAX) {
-        Some(bytes) => Err(Failure::Invalid(format!(
-            "a pattern has {bytes} bytes, the limit is {PATTERN_BYTES_MAX}; hint: shorten it"
-        ))),
-        None => Ok(()),
-    }
+    let check = |pattern: &String| check_length("a pattern", pattern, PATTERN_BYTES_MAX);
+    patterns.iter().try_for_each(check)
 }
 
 fn check_number(patterns: usize) -> Result<(), Failure> {

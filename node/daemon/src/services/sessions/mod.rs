@@ -8,13 +8,13 @@ pub(crate) mod programs;
 pub(crate) mod read_list;
 pub(crate) mod remove_dependency;
 pub(crate) mod set_access;
+mod subjects;
 mod view_session;
 
 use snakepit_proto::session::*;
 
 use crate::messages::convert::ResponseStream;
 use crate::services::serve::service;
-use crate::services::{Reply, Scope};
 
 service! {
     impl sessions_server::Sessions {
@@ -34,22 +34,6 @@ service! {
         -> ResponseStream<SessionExport> = export_session::parts::handle;
     "ExportSession" export_session(ExportSessionRequest) -> SessionExport;
     "ImportSession" import_session(ImportSessionRequest) -> ImportSessionResponse;
-    "EraseSubject" erase_subject(EraseSubjectRequest) -> EraseSubjectResponse = erase_subject;
-    "ListSubjects" list_subjects(ListSubjectsRequest) -> ListSubjectsResponse = list_subjects;
-}
-
-pub(crate) async fn erase_subject(
-    scope: Scope,
-    request: EraseSubjectRequest,
-) -> Reply<EraseSubjectResponse> {
-    let replica = &scope.node.replica;
-    replica.erase_subject(&scope.context, request.subject).await
-}
-
-pub(crate) async fn list_subjects(
-    scope: Scope,
-    request: ListSubjectsRequest,
-) -> Reply<ListSubjectsResponse> {
-    let replica = &scope.node.replica;
-    replica.list_subjects(&scope.context, request).await
+    "EraseSubject" erase_subject(EraseSubjectRequest) -> EraseSubjectResponse = subjects::erase;
+    "ListSubjects" list_subjects(ListSubjectsRequest) -> ListSubjectsResponse = subjects::list;
 }

@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
 use snakepit_machine::{
-    Answer, Body, DeleteProgram, Lifetime as _, ProgramRow, PutProgram, Rejection, RejectionKind,
-    RowsExt,
+    Answer, Body, DeleteProgram, Lifetime as _, ProgramRow, PutProgram, Rejection, RowsExt,
 };
 use snakepit_proto::session::{
     DeleteProgramRequest, DeleteProgramResponse, GetProgramRequest, GetProgramResponse,
@@ -12,26 +11,19 @@ use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
-use crate::messages::requests::{decode_value, expected_version};
+use crate::messages::requests::{decode_value, expected_version, or_default};
 use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
 
-/// Default time until a global program expires after its last change, in milliseconds, as in Snakepit.
-const DEFAULT_TTL_MS: u64 = 3_600_000;
+/// Default time until a global program expires after its last change, in seconds, as in Snakepit.
+const DEFAULT_TTL_S: u64 = 3_600;
 
 pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutProgramResponse> {
     check_change(&scope, &request.session_id)?;
     let value = decode_value(request.value.as_ref(), &request.binary_value)?;
-    let ttl_ms = match u64::try_from(request.ttl_seconds) {
-        Ok(0) if request.session_id.is_empty() => DEFAULT_TTL_MS,
-        Ok(seconds) => seconds.saturating_mul(1_000),
-        Err(_) => {
-            return Err(Failure::Invalid(format!(
-                "ttl_seconds is {}; hint: give a positive number, or 0 for {}",
-                request.ttl_seconds,
-                DEFAULT_TTL_MS / 1_000
-            )));
-        }
+    let ttl_ms = match request.ttl_seconds {
+        0 if !request.session_id.is_empty() => 0,
+        seconds => or_default("ttl_seconds", seconds, DEFAULT_TTL_S)?.saturating_mul(1_000),
     };
     let body = PutProgram {
         session_id: request.session_id,
@@ -137,12 +129,9 @@ fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
     if sessions.is_empty() {
         return Ok(());
     }
-    Err(Failure::Rejected(Rejection::new(
-        RejectionKind::Denied,
-        format!(
-            "user {name} may not change the programs of the whole cluster; hint: put the program into one of its sessions, {}",
-            sessions.join(", ")
-        ),
+    Err(Failure::denied(format!(
+        "user {name} may not change the programs of the whole cluster; hint: put the program into one of its sessions, {}",
+        sessions.join(", ")
     )))
 }
 

@@ -1,0 +1,42 @@
+//! Lists and erases the subjects of sealed sessions.
+
+use snakepit_proto::session::{
+    EraseSubjectRequest, EraseSubjectResponse, ListSubjectsRequest, ListSubjectsResponse, Subject,
+};
+
+use crate::services::rows::{PAGE_SIZE_MAX, page_size};
+use crate::services::{Reply, Scope};
+
+pub(crate) async fn erase(
+    scope: Scope,
+    request: EraseSubjectRequest,
+) -> Reply<EraseSubjectResponse> {
+    let replica = &scope.node.replica;
+    replica.erase_subject(&scope.context, request.subject).await
+}
+
+/// A page of subjects, sorted by name.
+pub(crate) async fn list(
+    scope: Scope,
+    request: ListSubjectsRequest,
+) -> Reply<ListSubjectsResponse> {
+    let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
+    let index = scope.node.replica.barrier(&scope.context).await?.index;
+    let after_name = (!request.page_token.is_empty()).then_some(request.page_token);
+    let read = scope.node.replica.read_blocking(move |state| {
+        state.with_view(|view| view.list_subjects(after_name.as_deref(), size + 1))
+    });
+    let rows = read.await?;
+    let mut page = ListSubjectsResponse::default();
+    if rows.len() > size {
+        page.next_page_token.clone_from(&rows[size - 1].name);
+    }
+    let subjects = rows.into_iter().take(size).map(|row| Subject {
+        name: row.name,
+        key_id: row.key_id,
+        created_ms: row.created_ms,
+        erased_ms: row.erased_ms,
+    });
+    page.subjects = subjects.collect();
+    Ok((index, page))
+}

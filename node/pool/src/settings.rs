@@ -1,4 +1,4 @@
-//! Settings of a pool, with defaults and validation.
+//! Settings of a pool, with defaults and validation. The table in `docs/settings.md` is made from their comments.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -126,7 +126,7 @@ word! {
 word! {
     /// When the adapter's class is instantiated.
     Instance {
-        /// As the adapter specifies.
+        /// As the attribute `instance` of the class says.
         #[default]
         Adapter = "adapter",
         /// For each call.
@@ -179,23 +179,23 @@ macro_rules! pool_settings {
 
 pool_settings! {
     workers {
-        /// The name of the pool: letters, digits, `-` and `_`.
+        /// The name of the pool. Range: 1 to 64 letters, digits, `-` and `_`.
         name: String = "default".into();
-        /// The module or class with the tools: `pkg.mod` or `pkg.mod.Class`.
+        /// The module or class with the tools. Default: required. Range: `pkg.mod` or `pkg.mod.Class`.
         adapter: String = String::new();
-        /// Number of calls that a worker runs at once.
+        /// Number of calls that a worker runs at once; always 1 if `concurrency` is `process`.
         slots: u32 = 1, 1..=SLOTS_MAX.into();
-        /// The Python interpreter: a path, or a name in `PATH`.
+        /// The Python interpreter. Default: `$SNAKEPIT_PYTHON`, or python3. Range: a path or a name in `PATH`.
         python: String = default_python();
-        /// A virtual environment. Its Python is used instead of `python`; empty: none.
+        /// A virtual environment. Its Python replaces `python`, and its programs come first in `PATH`. Range: a path.
         venv: String = String::new();
         /// The command that starts each worker, instead of `PYTHON -m snakepit.worker`; empty: none.
         command: Vec<String> = Vec::new();
-        /// The workers' working directory; empty: the node's.
+        /// The workers' working directory, where adapters are searched first; empty: the node's. Range: a path.
         cwd: String = String::new();
-        /// Environment variables, added to the node's environment without its `SNAKEPIT_*` variables.
+        /// Environment variables, added to the node's without its `SNAKEPIT_*` variables. See docs/pools.md#environment.
         env: BTreeMap<String, String> = BTreeMap::new();
-        /// How a worker runs calls at the same time.
+        /// How a worker runs calls at the same time. See docs/pools.md#several-calls-at-the-same-time.
         concurrency: Concurrency = Concurrency::default();
         /// When the adapter's class is instantiated.
         instance: Instance = Instance::default();
@@ -208,48 +208,47 @@ pool_settings! {
         reconnect_ms: u64 = 5_000, 0..=DAY_MS;
         /// Time between two heartbeats of a worker.
         heartbeat_interval_ms: u64 = 2_000, 10..=DAY_MS;
-        /// Number of calls that a worker may hold for each slot, including running ones. Only calls of quick tools
-        /// wait at a worker; others wait for the first free one. At most [`CREDITS_MAX`] for all slots together.
+        /// Number of calls that a worker may hold for each slot, including running ones. Only calls of quick tools wait at a
+        /// worker; others wait for the first free one. Range: 1 to 65536 / `pool.slots`.
         credits_per_slot: u32 = 32;
         /// Number of chunks of a stream that may be sent ahead of a slow reader.
         chunk_credits: u32 = 64, 1..=CREDITS_MAX.into();
-        /// The largest message between node and worker, in bytes.
+        /// The largest message between node and worker.
         message_bytes_max: usize = 64 << 20, 64 << 10..=MESSAGE_BYTES_MAX as u64;
     }
     node {
         /// Number of workers on each node. Default: the number of cores.
         size: usize = std::thread::available_parallelism().map_or(1, NonZeroUsize::get), 0..=1_024;
-        /// Labels of the pool, for information only.
+        /// Labels of the pool, for information only. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
-        /// Labels that a node must have to run workers of the pool: a value, `*` for any value, or `>=N`.
+        /// Labels that a node must have to run workers of the pool: a value, `*` for any value, or `>=N`. Range: 64 strings.
         placement: BTreeMap<String, String> = BTreeMap::new();
-        /// Which worker runs a session's calls.
+        /// Which worker runs a session's calls. See docs/pools.md#affinity.
         affinity: Affinity = Affinity::default();
-        /// What the log records about calls.
+        /// What the log records about calls. See docs/pools.md#journal.
         journal: Journal = Journal::default();
         /// Maximum number of retries of an idempotent call that was lost.
         retries_max: u32 = 2, 0..=100;
         /// The pause before the first retry. It doubles each time, and is shortened by up to a quarter at random.
         retry_backoff_ms: u64 = 100, 1..=DAY_MS;
-        /// The longest pause before a retry; at least `retry_backoff_ms`.
+        /// The longest pause before a retry. Range: `pool.retry_backoff_ms` to 86400000.
         retry_backoff_max_ms: u64 = 30_000;
-        /// Calls of a tool that are lost or reach their deadline in a row, after which the pool refuses the tool
-        /// for a while; 0: never.
+        /// Calls of a tool that are lost or reach their deadline in a row, after which the pool refuses the tool for a
+        /// while; 0: never. See docs/pools.md#circuit-breaker.
         breaker_failures: u32 = 5, 0..=10_000;
         /// How long the pool refuses the tool.
         breaker_reset_ms: u64 = 30_000, 1..=DAY_MS;
         /// Number of calls that then test the tool.
         breaker_trials: u32 = 1, 1..=1_000;
-        /// Number of crashes within `taint_ms` that taint a worker's place. Its worker then gets calls only if
-        /// there is no other worker; 0: never.
+        /// Number of crashes within `taint_ms` that taint a worker's place; 0: never. See docs/pools.md#taint.
         taint_crashes: u32 = 3, 0..=1_000;
         /// How long a place stays tainted after its last crash.
         taint_ms: u64 = 60_000, 1..=DAY_MS;
         /// Age at which a worker is replaced. Up to a tenth is added at random; 0: never.
         recycle_age_ms: u64 = 0, 0..=365 * DAY_MS;
-        /// Number of calls after which a worker is replaced; 0: never.
+        /// Number of calls after which a worker is replaced; 0: never. Range: 0 to 18446744073709551615.
         recycle_calls: u64 = 0;
-        /// Memory of the worker's process at which it is replaced, in bytes; 0: never.
+        /// Memory of the worker's process at which it is replaced; 0: never.
         recycle_rss_bytes: u64 = 0, 0..=1 << 50;
         /// Maximum number of waiting calls.
         queue_max: usize = 1_000, 0..=1_000_000;
@@ -260,21 +259,21 @@ pool_settings! {
         /// How long a tool may continue after its call was cancelled. Then its worker is replaced, and killed when its
         /// other calls have ended.
         cancel_grace_ms: CancelGrace = CancelGrace::default(), 0..=DAY_MS;
-        /// The same for a stream, which can only end at its next `yield`. Not used if `cancel_grace_ms` is set.
+        /// How long a cancelled stream may take to reach its next `yield`. Not used if `cancel_grace_ms` is set.
         cancel_yield_ms: u64 = 30_000, 0..=DAY_MS;
         /// Maximum number of workers that start at the same time.
         start_batch: usize = 4, 1..=1_024;
-        /// How long a start may take, including the import of the adapter. Only an import that hangs should reach
-        /// this limit.
+        /// How long a start may take, including the import of the adapter. Then the worker is ended. Set it well above the
+        /// time that the largest model needs to load.
         start_timeout_ms: u64 = 600_000, 1..=DAY_MS;
         /// How long a worker may take to end after its calls. If the node stops, this includes the calls.
         drain_timeout_ms: u64 = 6_000, 0..=DAY_MS;
-        /// The pause before the first restart after a crash. It doubles each time.
+        /// The pause before the first restart after a crash or a failed start. It doubles each time.
         backoff_min_ms: u64 = 200, 1..=DAY_MS;
-        /// The longest pause before a restart; at least `backoff_min_ms`.
+        /// The longest pause before a restart. After a worker has run this long, the next pause is the shortest again.
+        /// Range: `pool.backoff_min_ms` to 86400000.
         backoff_max_ms: u64 = 10_000;
-        /// Number of missed heartbeats after which an idle worker is replaced. A busy worker may miss
-        /// [`BUSY_HEARTBEAT_FACTOR`] times as many.
+        /// Missed heartbeats after which an idle worker is replaced. A busy worker may miss twelve times as many.
         heartbeat_misses_max: u32 = 5, 1..=1_000;
     }
 }
@@ -381,7 +380,7 @@ impl PoolSettings {
             .min(CREDITS_MAX)
     }
 
-    /// The largest call that fits into a message, in bytes.
+    /// The largest call that fits into a message.
     pub(crate) fn call_bytes_max(&self) -> usize {
         self.message_bytes_max - MESSAGE_OVERHEAD_BYTES
     }

@@ -22,12 +22,9 @@ pub(super) fn add_defaults(mut sources: Figment) -> Result<Figment, ConfigError>
         let key = "limits.change_bytes_max".to_owned();
         defaults.push(("the limits of a value", key, change_bytes_min.to_string()));
     }
-    let is_heartbeat_set = sources
-        .find_metadata("raft.heartbeat_interval_ms")
-        .is_some();
-    let is_timeout_set = sources
-        .find_metadata("raft.election_timeout_min_ms")
-        .is_some();
+    let is_set = |key| sources.find_metadata(key).is_some();
+    let is_heartbeat_set = is_set("raft.heartbeat_interval_ms");
+    let is_timeout_set = is_set("raft.election_timeout_min_ms");
     defaults.extend(raft_times(&settings, is_heartbeat_set, is_timeout_set));
     for (reason, key, value) in defaults {
         // This keeps existing values.

@@ -2,7 +2,7 @@
 //! members only when it has all of them that any member can give it.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::cluster::Missing;
@@ -58,8 +58,6 @@ impl Lack {
         is_done
     }
 }
-
-pub(super) type SharedCompleteness = Mutex<Completeness>;
 
 impl Replica {
     pub(super) fn completeness(&self) -> MutexGuard<'_, Completeness> {

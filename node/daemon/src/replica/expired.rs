@@ -9,14 +9,6 @@ use snakepit_storage::StateStore;
 use super::Replica;
 use crate::failure::{Failure, invalid_data};
 
-/// The end of a session that has expired.
-struct Expiry {
-    /// Position of the event.
-    position: u64,
-    /// The deadline, milliseconds since 1970.
-    deadline_ms: u64,
-}
-
 impl Replica {
     /// Completes the error for a missing session if it has expired. Only such errors read something: one event.
     pub(crate) async fn explain(&self, failure: Failure) -> Failure {
@@ -29,25 +21,23 @@ impl Replica {
         let Ok(Some(expiry)) = self.read_blocking(move |state| expiry(state, &id)).await else {
             return failure;
         };
-        let (expired, before) = (time(expiry.deadline_ms), expiry.position - 1);
-        let message = format!(
-            "{}; it expired at {expired}; hint: `snakepit session fork ID --at {before} --as ID` brings it back",
-            rejection.message
-        );
+        let message = format!("{}; {expiry}", rejection.message);
         Rejection::new(RejectionKind::NotFound, message).into()
     }
 }
 
-fn expiry(state: &StateStore, session_id: &str) -> io::Result<Option<Expiry>> {
+/// When a session has expired, and how to get it back. `None` if it has not.
+fn expiry(state: &StateStore, session_id: &str) -> io::Result<Option<String>> {
     let Some(last) = state.last_session_event(session_id)? else {
         return Ok(None);
     };
     let event = snakepit_proto::events::decode(&last.bytes).map_err(invalid_data)?;
     Ok(match event.payload {
-        Payload::SessionExpired(stored::SessionExpired { deadline_ms }) => Some(Expiry {
-            position: event.position,
-            deadline_ms,
-        }),
+        Payload::SessionExpired(stored::SessionExpired { deadline_ms }) => Some(format!(
+            "it expired at {}; hint: `snakepit session fork ID --at {} --as ID` brings it back",
+            time(deadline_ms),
+            event.position - 1
+        )),
         _ => None,
     })
 }

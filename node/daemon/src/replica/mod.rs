@@ -22,7 +22,7 @@
 //! | `history` | reads earlier versions of variables |
 //! | `last_rules` | the access rules of variables that no longer exist |
 //! | `archive` | moves old events to segment files |
-//! | `backup` | records backups, and knows the last one |
+//! | `backup` | knows the last backup |
 //! | `integrity` | compares this copy with those of other nodes |
 //! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
 
@@ -47,7 +47,7 @@ mod status;
 mod subjects;
 mod touches;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -72,7 +72,7 @@ pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
 use crate::config::Settings;
-use crate::failure::Failure;
+use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
 use crate::subject_keys::{KeyId, KeyStore};
@@ -104,8 +104,9 @@ pub struct Replica {
     request_permits: Arc<Semaphore>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
-    touches: touches::Touches,
-    completeness: completeness::SharedCompleteness,
+    /// Ids of the sessions whose touch is in progress.
+    touches: Arc<Mutex<BTreeSet<String>>>,
+    completeness: Mutex<completeness::Completeness>,
     /// Keys that belong to no subject, and when each of them was first noticed.
     unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
     /// Start of the latest read that the leader confirmed.
@@ -146,7 +147,7 @@ impl Replica {
             user,
             request_permits,
             check_permits: Arc::new(Semaphore::new(processors)),
-            touches: touches::Touches::default(),
+            touches: Arc::default(),
             unused_keys: Mutex::default(),
             confirmed_read: Mutex::default(),
             last_sealed_write: AtomicU64::new(0),
@@ -170,6 +171,18 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         self.propose_with_origin(context, (*context.origin).clone(), body)
             .await
+    }
+
+    /// Like [`Self::propose`], for a command whose answer only says whether its object existed.
+    pub(crate) async fn propose_done(
+        &self,
+        context: &RequestContext,
+        body: Body,
+    ) -> Result<(u64, bool), Failure> {
+        match self.propose(context, body).await? {
+            (index, Answer::Done { existed }) => Ok((index, existed)),
+            _ => Err(request_id_reused()),
+        }
     }
 
     /// Proposes a command in the name of a principal.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use snakepit_machine::{Answer, Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
+use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
 use snakepit_proto::session;
 
-use crate::failure::{Failure, request_id_reused};
+use crate::failure::{Failure, invalid_data};
 use crate::replica::{Replica, RequestContext};
 use crate::subject_keys::{Key, KeyId};
 
@@ -92,10 +92,7 @@ impl Replica {
             ))
             .into());
         }
-        let id: KeyId = row
-            .key_id
-            .parse()
-            .map_err(|error: String| std::io::Error::new(std::io::ErrorKind::InvalidData, error))?;
+        let id: KeyId = row.key_id.parse().map_err(invalid_data)?;
         if self.keys.get(&id).is_none() {
             self.copy_keys(vec![id.clone()], &mut BTreeSet::new())
                 .await?;
@@ -117,9 +114,7 @@ impl Replica {
         let body = Body::EraseSubject(EraseSubject {
             name: subject.clone(),
         });
-        let (index, Answer::Done { existed }) = self.propose(context, body).await? else {
-            return Err(request_id_reused());
-        };
+        let (index, existed) = self.propose_done(context, body).await?;
         self.wait_until_applied(context, index).await?;
         self.destroy_erased_keys().await?;
         let row = self.state.rows().subject(&subject)?;

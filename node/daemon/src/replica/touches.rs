@@ -1,7 +1,5 @@
 //! Extends the life of sessions that are read, at most once in a tenth of their time to live. Reads do not wait for it.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::{Body, Command, Origin, SessionRow, TouchSession};
@@ -16,10 +14,6 @@ const TOUCHES_MAX: usize = 1_024;
 /// lose the uses of this time.
 const TOUCH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Ids of the sessions whose touch is in progress.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Touches(Arc<Mutex<BTreeSet<String>>>);
-
 impl Replica {
     /// Record the use of a session in the background, if its last recorded use is old enough.
     pub(crate) fn touch_in_background(&self, session: &SessionRow, now_ms: u64) {
@@ -28,7 +22,7 @@ impl Replica {
         }
         let touches = self.touches.clone();
         {
-            let mut in_progress = touches.0.locked();
+            let mut in_progress = touches.locked();
             if in_progress.len() >= TOUCHES_MAX || !in_progress.insert(session.id.clone()) {
                 return;
             }
@@ -52,8 +46,7 @@ impl Replica {
                 }
                 Err(error) => tracing::debug!(%error, session_id, "a touch was dropped"),
             }
-            let mut in_progress = touches.0.locked();
-            in_progress.remove(&session_id);
+            touches.locked().remove(&session_id);
         });
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Answer, Body, PoolRow, PutPool, RemovePool, json};
+use snakepit_machine::{Answer, Body, PoolRow, PutPool, json};
 use snakepit_pool::labels;
 use snakepit_pool::{Control, PoolSettings};
 use snakepit_proto::cluster;
@@ -158,19 +158,6 @@ impl Router {
             return Err(request_id_reused());
         };
         Ok((index, cluster::PutPoolResponse { version }))
-    }
-
-    /// Removes a pool of the cluster. Nodes that have a pool with the same name in their settings run that one again.
-    pub(crate) async fn remove_pool(
-        &self,
-        context: &RequestContext,
-        name: String,
-    ) -> Result<(u64, cluster::RemovePoolResponse), Failure> {
-        let body = Body::RemovePool(RemovePool { name });
-        let (index, Answer::Done { existed }) = self.replica.propose(context, body).await? else {
-            return Err(request_id_reused());
-        };
-        Ok((index, cluster::RemovePoolResponse { existed }))
     }
 
     /// The pools of the cluster and of this node, with their status on this node.

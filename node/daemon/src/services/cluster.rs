@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_machine::{Body, Lifetime as _, LogWorkerControl, RowsExt as _, SessionRow, json};
+use snakepit_machine::{
+    Body, Lifetime as _, LogWorkerControl, RemovePool, RowsExt as _, SessionRow, json,
+};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 
@@ -50,7 +52,7 @@ service! {
     "ListUsers" list_users(ListUsersRequest) -> ListUsersResponse = users::list;
 }
 
-pub(crate) async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
+async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     let node = &scope.node;
     if ![0, node.replica.id()].contains(&request.of_node) {
         return relay::member_status(&scope, request.of_node).await;
@@ -139,7 +141,7 @@ pub(crate) fn own_member(node: &Node) -> Member {
     }
 }
 
-pub(crate) async fn transfer_leader(
+async fn transfer_leader(
     scope: Scope,
     request: TransferLeaderRequest,
 ) -> Reply<TransferLeaderResponse> {
@@ -152,10 +154,7 @@ pub(crate) async fn transfer_leader(
     Ok((0, TransferLeaderResponse {}))
 }
 
-pub(crate) async fn take_snapshot(
-    scope: Scope,
-    _: TakeSnapshotRequest,
-) -> Reply<TakeSnapshotResponse> {
+async fn take_snapshot(scope: Scope, _: TakeSnapshotRequest) -> Reply<TakeSnapshotResponse> {
     let snapshot = scope.node.replica.group.take_snapshot();
     let snapshot = tokio::time::timeout(SNAPSHOT_TIMEOUT, snapshot).await;
     let result = snapshot.map_err(|_| {
@@ -167,10 +166,7 @@ pub(crate) async fn take_snapshot(
     Ok((0, TakeSnapshotResponse { index }))
 }
 
-pub(crate) async fn list_sessions(
-    scope: Scope,
-    request: ListSessionsRequest,
-) -> Reply<ListSessionsResponse> {
+async fn list_sessions(scope: Scope, request: ListSessionsRequest) -> Reply<ListSessionsResponse> {
     let size = usize::try_from(request.page_size)
         .ok()
         .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
@@ -221,10 +217,7 @@ fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64)
         && now_ms.saturating_sub(session.touched_ms) >= request.idle_ms_min
 }
 
-pub(crate) async fn list_tools(
-    scope: Scope,
-    request: ListToolsRequest,
-) -> Reply<ListToolsResponse> {
+async fn list_tools(scope: Scope, request: ListToolsRequest) -> Reply<ListToolsResponse> {
     let mut tools = scope.node.router.tools(ToolSpec::clone);
     for spec in tools.iter_mut().map(|tool| &mut tool.spec) {
         spec.input_schema_json = spec.input_schema().0.into_owned();
@@ -234,10 +227,7 @@ pub(crate) async fn list_tools(
     Ok((0, page))
 }
 
-pub(crate) async fn list_workers(
-    scope: Scope,
-    _: ListWorkersRequest,
-) -> Reply<ListWorkersResponse> {
+async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersResponse> {
     let mut workers = scope.node.router.pools.workers();
     // Only the node's own workers have the generation of their settings.
     let left_out = listings::shorten(&mut workers, RESPONSE_BYTES_MAX, |worker| {
@@ -251,7 +241,7 @@ async fn list_samples(scope: Scope, _: ListSamplesRequest) -> Reply<ListSamplesR
     Ok((0, ListSamplesResponse { samples }))
 }
 
-pub(crate) async fn control_workers(
+async fn control_workers(
     scope: Scope,
     request: ControlWorkersRequest,
 ) -> Reply<ControlWorkersResponse> {
@@ -274,7 +264,7 @@ pub(crate) async fn control_workers(
     Ok((0, ControlWorkersResponse { worker_ids }))
 }
 
-pub(crate) async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsResponse> {
+async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsResponse> {
     scope.node.replica.wait_for_latest(&scope.context).await;
     let mut pools = scope.node.router.list_pools().await?;
     let user = scope.context.user.as_deref();
@@ -300,16 +290,15 @@ fn without_env(definition_json: &str) -> String {
     }
 }
 
-pub(crate) async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolResponse> {
+async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolResponse> {
     scope.node.router.put_pool(&scope.context, request).await
 }
 
-pub(crate) async fn remove_pool(
-    scope: Scope,
-    request: RemovePoolRequest,
-) -> Reply<RemovePoolResponse> {
-    let router = &scope.node.router;
-    router.remove_pool(&scope.context, request.name).await
+/// Nodes that have a pool with the same name in their settings run that one again.
+async fn remove_pool(scope: Scope, request: RemovePoolRequest) -> Reply<RemovePoolResponse> {
+    let body = Body::RemovePool(RemovePool { name: request.name });
+    let (index, existed) = scope.propose_done(body).await?;
+    Ok((index, RemovePoolResponse { existed }))
 }
 
 impl Node {

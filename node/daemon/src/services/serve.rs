@@ -97,6 +97,11 @@ impl Scope {
         self.node.replica.propose(&self.context, body)
     }
 
+    /// See [`Replica::propose_done`](crate::replica::Replica::propose_done).
+    pub(crate) fn propose_done(&self, body: Body) -> impl Future<Output = Reply<bool>> {
+        self.node.replica.propose_done(&self.context, body)
+    }
+
     /// See [`Replica::read_rows`](crate::replica::Replica::read_rows).
     pub(crate) fn read_rows<T: Send + 'static>(
         &self,

@@ -62,9 +62,7 @@ fn check(request: &PutUserRequest) -> Result<(), Failure> {
 
 pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<RemoveUserResponse> {
     let body = RemoveUser { name: request.name };
-    let (index, Answer::Done { existed }) = scope.propose(Body::RemoveUser(body)).await? else {
-        return Err(request_id_reused());
-    };
+    let (index, existed) = scope.propose_done(Body::RemoveUser(body)).await?;
     Ok((index, RemoveUserResponse { existed }))
 }
 

@@ -53,7 +53,7 @@ impl KeyStore {
     ///
     /// The directory of the keys cannot be created or listed.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
-        let dir = folder(data_dir);
+        let dir = DataDir::new(data_dir).keys();
         create_folder(&dir)?;
         let mut files = Files::default();
         for entry in fs::read_dir(&dir)? {
@@ -93,7 +93,7 @@ impl KeyStore {
     ///
     /// The file of the key cannot be read.
     pub fn read_key(data_dir: &Path, id: &KeyId) -> io::Result<Option<Key>> {
-        Self::read_copy(&folder(data_dir), id)
+        Self::read_copy(&DataDir::new(data_dir).keys(), id)
     }
 
     /// Like [`Self::read_key`], for a folder with copies of keys.
@@ -223,11 +223,6 @@ fn create_folder(dir: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(dir)
-}
-
-/// The folder with the keys in a data directory.
-fn folder(data_dir: &Path) -> PathBuf {
-    DataDir::new(data_dir).keys()
 }
 
 /// Read a file and decide by its name and its content what it is.

@@ -123,8 +123,6 @@ pub mod keys {
     pub const CALL_ID: &str = "snakepit.call_id";
     /// The node that created the span.
     pub const NODE_ID: &str = "snakepit.node_id";
-    /// The pool of a worker.
-    pub const POOL: &str = "snakepit.pool";
     /// The worker that runs a call.
     pub const WORKER_ID: &str = "snakepit.worker_id";
     /// The gRPC method.

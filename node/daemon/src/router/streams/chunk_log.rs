@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::BUFFERED_CHUNKS_MAX;
 use super::repetition::Repetition;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
@@ -20,8 +21,6 @@ use crate::router::journal::{LoggedOutcome, OpenCall, StreamRun, cancelled, fail
 
 /// Maximum number of chunks in one entry of the log.
 const ENTRY_CHUNKS_MAX: usize = 256;
-/// Maximum number of chunks that wait for the client.
-const BUFFERED_CHUNKS_MAX: usize = 64;
 
 /// The request id for an entry with chunks.
 pub(super) fn batch_id(call_id: &str, batch: u64) -> String {

@@ -23,6 +23,8 @@ use crate::router::Router;
 
 /// Name of the span of a stream on this node's workers.
 const SPAN: &str = "ToolStream";
+/// Maximum number of chunks that wait for the client.
+const BUFFERED_CHUNKS_MAX: usize = 64;
 
 impl Router {
     /// Runs a streaming call and records it as its pool's journal requires, or continues a recorded stream.

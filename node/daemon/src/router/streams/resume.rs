@@ -13,6 +13,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::BUFFERED_CHUNKS_MAX;
 use super::chunk_log::batch_id;
 use super::repetition::{ChunkDigest, Repetition};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
@@ -22,8 +23,6 @@ use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};
 
 /// Time between two checks for new chunks in the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum number of chunks that wait for the client.
-const BUFFERED_CHUNKS_MAX: usize = 64;
 
 impl Router {
     /// Continues a stream. The request names the call, and the log has its arguments.

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use snakepit_machine::{Body, LogBackup};
 use snakepit_proto::cluster::*;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,7 +40,7 @@ service! {
         -> ListSegmentsResponse = list_segments;
 }
 
-pub(crate) async fn read_events(
+async fn read_events(
     scope: Scope,
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {
@@ -54,7 +55,7 @@ pub(crate) async fn read_events(
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }
 
-pub(crate) async fn archive_events(
+async fn archive_events(
     scope: Scope,
     request: ArchiveEventsRequest,
 ) -> Reply<ArchiveEventsResponse> {
@@ -64,23 +65,19 @@ pub(crate) async fn archive_events(
         .await
 }
 
-pub(crate) async fn log_backup(
-    scope: Scope,
-    request: LogBackupRequest,
-) -> Reply<LogBackupResponse> {
-    let replica = &scope.node.replica;
-    let index = replica.log_backup(&scope.context, request.position).await?;
+/// Record that the caller has copied the events up to a position.
+async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupResponse> {
+    let position = request.position;
+    let body = Body::LogBackup(LogBackup { position });
+    let (index, _) = scope.propose_done(body).await?;
     Ok((index, LogBackupResponse {}))
 }
 
-pub(crate) async fn list_segments(
-    scope: Scope,
-    _: ListSegmentsRequest,
-) -> Reply<ListSegmentsResponse> {
+async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmentsResponse> {
     Ok((0, scope.node.replica.list_segments().await?))
 }
 
-pub(crate) async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
+async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
     let permit = row_streams::allow(&scope.node)?;
     let (rows, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tokio::task::spawn_blocking(move || {
@@ -108,7 +105,7 @@ pub(crate) async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<Respons
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }
 
-pub(crate) async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
+async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
     let replica = &scope.node.replica;
     let node_id = replica.id();
     replica

@@ -1,7 +1,6 @@
-use snakepit_machine::{AddDependency, Answer, Body, DEPENDENCY_KINDS};
+use snakepit_machine::{AddDependency, Body, DEPENDENCY_KINDS};
 use snakepit_proto::bridge::{AddDependencyRequest, AddDependencyResponse};
 
-use crate::failure::request_id_reused;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(
@@ -18,9 +17,7 @@ pub(crate) async fn handle(
         to: request.to_variable,
         kind: kind.to_owned(),
     };
-    let (index, Answer::Done { .. }) = scope.propose(Body::AddDependency(body)).await? else {
-        return Err(request_id_reused());
-    };
+    let (index, _) = scope.propose_done(Body::AddDependency(body)).await?;
     let response = AddDependencyResponse {
         success: true,
         ..Default::default()

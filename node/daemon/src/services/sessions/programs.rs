@@ -98,9 +98,7 @@ pub(crate) async fn delete(
         session_id: request.session_id,
         program_id: request.program_id,
     };
-    let (index, Answer::Done { existed }) = scope.propose(Body::DeleteProgram(body)).await? else {
-        return Err(request_id_reused());
-    };
+    let (index, existed) = scope.propose_done(Body::DeleteProgram(body)).await?;
     Ok((index, DeleteProgramResponse { existed }))
 }
 

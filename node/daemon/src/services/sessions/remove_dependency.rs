@@ -1,7 +1,6 @@
-use snakepit_machine::{Answer, Body, RemoveDependency};
+use snakepit_machine::{Body, RemoveDependency};
 use snakepit_proto::session::{RemoveDependencyRequest, RemoveDependencyResponse};
 
-use crate::failure::request_id_reused;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(
@@ -13,9 +12,6 @@ pub(crate) async fn handle(
         from: request.from_variable,
         to: request.to_variable,
     };
-    let (index, Answer::Done { existed }) = scope.propose(Body::RemoveDependency(body)).await?
-    else {
-        return Err(request_id_reused());
-    };
+    let (index, existed) = scope.propose_done(Body::RemoveDependency(body)).await?;
     Ok((index, RemoveDependencyResponse { existed }))
 }

@@ -1,7 +1,6 @@
-use snakepit_machine::{Answer, Body, SetAccess};
+use snakepit_machine::{Body, SetAccess};
 use snakepit_proto::session::{SetAccessRequest, SetAccessResponse};
 
-use crate::failure::request_id_reused;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(scope: Scope, request: SetAccessRequest) -> Reply<SetAccessResponse> {
@@ -10,8 +9,6 @@ pub(crate) async fn handle(scope: Scope, request: SetAccessRequest) -> Reply<Set
         identifier: request.variable_identifier,
         access_json: request.access_control_json,
     };
-    let (index, Answer::Done { .. }) = scope.propose(Body::SetAccess(body)).await? else {
-        return Err(request_id_reused());
-    };
+    let (index, _) = scope.propose_done(Body::SetAccess(body)).await?;
     Ok((index, SetAccessResponse {}))
 }

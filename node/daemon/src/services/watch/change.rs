@@ -10,7 +10,7 @@ use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, events, times};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
 use crate::messages::convert;
 use crate::messages::readable::Readable;
 use crate::replica::history::new_items;
@@ -145,8 +145,7 @@ pub(super) fn read(
     is_watched: impl FnOnce(&str) -> bool,
     last_rules: &mut BTreeMap<String, LastRules>,
 ) -> io::Result<Option<(String, Change)>> {
-    let event = events::decode(&stored.bytes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let event = events::decode(&stored.bytes).map_err(invalid_data)?;
     if !is_watched(&event.session_id) {
         return Ok(None);
     }

@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::change::{self, Change, VariableChange};
-use super::filter::WatchFilter;
 use super::hub::{Hub, Subscription};
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
@@ -49,9 +48,7 @@ pub(crate) async fn watch(
     let list_changes = request.list_changes;
     // Subscribe before reading, so that no change in between is missed.
     let subscription = Hub::subscribe(&scope.node, &session_id)?;
-    let filter = WatchFilter {
-        identifiers: BTreeSet::from_iter(request.variable_identifiers.iter().cloned()),
-    };
+    let filter = BTreeSet::from_iter(request.variable_identifiers.iter().cloned());
     let read = scope.read_session(&session_id, move |state, session, view| {
         let (initial, position) = if request.after_position == 0 && request.after_index == 0 {
             let with_values = request.include_initial_values;
@@ -160,7 +157,8 @@ fn restored() -> Failure {
 struct Watch {
     node: Arc<Node>,
     session_id: String,
-    filter: WatchFilter,
+    /// Ids and names from the request. Empty: all variables of the session.
+    filter: BTreeSet<String>,
     /// The token of the tool call that watches; empty for other callers.
     call_token: String,
     view: ViewContext,
@@ -261,7 +259,8 @@ impl Watch {
         match change {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
             Change::Variable(variable) => {
-                if self.filter.covers(variable)
+                let is_named = |name| self.filter.contains(name);
+                if (self.filter.is_empty() || is_named(&variable.name) || is_named(&variable.id))
                     && let Some(update) = self.update(variable).await?
                 {
                     self.send(update).await?;

@@ -2,7 +2,6 @@
 //! ([`hub`]) reads each new event once for all watches of the node.
 
 mod change;
-mod filter;
 mod follow;
 mod hub;
 mod values;

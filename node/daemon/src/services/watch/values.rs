@@ -7,7 +7,6 @@ use snakepit_machine::{RowsExt as _, VariableRow};
 use snakepit_proto::bridge::{Variable, VariableUpdate};
 use snakepit_storage::{StateStore, StateView};
 
-use super::filter::WatchFilter;
 use crate::failure::Failure;
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::lists;
@@ -56,7 +55,7 @@ impl InitialValue {
 pub(super) fn start(
     state: &StateView<'_>,
     session_id: &str,
-    filter: &WatchFilter,
+    filter: &BTreeSet<String>,
     with_values: bool,
     view: &ViewContext,
 ) -> Result<(Vec<InitialValue>, u64), Failure> {
@@ -74,14 +73,14 @@ pub(super) fn start(
         Ok::<_, Failure>(())
     };
     let mut names = BTreeSet::new();
-    for identifier in &filter.identifiers {
+    for identifier in filter {
         let row = readable::find(state, session_id, identifier)?;
         let readable = view.watchable_by(session_id, &row.name, &[&row.access_json])?;
         if names.insert(row.name.clone()) && with_values {
             add(readable, &row)?;
         }
     }
-    if filter.identifiers.is_empty() && with_values {
+    if filter.is_empty() && with_values {
         for row in state.find_variables(session_id, "*", "")? {
             let row = row?;
             if let Ok(readable) = view.watchable_by(session_id, &row.name, &[&row.access_json]) {

@@ -10,6 +10,9 @@ mod locks;
 mod mcp;
 mod messages;
 mod peers;
+#[cfg(test)]
+#[path = "config/reference_tests.rs"]
+mod references;
 mod replica;
 mod router;
 pub mod run;

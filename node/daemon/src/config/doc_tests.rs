@@ -1,35 +1,17 @@
-//! Checks that `docs/settings.md` lists exactly the existing settings, with their defaults and ranges.
+//! Checks that `docs/settings.md` has the ranges that a node enforces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::json;
-use snakepit_pool::PoolSettings;
 
-use super::{Member, Settings};
-
-const DOC: &str = include_str!(concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../docs/settings.md"
-));
-
-/// The settings without a default, and those whose default depends on the machine.
-const WITHOUT_FIXED_DEFAULT: &[&str] = &[
-    "node.id",
-    "node.cluster_id",
-    "node.data_dir",
-    "member.id",
-    "member.client",
-    "member.peer",
-    "member.http",
-    "pool.adapter",
-    "pool.size",
-    "pool.python",
-];
+use super::Settings;
+use crate::references::PAGE;
 
 /// The default and range of each setting in the tables of the page.
 pub(super) fn documented() -> BTreeMap<String, (String, String)> {
     let mut rows = BTreeMap::new();
-    for line in DOC.lines().filter(|line| line.starts_with("| `")) {
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    for line in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<_> = line.trim_matches('|').split('|').map(str::trim).collect();
         let [key, default, range, effect] = cells[..] else {
             panic!("a row has key, default, range, effect: {line}");
@@ -40,22 +22,6 @@ pub(super) fn documented() -> BTreeMap<String, (String, String)> {
         assert!(previous.is_none(), "duplicate row: {line}");
     }
     rows
-}
-
-/// The default of each setting in TOML.
-fn defaults() -> BTreeMap<String, String> {
-    let mut sections = toml::Table::try_from(Settings::default()).unwrap();
-    let pool = toml::Table::try_from(PoolSettings::default()).unwrap();
-    sections.insert("pool".into(), pool.into());
-    let member = toml::Table::try_from(Member::default()).unwrap();
-    sections.insert("member".into(), member.into());
-    let mut defaults = BTreeMap::new();
-    for (section, values) in sections {
-        for (name, value) in values.as_table().unwrap() {
-            defaults.insert(format!("{section}.{name}"), value.to_string());
-        }
-    }
-    defaults
 }
 
 /// Whether a number is refused because of its range.
@@ -72,23 +38,6 @@ fn is_out_of_range(key: &str, number: u64) -> bool {
     let problem = format!("{field}: {number} is out of range; use ");
     let problems = settings.validate();
     problems.iter().any(|text| text.starts_with(&problem))
-}
-
-#[test]
-fn all_settings_are_documented_with_their_defaults() {
-    let (documented, defaults) = (documented(), defaults());
-    let in_page: BTreeSet<_> = documented.keys().collect();
-    let in_code: BTreeSet<_> = defaults.keys().collect();
-    let difference = &in_page ^ &in_code;
-    assert!(
-        difference.is_empty(),
-        "only in the page or only in the code: {difference:?}"
-    );
-    for (key, default) in defaults {
-        if !WITHOUT_FIXED_DEFAULT.contains(&key.as_str()) {
-            assert_eq!(documented[&key].0, default, "default of {key}");
-        }
-    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Settings of a node, from four sources. Later sources override earlier ones: defaults, the TOML file, environment
 //! variables `SNAKEPIT_<SECTION>__<KEY>`, and flags. `docs/settings.md` lists all settings.
 //!
-//! To add a setting, add a line to [`sections`] and to `docs/settings.md`.
+//! To add a setting, add a line to [`sections`], and run the test `references::settings` with `SNAKEPIT_RECORD=1`.
 
 mod dependent;
 mod members;

@@ -10,7 +10,7 @@ use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_evidence::format::counted;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_node::config::Settings;
-use snakepit_node::keys::{KeyId, KeyStore};
+use snakepit_node::subject_keys::{KeyId, KeyStore};
 use snakepit_proto::files::sync;
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};

@@ -1,17 +1,54 @@
 //! Converts all errors to gRPC statuses. The message says what happened and what to do. The metadata contains the kind
-//! of the error, and whether the request may have taken effect.
+//! of the error, whether the request may have taken effect, and the missing object or the limit.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::io;
 
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::{Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::error_kind::ErrorKind;
+use crate::text_enum::text_enum;
+
+text_enum! {
+    /// What went wrong with a request. The header `x-snakepit-error-kind` of a status contains its text.
+    pub(crate) enum ErrorKind {
+        Invalid = "invalid",
+        NotFound = "not_found",
+        AlreadyExists = "already_exists",
+        Conflict = "conflict",
+        /// The rules for a value have changed since it was checked.
+        Outdated = "outdated",
+        Refused = "refused",
+        Denied = "denied",
+        Exhausted = "exhausted",
+        /// A node refuses a call because the call would have to wait there. The node that sent the call then tries a
+        /// different one. Clients never see this kind.
+        Busy = "busy",
+        /// The client of a watch reads too slowly.
+        FellBehind = "fell_behind",
+        Unavailable = "unavailable",
+        CircuitOpen = "circuit_open",
+        /// The worker to which the session was bound has ended.
+        WorkerLost = "worker_lost",
+        Deadline = "deadline",
+        Cancelled = "cancelled",
+        /// The request may have taken effect. A retry can succeed.
+        Unknown = "unknown",
+        /// The log records the call as lost. Every retry gets this error again.
+        Lost = "lost",
+        /// A tool raised an exception.
+        Tool = "tool",
+        /// Stored data is damaged.
+        Data = "data",
+        /// An error of a different node.
+        Remote = "remote",
+    }
+}
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -22,9 +59,9 @@ pub enum Failure {
     /// The current state does not allow the request.
     #[error("{0}")]
     Refused(String),
-    /// A limit is reached.
+    /// A limit is reached. It may have a setting.
     #[error("{0}")]
-    Exhausted(String),
+    Exhausted(String, Option<&'static str>),
     /// The client of a watch reads too slowly.
     #[error("{0}")]
     FellBehind(String),
@@ -54,6 +91,16 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The caller lacks a right.
+    pub(crate) fn denied(message: String) -> Self {
+        Rejection::new(RejectionKind::Denied, message).into()
+    }
+
+    /// The failure of a call that may have run.
+    pub(crate) fn uncertain(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self::Remote(marked_status(Code::Unknown, kind, true, message))
+    }
+
     /// Whether the request may have taken effect.
     pub(crate) fn maybe_done(&self) -> bool {
         match self {
@@ -71,7 +118,35 @@ impl Failure {
         if code == Code::DataLoss {
             tracing::error!(failure = ?self, "a request found damaged data");
         }
-        marked_status(code, kind, maybe_done, self.to_string())
+        let mut status = marked_status(code, kind, maybe_done, self.to_string());
+        let mut set = |name, value| status.metadata_mut().insert(name, value);
+        if let Some(limit) = self.limit() {
+            set(headers::LIMIT, MetadataValue::from_static(limit));
+        }
+        if let Self::Rejected(rejection) = &self
+            && let Some(object) = rejection.missing()
+        {
+            set(headers::MISSING, MetadataValue::from_static(object.name()));
+        }
+        if let Self::Call(CallError::CircuitOpen { retry_after, .. }) = self {
+            set(
+                headers::RETRY_AFTER_MS,
+                (retry_after.as_millis() as u64).into(),
+            );
+        }
+        status
+    }
+
+    /// The setting whose limit is reached.
+    fn limit(&self) -> Option<&'static str> {
+        match self {
+            Self::Exhausted(_, setting) => *setting,
+            Self::Rejected(rejection) => rejection.limit(),
+            Self::Call(error) => error.limit(),
+            // A leader on another node sends only this text.
+            Self::Propose(ProposeError::Exhausted(text)) => wording::limit(text),
+            _ => None,
+        }
     }
 }
 
@@ -107,7 +182,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
         Failure::Refused(_) | Failure::Propose(ProposeError::Unsupported(_)) => {
             (ErrorKind::Refused, Code::FailedPrecondition, false)
         }
-        Failure::Exhausted(_) | Failure::Propose(ProposeError::Exhausted(_)) => {
+        Failure::Exhausted(..) | Failure::Propose(ProposeError::Exhausted(_)) => {
             (ErrorKind::Exhausted, Code::ResourceExhausted, false)
         }
         Failure::FellBehind(_) => (ErrorKind::FellBehind, Code::Aborted, false),
@@ -216,6 +291,19 @@ pub(crate) fn marked_status(
     status
 }
 
+/// The status for a request that this node does not serve now.
+pub(crate) fn unavailable(reason: impl Into<String>) -> Status {
+    Failure::Unavailable(reason.into()).into_status()
+}
+
+/// A status as a page of plain text, with the hint in a line of its own.
+pub(crate) fn plain_page(status: &Status) -> String {
+    match wording::split_hint(status.message()) {
+        (message, Some(hint)) => format!("{message}\nhint: {hint}\n"),
+        (message, None) => format!("{message}\n"),
+    }
+}
+
 /// The kind of the error in a status from [`marked_status`]. `None` if this release does not know it.
 pub(crate) fn error_kind(status: &Status) -> Option<ErrorKind> {
     ErrorKind::from_text(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
@@ -229,7 +317,7 @@ pub(crate) fn maybe_done(status: &Status) -> Option<bool> {
 /// The status of a call whose last attempt did not run, although an earlier one may have run.
 pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     // The hint says that the call did not run.
-    let reason = last.message().split("; hint:").next().unwrap_or_default();
+    let reason = wording::without_hint(last.message());
     let message = format!(
         "{reason}; an earlier attempt of the call may have run; hint: check whether it has, or retry if this does no harm"
     );
@@ -237,6 +325,20 @@ pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     let done = MetadataValue::from_static("maybe");
     status.metadata_mut().insert(headers::DONE, done);
     status
+}
+
+/// Refuses a text in a request that is too long.
+pub(crate) fn check_length(
+    field: impl Display,
+    text: &str,
+    bytes_max: usize,
+) -> Result<(), Failure> {
+    match text.len() {
+        bytes if bytes > bytes_max => Err(Failure::Invalid(format!(
+            "{field} has {bytes} bytes, the limit is {bytes_max}; hint: shorten it"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The stored answer belongs to a different kind of request with the same request id.
@@ -279,6 +381,52 @@ mod tests {
         assert!(shortened.starts_with("xxx") && shortened.ends_with("; hint: é"));
         let longest = "x".repeat(MESSAGE_BYTES_MAX);
         assert_eq!(shorten(longest.clone()), longest);
+    }
+
+    /// The headers of a failure: the missing object, the limit and the time until a retry.
+    fn data(status: &Status) -> [&str; 3] {
+        let value = |name| {
+            status
+                .metadata()
+                .get(name)
+                .map_or("", |value| value.to_str().unwrap())
+        };
+        [headers::MISSING, headers::LIMIT, headers::RETRY_AFTER_MS].map(value)
+    }
+
+    #[test]
+    fn headers_do_not_depend_on_names() {
+        let long = "名".repeat(10_000);
+        for name in [
+            "é",
+            &long,
+            "a; hint: b",
+            "Program not found: the limit pools_max",
+        ] {
+            for (failure, expected) in [
+                (Rejection::no_session(name).into(), ["session", "", ""]),
+                (Rejection::no_variable(name).into(), ["variable", "", ""]),
+                (Rejection::no_program(name).into(), ["program", "", ""]),
+                (
+                    Failure::Exhausted(name.into(), Some("watches_max")),
+                    ["", "watches_max", ""],
+                ),
+                (Failure::Exhausted(name.into(), None), ["", "", ""]),
+                (Failure::Invalid(name.into()), ["", "", ""]),
+            ] {
+                let status = failure.into_status();
+                assert_eq!(data(&status), expected, "{status}");
+                assert_eq!(data(&after_lost_attempt(&status)), expected, "{status}");
+                assert_eq!(data(&Failure::Remote(status).into_status()), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_queue_of_the_leader_names_its_limit() {
+        let text = "2 writes are waiting, the limit propose_queue_max; hint: back off and retry";
+        let status = Failure::from(ProposeError::Exhausted(text.into())).into_status();
+        assert_eq!(data(&status), ["", "propose_queue_max", ""]);
     }
 
     #[test]

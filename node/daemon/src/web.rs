@@ -1,7 +1,7 @@
 //! The servers for MCP clients and browsers: that of a node, and that of `snakepit console`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -14,11 +14,14 @@ use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use crate::config::{NodeSettings, Settings};
-use crate::gate::{Users, WebGate};
+use crate::failure::plain_page;
+use crate::gate::{Users, WebGate, is_wrong_form};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
+use crate::locks::Locked as _;
+use crate::mcp;
 pub use crate::mcp::unchecked_parts;
 use crate::services::Node;
-use crate::{mcp, user};
+use crate::system::user;
 
 /// Serve the MCP clients and browsers of a node until `stop`. `client_address` is that of its other clients.
 pub(crate) async fn serve(
@@ -65,7 +68,7 @@ impl OwnClient {
     /// The node key can change while the node runs.
     fn get(&self) -> Client {
         let digest = key_digest(&self.settings);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.locked();
         if digest != current.1
             && let Ok(client) = connect(&self.settings, self.address)
         {
@@ -104,10 +107,10 @@ fn console(
         let (mut head, body) = request.into_parts();
         let problem = match gate.check(&mut head).await {
             Ok(visitor) if visitor.is_trusted() => return next.run(Request::from_parts(head, body)).await,
-            Err(status) if status.code() == tonic::Code::PermissionDenied || crate::gate::is_wrong_form(&status) => status.message().replace("; hint:", "\nhint:"),
-            _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`".into(),
+            Err(status) if status.code() == tonic::Code::PermissionDenied || is_wrong_form(&status) => plain_page(&status),
+            _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`\n".into(),
         };
-        (StatusCode::FORBIDDEN, problem + "\n").into_response()
+        (StatusCode::FORBIDDEN, problem).into_response()
     };
     snakepit_console::router(client, host).route_layer(middleware::from_fn_with_state(gate, check))
 }

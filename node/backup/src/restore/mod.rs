@@ -15,7 +15,7 @@ use snakepit_evidence::source::{data_dirs, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_node::config::Settings;
-use snakepit_node::keys::KeyStore;
+use snakepit_node::subject_keys::KeyStore;
 use snakepit_storage::backup::is_backup;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,

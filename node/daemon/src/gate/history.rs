@@ -10,14 +10,12 @@ use hyper::header::HeaderValue;
 use snakepit_proto::headers;
 use snakepit_proto::history::HistoryRank;
 use snakepit_storage::{StateStorage as _, StateStore};
-use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tower::Layer;
 
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::unavailable;
 
 /// Compares the histories of this node and of its clients.
 #[derive(Clone)]
@@ -39,7 +37,7 @@ pub(crate) struct HistoryGated<S> {
     inner: S,
 }
 
-type Outcome<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
+type Served<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
 
 impl<S> Service<Request<Body>> for HistoryGated<S>
 where
@@ -48,7 +46,7 @@ where
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Either<Ready<Outcome<S>>, BoxFuture<'static, Outcome<S>>>>;
+    type Future = Either<S::Future, Either<Ready<Served<S>>, BoxFuture<'static, Served<S>>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -62,7 +60,7 @@ where
         {
             let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
                  hint: stop the old nodes; if the restore was a mistake, restart the client";
-            let status = marked_status(Code::Unavailable, ErrorKind::Unavailable, false, reason);
+            let status = unavailable(reason);
             return Either::Right(Either::Left(ready(Ok(status.into_http()))));
         }
         let history = self.state.history().ok().flatten();

@@ -5,8 +5,8 @@
 
 mod foreign_pages;
 mod history;
+mod metrics;
 mod odd_names;
-mod pages;
 mod permissions;
 mod receive_limit;
 mod refusals;
@@ -34,7 +34,7 @@ use tower::Layer;
 
 pub(crate) use self::foreign_pages::is_local_host;
 pub(crate) use self::history::HistoryGate;
-pub(crate) use self::pages::PageGate;
+pub(crate) use self::metrics::MetricsGate;
 pub(crate) use self::permissions::{INVITATION, role_names};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;
@@ -46,8 +46,7 @@ use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{Admission, Visitor, WebGate};
 use crate::config::Settings;
-use crate::error_kind::ErrorKind;
-use crate::failure::marked_status;
+use crate::failure::{ErrorKind, marked_status};
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
 
@@ -61,7 +60,7 @@ const REQUEST_STREAMS: [&str; 3] = [
 /// Who uses the node key instead of a token. In the event log, the declared name follows after `node-key/`.
 static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
     Arc::new(VerifiedUser {
-        name: "node-key".to_owned(),
+        name: VerifiedUser::NODE_KEY.to_owned(),
         roles: vec!["admin".to_owned()],
         sessions: Vec::new(),
     })

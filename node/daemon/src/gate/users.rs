@@ -18,8 +18,7 @@ use tonic::{Code, Status};
 use super::denied;
 use super::permissions::{Permission, is_allowed, roles_with};
 use super::token_end::TokenEnd;
-use crate::error_kind::ErrorKind;
-use crate::failure::{invalid_data, marked_status};
+use crate::failure::{ErrorKind, invalid_data, marked_status, unavailable};
 use crate::replica::{Replica, VerifiedUser};
 
 /// Time between two reads of the users.
@@ -108,12 +107,7 @@ impl Users {
         }
         if self.replica.group.status().members.is_empty() {
             let reason = "this node has not joined a cluster, so it knows no users; hint: use another node, or --node-key";
-            return Err(marked_status(
-                Code::Unavailable,
-                ErrorKind::Unavailable,
-                false,
-                reason,
-            ));
+            return Err(unavailable(reason));
         }
         if !self.read_latest().await {
             return Err(unconfirmed(false));
@@ -241,11 +235,7 @@ fn by_token(
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
     for (name, row) in rows {
-        let user = Arc::new(VerifiedUser {
-            name: name.clone(),
-            roles: row.roles.clone(),
-            sessions: row.sessions.clone(),
-        });
+        let user = Arc::new(VerifiedUser::of_row(name, row));
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()

@@ -6,7 +6,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tonic::{Code, Status};
 
-use crate::gate::PageGate;
+use crate::failure::plain_page;
+use crate::gate::MetricsGate;
 use crate::listen::{Caller, Remote, Stranger};
 
 /// The endpoints for everybody.
@@ -14,7 +15,7 @@ const HEALTH_CHECKS: [&str; 2] = ["/livez", "/readyz"];
 
 /// Refuse the request if its caller may not read the page.
 pub(super) async fn check(
-    State(gate): State<PageGate>,
+    State(gate): State<MetricsGate>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -36,7 +37,7 @@ fn refusal(status: &Status) -> Response {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let page = status.message().replacen("; hint: ", "\nhint: ", 1) + "\n";
+    let page = plain_page(status);
     // HTTP requires this header together with status 401.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
 }
@@ -52,7 +53,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_without_a_known_caller_gets_only_health_checks() {
         let router = Router::new().fallback(|| async { "served" });
-        let check = middleware::from_fn_with_state(PageGate::default(), check);
+        let check = middleware::from_fn_with_state(MetricsGate::default(), check);
         let router = router.layer(check);
         for (path, expected) in [
             ("/livez", StatusCode::OK),

@@ -1,7 +1,6 @@
 //! `tools/list`: the tools of the cluster, as MCP clients see them.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use jsonschema::JsonType;
@@ -12,9 +11,10 @@ use snakepit_proto::cluster::cluster_server;
 use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
-use super::caller::Caller;
+use super::client::McpClient;
 use super::text::Text;
-use super::{Endpoint, sessions};
+use super::{ANNOTATIONS, Endpoint, sessions};
+use crate::locks::Locked as _;
 use crate::services::Node;
 use crate::services::serve::Method;
 
@@ -24,8 +24,6 @@ const LIST_TTL_MS: u64 = 5_000;
 const REPORTED_MAX: usize = 1_000;
 /// The APIs of models refuse all tools if one has such a keyword at the top of its schema.
 const NOT_AT_TOP: [&str; 3] = ["anyOf", "oneOf", "allOf"];
-/// The metadata of a tool with the JSON of its annotations.
-pub(super) const ANNOTATIONS: &str = "mcp_annotations";
 /// Clients refuse the whole list if an annotation has another type.
 const ANNOTATION_TYPES: [(&str, JsonType); 5] = [
     ("title", JsonType::String),
@@ -43,27 +41,27 @@ const LIST_TOOLS: Method = Method {
 /// The result of `tools/list`.
 pub(super) async fn list(
     endpoint: &Endpoint,
-    caller: &Caller,
+    client: &McpClient,
     is_modern: bool,
 ) -> Result<String, Status> {
-    let user = caller.admit(LIST_TOOLS).await?.user;
+    let user = client.admit(LIST_TOOLS).await?.user;
     // Many clients ask only once, so they wait for all tools. But a pool that starts for minutes must not take the tools of the
     // others away.
-    let limit = Duration::from_millis(caller.node.replica.settings.limits.request_timeout_ms);
-    let starting = caller.node.router.wait_for_pools(limit).await;
-    if !starting.is_empty() && caller.node.router.tools(|_| ToolSpec::default()).is_empty() {
+    let limit = Duration::from_millis(client.node.replica.settings.limits.request_timeout_ms);
+    let starting = client.node.router.wait_for_pools(limit).await;
+    if !starting.is_empty() && client.node.router.tools(|_| ToolSpec::default()).is_empty() {
         return Err(Status::unavailable(format!(
             "the tools are not known yet, because these pools are starting: {}; hint: retry",
             starting.join(", ")
         )));
     }
-    let listed = caller.request(
+    let listed = client.request(
         user.as_ref(),
         (LIST_TOOLS, true),
         (),
         |scope, ()| async move { Ok((0, scope.node.router.tools(ToolSpec::clone))) },
     );
-    let mut specs = sessions::specs(&caller.node).to_vec();
+    let mut specs = sessions::specs(&client.node).to_vec();
     for spec in listed.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
             Some(problem) => report(endpoint, spec.name, problem),
@@ -81,8 +79,7 @@ pub(super) async fn list(
 }
 
 fn report(endpoint: &Endpoint, tool: String, problem: &str) {
-    let reported = endpoint.reported.lock();
-    let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
+    let mut reported = endpoint.reported.locked();
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
         tracing::warn!(tool, "MCP clients do not get this tool: {problem}");
     }

@@ -22,7 +22,7 @@
 //! | `history` | reads earlier versions of variables |
 //! | `last_rules` | the access rules of variables that no longer exist |
 //! | `archive` | moves old events to segment files |
-//! | `backup` | records backups, and knows the last one |
+//! | `backup` | knows the last backup |
 //! | `integrity` | compares this copy with those of other nodes |
 //! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
 
@@ -47,7 +47,7 @@ mod status;
 mod subjects;
 mod touches;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -56,7 +56,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_machine::{
-    Answer, Body, Command, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow, incomplete,
+    Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
+    incomplete,
 };
 use snakepit_raft::{Barrier, Consistency, Group, ReadError};
 use snakepit_storage::StateStore;
@@ -64,7 +65,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use self::disk_space::{DiskSpace, too_full};
-pub(crate) use self::expired::MISSING_SESSION;
 pub use self::integrity::{Integrity, Standing};
 pub(crate) use self::options::RequestOptions;
 pub use self::options::VerifiedUser;
@@ -72,10 +72,10 @@ pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
 use crate::config::Settings;
-use crate::convert::ViewContext;
-use crate::failure::Failure;
-use crate::keys::{KeyId, KeyStore};
+use crate::failure::{Failure, request_id_reused};
+use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
+use crate::subject_keys::{KeyId, KeyStore};
 use crate::telemetry::trace;
 
 /// Maximum time that an operator's request waits for the leader.
@@ -104,25 +104,15 @@ pub struct Replica {
     request_permits: Arc<Semaphore>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
-    touches: touches::Touches,
-    completeness: completeness::SharedCompleteness,
+    /// Ids of the sessions whose touch is in progress.
+    touches: Arc<Mutex<BTreeSet<String>>>,
+    completeness: Mutex<completeness::Completeness>,
     /// Keys that belong to no subject, and when each of them was first noticed.
     unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
     /// Start of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
-}
-
-/// What a node has on disk, except the Raft log.
-#[derive(Clone)]
-pub struct Stored {
-    /// Rows and events.
-    pub state: Arc<StateStore>,
-    /// Keys of sealed sessions.
-    pub keys: Arc<KeyStore>,
-    /// Signs checkpoints of the log. `None` if the node has no key.
-    pub signing_key: Option<SigningKey>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -135,22 +125,29 @@ impl std::fmt::Debug for Replica {
 
 impl Replica {
     /// Combines the parts of a replica.
-    pub fn new(settings: Settings, group: Group, stored: Stored, peers: Peers) -> Arc<Self> {
+    pub fn new(
+        settings: Settings,
+        group: Group,
+        state: Arc<StateStore>,
+        keys: Arc<KeyStore>,
+        signing_key: Option<SigningKey>,
+        peers: Peers,
+    ) -> Arc<Self> {
         let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
-        let user = settings.node.same_user_only.then(crate::user::name);
+        let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         let replica = Arc::new(Self {
             settings,
             group,
-            state: stored.state,
-            signing_key: stored.signing_key,
-            keys: stored.keys,
+            state,
+            signing_key,
+            keys,
             integrity: Integrity::default(),
             peers,
             user,
             request_permits,
             check_permits: Arc::new(Semaphore::new(processors)),
-            touches: touches::Touches::default(),
+            touches: Arc::default(),
             unused_keys: Mutex::default(),
             confirmed_read: Mutex::default(),
             last_sealed_write: AtomicU64::new(0),
@@ -174,6 +171,30 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         self.propose_with_origin(context, (*context.origin).clone(), body)
             .await
+    }
+
+    /// Like [`Self::propose`], for a command whose answer only says whether its object existed.
+    pub(crate) async fn propose_done(
+        &self,
+        context: &RequestContext,
+        body: Body,
+    ) -> Result<(u64, bool), Failure> {
+        match self.propose(context, body).await? {
+            (index, Answer::Done { existed }) => Ok((index, existed)),
+            _ => Err(request_id_reused()),
+        }
+    }
+
+    /// Proposes a command in the name of a principal.
+    pub(crate) async fn propose_for(
+        &self,
+        principal: &Principal,
+        request_id: &str,
+        body: Body,
+    ) -> Result<Answer, Failure> {
+        let mut context = self.internal_context(principal)?;
+        Arc::make_mut(&mut context.origin).request_id = request_id.to_owned();
+        Ok(self.propose(&context, body).await?.1)
     }
 
     /// Like [`Self::propose`], with a different origin than that of the request.

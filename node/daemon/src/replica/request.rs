@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Origin, Principal, Rejection, RejectionKind};
+use snakepit_machine::{Origin, Principal};
 use snakepit_pool::CallContext;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::options::{RequestOptions, VerifiedUser};
 use super::principal;
-use crate::correlation::CorrelationId;
 use crate::failure::Failure;
-use crate::keys::Decryptor;
+use crate::messages::shown::ShownVariables;
 use crate::replica::Replica;
-use crate::shown::ShownVariables;
+use crate::subject_keys::Decryptor;
+use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::lost_updates;
 use crate::telemetry::trace::TraceContext;
 
@@ -79,10 +79,11 @@ impl Replica {
         let mut context = self.context_in_any_state(options);
         if context.call.is_none() {
             let Ok(permit) = self.request_permits.clone().try_acquire_owned() else {
-                return Err(Failure::Exhausted(format!(
+                let message = format!(
                     "this node already serves {} requests, the limit concurrent_requests_max; hint: back off and retry",
                     self.settings.limits.concurrent_requests_max
-                )));
+                );
+                return Err(Failure::Exhausted(message, Some("concurrent_requests_max")));
             };
             context.permit = Some(Arc::new(permit));
         }
@@ -161,23 +162,17 @@ impl RequestContext {
         if let Some(user) = &self.user
             && !user.may_use(session_id)
         {
-            return Err(Failure::Rejected(Rejection::new(
-                RejectionKind::Denied,
-                format!(
-                    "user {} may not use session {session_id:?}; hint: its sessions are {}",
-                    user.name,
-                    user.sessions.join(", ")
-                ),
+            return Err(Failure::denied(format!(
+                "user {} may not use session {session_id:?}; hint: its sessions are {}",
+                user.name,
+                user.sessions.join(", ")
             )));
         }
         match &self.call {
             Some(call) if !session_id.is_empty() && session_id != call.session_id => {
-                Err(Failure::Rejected(Rejection::new(
-                    RejectionKind::Denied,
-                    format!(
-                        "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",
-                        call.tool, call.session_id
-                    ),
+                Err(Failure::denied(format!(
+                    "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",
+                    call.tool, call.session_id
                 )))
             }
             _ => Ok(()),

@@ -1,12 +1,11 @@
 //! Extends the life of sessions that are read, at most once in a tenth of their time to live. Reads do not wait for it.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use snakepit_machine::{Body, Command, Origin, SessionRow, TouchSession};
 use tokio::time::Instant;
 
+use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// Maximum number of touches in progress. Above it, a session is not touched until it is read again.
@@ -14,10 +13,6 @@ const TOUCHES_MAX: usize = 1_024;
 /// Time after which a touch is dropped if there is no leader. Until then, reads start no other one, so that a crash can
 /// lose the uses of this time.
 const TOUCH_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Ids of the sessions whose touch is in progress.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Touches(Arc<Mutex<BTreeSet<String>>>);
 
 impl Replica {
     /// Record the use of a session in the background, if its last recorded use is old enough.
@@ -27,7 +22,7 @@ impl Replica {
         }
         let touches = self.touches.clone();
         {
-            let mut in_progress = touches.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut in_progress = touches.locked();
             if in_progress.len() >= TOUCHES_MAX || !in_progress.insert(session.id.clone()) {
                 return;
             }
@@ -51,9 +46,7 @@ impl Replica {
                 }
                 Err(error) => tracing::debug!(%error, session_id, "a touch was dropped"),
             }
-            let in_progress = touches.0.lock();
-            let mut in_progress = in_progress.unwrap_or_else(PoisonError::into_inner);
-            in_progress.remove(&session_id);
+            touches.locked().remove(&session_id);
         });
     }
 }

@@ -2,17 +2,10 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
-use snakepit_machine::EndCall;
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
-use tokio::task::JoinError;
 
-use super::call_log::CallRecorder;
-use super::commit::CallEnd;
-use super::journal::{cancelled, ending};
-use super::open_call::OpenCall;
-use super::reads::note_reads;
+use super::journal::{CallEnd, CallRecorder, OpenCall, ending_with_result, note_reads};
 use crate::failure::Failure;
 use crate::replica::RequestContext;
 use crate::router::Router;
@@ -37,7 +30,7 @@ impl Router {
         match journal {
             Journal::Off => self.run(&call, &mut CallEnd::Off).await,
             Journal::Outcome => {
-                let mut end = CallEnd::Record(CallRecorder::start(self, &call).into());
+                let mut end = CallEnd::Record(self.recorder(&call).into());
                 let result = self.run(&call, &mut end).await;
                 if let CallEnd::Record(recorder) = end {
                     recorder.record(&result);
@@ -48,12 +41,17 @@ impl Router {
         }
     }
 
+    /// Begins the record of a call.
+    pub(super) fn recorder(&self, call: &ToolCall) -> CallRecorder {
+        CallRecorder::start(&self.journal, call, &self.tool_version(call))
+    }
+
     /// Logs the start of a call, runs it, and logs its end before the response.
     async fn run_with_log(
         self: &Arc<Self>,
         call: Arc<ToolCall>,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let open = OpenCall::start(self, &call).await?;
+        let open = OpenCall::start(&self.journal, &call, self.tool_version(&call)).await?;
         let mut call_end = CallEnd::Event;
         let result = self.run(&call, &mut call_end).await;
         match call_end {
@@ -62,28 +60,31 @@ impl Router {
         }
         result
     }
-}
 
-/// How a call ended, with its response.
-pub(super) fn ending_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
-    let response = result.as_ref().ok();
-    EndCall {
-        result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-        ..ending(result)
+    /// Runs a call on a suitable worker. Only the calls of atomic tools need more than that.
+    pub(super) async fn run(
+        self: &Arc<Self>,
+        call: &ToolCall,
+        end: &mut CallEnd,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let mut first_run = None;
+        if !self.takes_values(call) {
+            let run = |node, call| {
+                self.run_at(
+                    node,
+                    ToolCall {
+                        read_index: 0,
+                        ..call
+                    },
+                )
+            };
+            let (mut response, attempts) = self.run_with_retries(call, None, run).await?;
+            response.attempts = attempts;
+            if response.commit.is_empty() && !response.outdated {
+                return Ok(response);
+            }
+            first_run = Some(Box::new(response));
+        }
+        self.run_until_committed(call, first_run, end).await
     }
-}
-
-/// The failure of a call whose task has stopped, because the node stops.
-pub(super) fn stopped(_: JoinError) -> Failure {
-    cancelled()
-}
-
-/// The request id for the start of a call.
-pub(super) fn start_id(call_id: &str) -> String {
-    format!("call:{call_id}:start")
-}
-
-/// The request id for the end of a call.
-pub(super) fn end_id(call_id: &str) -> String {
-    format!("call:{call_id}:end")
 }

@@ -8,10 +8,8 @@ pub(crate) mod audit;
 pub(crate) mod bridge;
 mod calls;
 pub(crate) mod cluster;
-mod health;
 mod keys;
 mod members;
-mod ready;
 mod relay;
 mod request_metrics;
 mod room;
@@ -22,7 +20,7 @@ pub(crate) mod sessions;
 mod users;
 mod watch;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use hyper::HeaderMap;
@@ -30,21 +28,16 @@ use snakepit_pool::CallContext;
 use snakepit_proto::headers;
 use tokio::sync::Semaphore;
 
-pub use audit::AuditService;
-pub use bridge::Bridge;
-pub use calls::CallService;
-pub use cluster::ClusterService;
-pub use health::report_health;
-pub use keys::KeyService;
-pub(crate) use ready::ProcessChecks;
-pub use ready::{Progress, Readiness};
-pub use sessions::SessionService;
-
 pub(crate) use self::serve::{Reply, Scope};
 
 use crate::failure::Failure;
+use crate::locks::Locked as _;
 use crate::replica::{Replica, RequestContext, RequestOptions, VerifiedUser};
 use crate::router::Router;
+
+/// Implements all gRPC services.
+#[derive(Clone, Debug)]
+pub struct Grpc(pub Arc<Node>);
 
 /// What the services of a node share.
 #[derive(Debug)]
@@ -115,8 +108,7 @@ impl Node {
         let Some(call) = self.router.pools.cancelled_call_of_token(token) else {
             return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
         };
-        let last = self.last_cancelled_call.lock();
-        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_cancelled_call.locked();
         if *last != call.call_id {
             tracing::warn!(
                 tool = ?call.tool,

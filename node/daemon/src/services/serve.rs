@@ -12,12 +12,12 @@ use snakepit_storage::StateStore;
 use tonic::{Code, Request, Response, Status};
 
 use super::request_metrics;
-use crate::convert::ViewContext;
-use crate::correlation::{self, CorrelationId};
 use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
 use crate::replica::{RequestContext, VerifiedUser};
 use crate::services::Node;
 use crate::telemetry::RequestSpan;
+use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::keys;
 
 /// Implements a gRPC service. Each row has the method's name in metrics and spans, the method, and the messages of its
@@ -28,11 +28,11 @@ use crate::telemetry::trace::keys;
 /// requests do not count as being served.
 macro_rules! service {
     (
-        impl $module:ident::$service:ident for $server:ident { $($streams:tt)* }
+        impl $module:ident::$service:ident { $($streams:tt)* }
         $($($mark:ident)? $name:literal $method:ident($request:ty) -> $response:ty $(= $handle:path)?;)+
     ) => {
         #[tonic::async_trait]
-        impl $module::$service for $server {
+        impl $module::$service for $crate::services::Grpc {
             $($streams)*
 
             $(
@@ -95,6 +95,11 @@ impl Scope {
     /// See [`Replica::propose`](crate::replica::Replica::propose).
     pub(crate) fn propose(&self, body: Body) -> impl Future<Output = Reply<Answer>> {
         self.node.replica.propose(&self.context, body)
+    }
+
+    /// See [`Replica::propose_done`](crate::replica::Replica::propose_done).
+    pub(crate) fn propose_done(&self, body: Body) -> impl Future<Output = Reply<bool>> {
+        self.node.replica.propose_done(&self.context, body)
     }
 
     /// See [`Replica::read_rows`](crate::replica::Replica::read_rows).

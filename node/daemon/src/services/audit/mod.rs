@@ -1,15 +1,18 @@
 //! Requests of auditors: stored events, their Merkle tree, and rows.
+//!
+//! Events and the tree contain all writes that were acknowledged before the request, if a leader confirms this in time. Rows
+//! are read from this node without such a check. To read rows that contain a write, first request a digest with its log index.
 
 use std::io;
-use std::sync::Arc;
 
+use snakepit_machine::{Body, LogBackup};
 use snakepit_proto::cluster::*;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::serve::service;
-use crate::convert::ResponseStream;
-use crate::services::{Node, Reply, Scope, row_streams};
+use crate::messages::convert::ResponseStream;
+use crate::services::{Reply, Scope, row_streams};
 
 mod events;
 mod tree;
@@ -17,14 +20,8 @@ mod tree;
 /// Maximum number of messages that wait for the client.
 const MESSAGE_BUFFER: usize = 256;
 
-/// Serves [`audit_server::Audit`]. Events and the tree contain all writes that were acknowledged before the request, if
-/// a leader confirms this in time. Rows are read from this node without such a check. To read rows that contain a
-/// write, first request a digest with the write's log index.
-#[derive(Clone, Debug)]
-pub struct AuditService(pub Arc<Node>);
-
 service! {
-    impl audit_server::Audit for AuditService {
+    impl audit_server::Audit {
         type ReadEventsStream = ResponseStream<StoredEvent>;
         type ReadRowsStream = ResponseStream<RowBytes>;
     }
@@ -43,7 +40,7 @@ service! {
         -> ListSegmentsResponse = list_segments;
 }
 
-pub(crate) async fn read_events(
+async fn read_events(
     scope: Scope,
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {
@@ -58,7 +55,7 @@ pub(crate) async fn read_events(
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }
 
-pub(crate) async fn archive_events(
+async fn archive_events(
     scope: Scope,
     request: ArchiveEventsRequest,
 ) -> Reply<ArchiveEventsResponse> {
@@ -68,23 +65,19 @@ pub(crate) async fn archive_events(
         .await
 }
 
-pub(crate) async fn log_backup(
-    scope: Scope,
-    request: LogBackupRequest,
-) -> Reply<LogBackupResponse> {
-    let replica = &scope.node.replica;
-    let index = replica.log_backup(&scope.context, request.position).await?;
+/// Record that the caller has copied the events up to a position.
+async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupResponse> {
+    let position = request.position;
+    let body = Body::LogBackup(LogBackup { position });
+    let (index, _) = scope.propose_done(body).await?;
     Ok((index, LogBackupResponse {}))
 }
 
-pub(crate) async fn list_segments(
-    scope: Scope,
-    _: ListSegmentsRequest,
-) -> Reply<ListSegmentsResponse> {
+async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmentsResponse> {
     Ok((0, scope.node.replica.list_segments().await?))
 }
 
-pub(crate) async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
+async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
     let permit = row_streams::allow(&scope.node)?;
     let (rows, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tokio::task::spawn_blocking(move || {
@@ -112,7 +105,7 @@ pub(crate) async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<Respons
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }
 
-pub(crate) async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
+async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
     let replica = &scope.node.replica;
     let node_id = replica.id();
     replica

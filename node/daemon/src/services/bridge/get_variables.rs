@@ -1,10 +1,10 @@
-use snakepit_machine::RowsExt;
+use snakepit_machine::{Rejection, RowsExt};
 use snakepit_proto::bridge::{BatchGetVariablesRequest, BatchGetVariablesResponse};
 use snakepit_storage::StateView;
 
-use crate::convert::{self, ViewContext};
 use crate::failure::Failure;
-use crate::lists;
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::lists;
 use crate::services::room::Room;
 use crate::services::{Reply, Scope};
 
@@ -15,10 +15,10 @@ pub(crate) async fn handle(
     let replica = &scope.node.replica;
     let limit = replica.settings.limits.batch_variables_max;
     if request.variable_identifiers.len() as u64 > limit {
-        return Err(Failure::Invalid(format!(
+        return Err(Failure::Rejected(Rejection::invalid(format!(
             "the batch names {} variables, the limit batch_variables_max is {limit}; hint: use several batches",
             request.variable_identifiers.len()
-        )));
+        ))));
     }
     let session_id = request.session_id.clone();
     replica.use_cache(&mut scope.context, &session_id, request.bypass_cache);
@@ -63,13 +63,8 @@ fn read(
             &row,
             list_bytes_max,
         )?;
-        if variable.unsent_items > 0 && !request.allow_unsent {
-            return Err(lists::too_long(
-                &row.name,
-                variable.unsent_items,
-                view.value_bytes_max,
-                lists::READ_IN_PARTS,
-            ));
+        if !request.allow_unsent {
+            lists::check_sent(&variable, view)?;
         }
         if !request.include_metadata {
             variable = convert::bare(variable);
@@ -79,10 +74,11 @@ fn read(
         } else if request.allow_unsent {
             response.unsent_variables.push(identifier);
         } else {
-            return Err(Failure::Exhausted(format!(
+            let message = format!(
                 "the response has more than {} bytes, the limit message_bytes_max; hint: request less at once",
                 view.message_bytes_max
-            )));
+            );
+            return Err(Failure::Exhausted(message, Some("message_bytes_max")));
         }
     }
     Ok(response)

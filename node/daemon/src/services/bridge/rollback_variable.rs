@@ -5,14 +5,14 @@ use snakepit_proto::bridge::{self, RollbackVariableRequest, RollbackVariableResp
 use snakepit_proto::times;
 use snakepit_storage::StateStore;
 
-use crate::convert::{self, ViewContext};
 use crate::failure::{Failure, invalid_data, request_id_reused};
-use crate::keys::Decryptor;
+use crate::messages::convert::{self, ViewContext};
+use crate::messages::requests::expected_version;
+use crate::messages::{lists, readable};
 use crate::replica::history::{self, Version};
 use crate::replica::last_rules::LastRules;
-use crate::requests::expected_version;
 use crate::services::{Reply, Scope};
-use crate::{lists, readable};
+use crate::subject_keys::Decryptor;
 
 /// Reads the old value on this node and sends it with the command. This is safe because a version never changes.
 pub(crate) async fn handle(
@@ -104,8 +104,8 @@ fn old_value(
             "fork the session at that moment instead",
         )
     })?;
-    let items = lists::open(decryptor, session_id, &row.name, items)?;
-    Ok((row.id.clone(), Value::List(lists::join(&items))))
+    let items = decryptor.open_items(session_id, &row.name, items)?;
+    Ok((row.id.clone(), Value::List(readable::join_items(&items))))
 }
 
 /// The variable after the rollback, from its event. A repeated request gets the same response, even if the variable has

@@ -10,9 +10,9 @@ use snakepit_proto::values::Arrays;
 use snakepit_proto::{bridge, events, times};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::convert;
-use crate::failure::Failure;
-use crate::readable::Readable;
+use crate::failure::{Failure, invalid_data};
+use crate::messages::convert;
+use crate::messages::readable::Readable;
 use crate::replica::history::new_items;
 use crate::replica::last_rules::{Earlier, LastRules};
 
@@ -145,8 +145,7 @@ pub(super) fn read(
     is_watched: impl FnOnce(&str) -> bool,
     last_rules: &mut BTreeMap<String, LastRules>,
 ) -> io::Result<Option<(String, Change)>> {
-    let event = events::decode(&stored.bytes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let event = events::decode(&stored.bytes).map_err(invalid_data)?;
     if !is_watched(&event.session_id) {
         return Ok(None);
     }

@@ -1,0 +1,172 @@
+//! The checks that decide whether the node is ready.
+
+use std::sync::Arc;
+
+use snakepit_proto::transport::last_failure;
+use snakepit_raft::{CLOCKS_AGREE_MS, GroupStatus, Role};
+use tokio::sync::watch;
+
+use super::{Check, ReadyChecks, Verdict};
+use crate::listen::Certificates;
+use crate::replica::{DiskSpace, Standing};
+use crate::services::Node;
+
+/// Provides the checks for `/readyz`.
+#[derive(Clone, Debug)]
+pub struct Readiness(pub Arc<Node>);
+
+/// How far the start of the node is. `/readyz` reports it from the beginning, because healing can take long.
+#[derive(Debug, Default)]
+pub enum Progress {
+    /// The node opens its stores.
+    #[default]
+    Starting,
+    /// The node replaces its state, with the reason and the last problem.
+    Healing(String),
+    /// The node is up.
+    Up(Readiness),
+}
+
+impl Progress {
+    fn checks(&self) -> Vec<Check> {
+        let failed = |name, detail: &str| Check {
+            name,
+            verdict: Verdict::Failed,
+            detail: detail.into(),
+        };
+        match self {
+            Self::Starting => vec![failed("raft", "the node is starting")],
+            Self::Healing(detail) => vec![failed("log", detail)],
+            Self::Up(readiness) => readiness.checks(),
+        }
+    }
+}
+
+/// All checks for `/readyz`, from the start of the process.
+#[derive(Debug)]
+pub(crate) struct ProcessChecks {
+    /// How far the start of the node is.
+    pub(crate) progress: Arc<watch::Sender<Progress>>,
+    /// `None` if the node has neither a node key nor an own certificate.
+    pub(crate) certificates: Option<Arc<Certificates>>,
+}
+
+impl ReadyChecks for ProcessChecks {
+    fn checks(&self) -> Vec<Check> {
+        let mut checks = self.progress.borrow().checks();
+        let certificates = self.certificates.as_ref();
+        let days_left = certificates.and_then(|certificates| certificates.days_left());
+        checks.extend(days_left.map(|days_left| Check {
+            name: "certificate",
+            // Clients that know the node key do not need the certificate.
+            verdict: warn_unless(days_left.is_enough()),
+            detail: days_left.to_string(),
+        }));
+        checks
+    }
+}
+
+/// Maximum number of committed entries that a ready node may not have applied yet.
+const LAG_MAX: u64 = 1_000;
+
+impl ReadyChecks for Readiness {
+    fn checks(&self) -> Vec<Check> {
+        let replica = &self.0.replica;
+        let status = replica.group.status();
+        let (committed, applied) = (status.committed.unwrap_or(0), status.applied.unwrap_or(0));
+        let is_current = committed.saturating_sub(applied) <= LAG_MAX;
+        let lag = format!("{applied} of {committed}");
+        let has_leader = replica.leader_confirmed();
+        let is_reached = status.role == Role::Leader || replica.is_reached();
+        let leader = match status.leader {
+            Some(leader) if has_leader && !is_reached => {
+                let address = replica.settings.address("").peer;
+                format!("node {leader} does not reach this node at {address}")
+            }
+            _ => leader(&status, has_leader),
+        };
+        let missing = replica.missing().describe();
+        let (log, log_detail) = log(replica.integrity.standing());
+        let (space, free_bytes) = replica.space();
+        let disk_detail = format!("{} MiB are free", free_bytes >> 20);
+        let offset_ms = status.clock_offset_ms;
+        let clock_detail = format!("{offset_ms:+} ms from the cluster's time");
+        let clock_is_correct = offset_ms.unsigned_abs() <= CLOCKS_AGREE_MS;
+        let problems = self.pool_problems();
+        let check = |name, verdict, detail| Check {
+            name,
+            verdict,
+            detail,
+        };
+        let is_running = status.role != Role::Stopped;
+        vec![
+            check("raft", Verdict::of(is_running), status.role.name().into()),
+            check("leader", Verdict::of(has_leader && is_reached), leader),
+            check("applied", Verdict::of(is_current), lag),
+            check("log", log, log_detail),
+            // The node copies a key when a request needs it, and other nodes serve old events.
+            check("complete", warn_unless(missing.is_empty()), missing),
+            // The cluster does not depend on the clock of one node.
+            check("clock", warn_unless(clock_is_correct), clock_detail),
+            // The node still serves reads and deletions.
+            check("disk", warn_unless(space == DiskSpace::Ample), disk_detail),
+            // The node still serves sessions, and the tools of all other pools.
+            check("workers", warn_unless(problems.is_empty()), problems),
+        ]
+    }
+}
+
+impl Readiness {
+    /// The pools that have no worker; empty if there are none.
+    fn pool_problems(&self) -> String {
+        let pools = self.0.router.pools.readiness().into_iter();
+        let without_worker = pools.filter(|pool| pool.ready == 0 && pool.size > 0);
+        let problems = without_worker.map(|pool| match pool.problem {
+            Some(problem) => format!("pool {} has no worker: {problem}", pool.pool),
+            None => format!("pool {} has no worker yet", pool.pool),
+        });
+        problems.collect::<Vec<_>>().join("; ")
+    }
+}
+
+fn warn_unless(is_ok: bool) -> Verdict {
+    if is_ok { Verdict::Ok } else { Verdict::Warning }
+}
+
+fn leader(status: &GroupStatus, is_confirmed: bool) -> String {
+    match status.leader {
+        Some(leader) if is_confirmed => format!("node {leader}"),
+        Some(leader) => match connection_failure(status) {
+            Some(failure) => format!("node {leader} does not confirm reads: {failure}"),
+            None => format!("node {leader} does not confirm reads"),
+        },
+        None if status.role == Role::Waiting => {
+            "this node has not joined a cluster; hint: run `snakepit cluster init` for a new cluster, \
+             or `snakepit cluster add` to add this node to a cluster"
+                .into()
+        }
+        None => match connection_failure(status) {
+            Some(failure) => format!("no leader is known: {failure}"),
+            None => "no leader is known".into(),
+        },
+    }
+}
+
+/// Why this node cannot connect to the leader, or else to another member.
+fn connection_failure(status: &GroupStatus) -> Option<String> {
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.sort_by_key(|member| Some(member.id) != status.leader);
+    members.into_iter().find_map(|member| {
+        let failure = last_failure(&member.address.peer)?;
+        Some(format!("node {} cannot be reached: {failure}", member.id))
+    })
+}
+
+fn log(standing: Standing) -> (Verdict, String) {
+    match standing {
+        Standing::Right => (Verdict::Ok, "matches the other nodes".into()),
+        // Clients must still reach the node, to save the remaining data.
+        Standing::ReadOnly(reason) => (Verdict::Warning, reason),
+        Standing::InDoubt(reason) | Standing::Wrong(reason) => (Verdict::Failed, reason),
+    }
+}

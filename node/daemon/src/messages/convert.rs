@@ -1,0 +1,231 @@
+//! Converts rows to the protobuf messages that clients receive.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::time::Instant;
+
+use futures_util::Stream;
+use snakepit_machine::types::ANY;
+use snakepit_machine::{
+    Lifetime as _, Lock, Payload, ProgramRow, Rejection, Rows, RowsError, RowsExt as _, SessionRow,
+    SessionState, Value, VariableRow,
+};
+use snakepit_proto::{bridge, session, times};
+use tonic::Status;
+
+pub(crate) use super::readable::ViewContext;
+use super::readable::{Readable, Shown};
+use crate::failure::Failure;
+
+/// The messages of a streaming response.
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// A session's variable with this value. If it is a list whose items have rows, the items are left out.
+pub(crate) fn variable(
+    readable: Readable<'_>,
+    row: &VariableRow,
+    value: &Value,
+) -> Result<bridge::Variable, Failure> {
+    readable.note_shown(row.version);
+    let mut variable = without_value(row, readable.view().now_ms);
+    match value.list_span() {
+        Some(span) => put_unsent(&mut variable, span.length(), row.position()),
+        None => put_value(&mut variable, readable.value(value, &row.type_name)?),
+    }
+    Ok(variable)
+}
+
+/// A variable without its value. If it accepts all types, its type is empty.
+pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable {
+    let free_type = row.type_name == ANY;
+    bridge::Variable {
+        r#type: match free_type {
+            true => String::new(),
+            false => row.type_name.clone(),
+        },
+        free_type,
+        source: source(&row.metadata, row.by_tool).into(),
+        last_updated_at: Some(times::timestamp(row.updated_ms)),
+        version: version(row.version),
+        created_at: Some(times::timestamp(row.created_ms)),
+        optimization_status: row.lock_at(now_ms).map(optimization_status),
+        dependencies: dependencies(&row.depends_on),
+        dependents: dependencies(&row.dependents),
+        access_control_json: row.access_json.clone(),
+        id: row.id.clone(),
+        name: row.name.clone(),
+        constraints_json: row.constraints_json.clone(),
+        metadata: row.metadata.clone(),
+        ..Default::default()
+    }
+}
+
+/// Give a variable its value.
+pub(crate) fn put_value(variable: &mut bridge::Variable, shown: Shown) {
+    variable.value = Some(shown.any);
+    variable.binary_value = shown.payload.into();
+    variable.r#type = shown.type_name;
+}
+
+/// Say that a variable is a list with so many items, which `ReadList` has at this position.
+pub(crate) fn put_unsent(variable: &mut bridge::Variable, length: u64, position: u64) {
+    (variable.unsent_items, variable.unsent_position) = (length, position);
+    "list".clone_into(&mut variable.r#type);
+}
+
+/// What requests without `include_metadata` get of a variable.
+pub(crate) fn bare(variable: bridge::Variable) -> bridge::Variable {
+    bridge::Variable {
+        id: variable.id,
+        name: variable.name,
+        r#type: variable.r#type,
+        free_type: variable.free_type,
+        version: variable.version,
+        value: variable.value,
+        binary_value: variable.binary_value,
+        unsent_items: variable.unsent_items,
+        unsent_position: variable.unsent_position,
+        ..bridge::Variable::default()
+    }
+}
+
+/// The source of a value as clients expect it: from the metadata if it names one, otherwise `Python` if a tool set the
+/// value.
+pub(crate) fn source(
+    metadata: &BTreeMap<String, String>,
+    by_tool: bool,
+) -> bridge::variable::Source {
+    let is_python = match metadata.get("source") {
+        Some(source) => source.eq_ignore_ascii_case("python"),
+        None => by_tool,
+    };
+    if is_python {
+        bridge::variable::Source::Python
+    } else {
+        bridge::variable::Source::Elixir
+    }
+}
+
+fn optimization_status(lock: &Lock) -> bridge::OptimizationStatus {
+    bridge::OptimizationStatus {
+        optimizing: true,
+        optimizer_id: lock.optimizer_id.clone(),
+        started_at: Some(times::timestamp(lock.started_ms)),
+        expires_at: Some(times::timestamp(lock.expires_ms())),
+        optimizer_config: lock.config.clone(),
+    }
+}
+
+/// Dependencies, from a map of variables to the kinds of their dependencies.
+fn dependencies(kinds: &BTreeMap<String, String>) -> Vec<bridge::Dependency> {
+    let kinds = kinds.clone().into_iter();
+    kinds
+        .map(|(variable, kind)| bridge::Dependency { variable, kind })
+        .collect()
+}
+
+/// What an event changes at the end of a list; `None` for other events.
+pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
+    match payload {
+        Payload::ListChanged(body) => Some(bridge::ListStep {
+            removed: body.removed,
+            length: body.length,
+            dropped: body.dropped,
+        }),
+        _ => None,
+    }
+}
+
+/// A session. Its row also lists locks that have expired, which do not count.
+pub(crate) fn session(
+    row: SessionRow,
+    rows: &dyn Rows,
+    now_ms: u64,
+) -> Result<bridge::GetSessionResponse, RowsError> {
+    let mut locks = 0;
+    for name in &row.locked {
+        let variable = rows.variable_named(&row.id, name)?;
+        locks += u64::from(variable.is_some_and(|row| row.lock_at(now_ms).is_some()));
+    }
+    let count = |number: u64| i32::try_from(number).unwrap_or(i32::MAX);
+    Ok(bridge::GetSessionResponse {
+        created_at: Some(times::timestamp(row.created_ms)),
+        expires_at: Some(times::timestamp(row.deadline_ms(rows.outage_end_ms()?))),
+        ttl_seconds: seconds(row.ttl_ms),
+        variable_count: count(row.variables),
+        tool_count: count(row.tools),
+        revision: row.revision,
+        config: Some(config(&row)),
+        update_count: i64::try_from(row.updates).unwrap_or(i64::MAX),
+        program_count: count(row.programs),
+        lock_count: count(locks),
+        subject: row.subject,
+        session_id: row.id,
+        metadata: row.metadata,
+    })
+}
+
+/// The state of a session's values. `rows` must be of the same moment as the variables that are sent with it.
+pub(crate) fn session_state(
+    rows: &impl Rows,
+    session_id: &str,
+) -> Result<bridge::SessionState, Failure> {
+    let row = rows.session(session_id)?;
+    let row = row.ok_or_else(|| Rejection::no_session(session_id))?;
+    Ok(state_of(&row))
+}
+
+/// The same, from the row of the session.
+pub(crate) fn state_of(row: &SessionRow) -> bridge::SessionState {
+    let state = SessionState::from(row);
+    bridge::SessionState {
+        created_ms: state.created_ms,
+        variables: state.variables,
+        updates: state.updates,
+    }
+}
+
+/// The configuration of a session.
+pub(crate) fn config(row: &SessionRow) -> bridge::SessionConfig {
+    bridge::SessionConfig {
+        enable_caching: row.config.enable_caching,
+        cache_ttl_seconds: i32::try_from(row.config.cache_ttl_ms / 1_000).unwrap_or(i32::MAX),
+        enable_telemetry: row.config.enable_telemetry,
+        ttl_seconds: seconds(row.ttl_ms),
+    }
+}
+
+/// A program of a session, or a global program if the session id is empty. `outage_end_ms` is the end of the last outage
+/// of all nodes.
+pub(crate) fn program(
+    session_id: &str,
+    row: ProgramRow,
+    outage_end_ms: u64,
+    view: &ViewContext,
+) -> Result<session::Program, Failure> {
+    let (value, binary_value) = view.program(session_id, &row.id, &row.value)?;
+    Ok(session::Program {
+        expires_at: (row.ttl_ms > 0).then(|| times::timestamp(row.deadline_ms(outage_end_ms))),
+        value: Some(value),
+        binary_value: binary_value.into(),
+        version: version(row.version),
+        created_at: Some(times::timestamp(row.created_ms)),
+        updated_at: Some(times::timestamp(row.updated_ms)),
+        program_id: row.id,
+        metadata: row.metadata,
+    })
+}
+
+fn seconds(ms: u64) -> i64 {
+    i64::try_from(ms / 1_000).unwrap_or(i64::MAX)
+}
+
+/// A version number, which the messages limit to 31 bits.
+pub(crate) fn version(version: u64) -> i32 {
+    i32::try_from(version).unwrap_or(i32::MAX)
+}
+
+/// Milliseconds since a moment.
+pub(crate) fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,163 @@
+//! Converts parts of requests to parts of commands.
+
+use std::fmt::Display;
+
+use prost_types::Any;
+use snakepit_machine::types::Bounds;
+use snakepit_machine::{
+    ChangeAction, Commit, ListChange, ListItems, Rejection, SeenVariable, SessionState, Value,
+    VariableChange,
+};
+use snakepit_proto::session::{self, Change, CommitRequest, Seen, change::Change as Requested};
+use snakepit_proto::values;
+
+use crate::failure::Failure;
+
+/// Maximum length of the line of a program that errors name, in bytes. Longer ones keep their end, which has the number.
+const WRITTEN_AT_BYTES_MAX: usize = 512;
+
+/// Decode a value from a request.
+pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
+    let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
+    let any = any.ok_or_else(missing)?;
+    values::decode(any, payload).map_err(|error| Rejection::invalid(error.0))
+}
+
+/// Check that a number in a request is not negative.
+pub(crate) fn unsigned(
+    field: &str,
+    number: impl Into<i64>,
+    hint: impl Display,
+) -> Result<u64, Failure> {
+    let number = number.into();
+    let negative = |_| Failure::Invalid(format!("{field} is {number}; hint: {hint}"));
+    u64::try_from(number).map_err(negative)
+}
+
+/// Like [`unsigned`], for a number where 0 selects a default.
+pub(crate) fn or_default(
+    field: &str,
+    number: impl Into<i64>,
+    default: u64,
+) -> Result<u64, Failure> {
+    let hint = format_args!("give a positive number, or 0 for {default}");
+    unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
+}
+
+/// Check an expected version from a request. 0 accepts any version.
+pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
+    let hint = "versions begin at 1; 0 accepts any version";
+    unsigned("expected_version", version, hint)
+}
+
+/// The commit that a client or a tool requests.
+pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
+    let seen = request.seen.into_iter().map(seen);
+    let changes = request.changes.into_iter().map(change);
+    Ok(Commit {
+        session_id: request.session_id,
+        seen: seen.collect::<Result<_, _>>()?,
+        state: request.state.map(|state| SessionState {
+            created_ms: state.created_ms,
+            variables: state.variables,
+            updates: state.updates,
+        }),
+        whole: request.whole,
+        changes: changes.collect::<Result<_, _>>()?,
+        attempt: 0,
+        call: None,
+    })
+}
+
+/// The commit of a link, which may have seen values of earlier links. For others this would be a way to guess values.
+pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
+    let chained = request
+        .seen
+        .extract_if(.., |seen| seen.chained_value.is_some());
+    let conditions = chained.map(|seen| {
+        Ok(VariableChange {
+            action: ChangeAction::Expect {
+                version: expected_version(seen.version)?,
+                value: decode_value(seen.chained_value.as_ref(), &[])?,
+            },
+            name: seen.name,
+            rules_position: 0,
+            written_at: String::new(),
+        })
+    });
+    let conditions: Vec<_> = conditions.collect::<Result<_, Failure>>()?;
+    let mut body = commit(request)?;
+    body.changes.splice(..0, conditions);
+    Ok(body)
+}
+
+fn seen(seen: Seen) -> Result<SeenVariable, Failure> {
+    Ok(SeenVariable {
+        version: expected_version(seen.version)?,
+        name: seen.name,
+        id: seen.variable_id,
+    })
+}
+
+fn change(change: Change) -> Result<VariableChange, Rejection> {
+    let (name, mut line) = (change.name, change.written_at);
+    line.drain(..line.ceil_char_boundary(line.len().saturating_sub(WRITTEN_AT_BYTES_MAX)));
+    line.shrink_to_fit();
+    let action = match change.change {
+        Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set),
+        Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add),
+        Some(Requested::List(list)) => change_list(&list).map(ChangeAction::List),
+        Some(Requested::TrimmedList(trimmed)) => {
+            let keep_last = trimmed.keep_last;
+            let list = change_list(&trimmed.list.unwrap_or_default());
+            list.map(|list| ChangeAction::TrimmedList { list, keep_last })
+        }
+        Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
+        _ => Err(Rejection::invalid(format!(
+            "the change of variable {name} is missing; hint: set it, add to it, or delete it"
+        ))),
+    };
+    Ok(VariableChange {
+        action: action.map_err(|rejection| rejection.at_line(&line))?,
+        name,
+        rules_position: 0,
+        written_at: line,
+    })
+}
+
+fn set(value: Value) -> ChangeAction {
+    ChangeAction::Set {
+        value: Ok(value),
+        type_name: String::new(),
+    }
+}
+
+fn add(amount: Value) -> Result<ChangeAction, Rejection> {
+    match amount {
+        Value::Integer(_) | Value::Float(_) => Ok(ChangeAction::Add {
+            amount: Ok(amount),
+            bounds: Bounds::default(),
+        }),
+        other => Err(Rejection::invalid(format!(
+            "a value of type {} cannot be added; hint: add a number",
+            other.type_name()
+        ))),
+    }
+}
+
+fn change_list(change: &session::ListChange) -> Result<ListChange, Rejection> {
+    let items = change.items.iter().map(|any| {
+        let value = decode_value(Some(any), &[])?;
+        values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))
+    });
+    Ok(ListChange {
+        remove_last: change.remove_last,
+        items: Ok(ListItems {
+            json: items.collect::<Result<_, Rejection>>()?,
+            sealed: Vec::new(),
+        }),
+        expected_length: change.expected_length,
+        return_removed: change.return_removed,
+        opened: None,
+    })
+}

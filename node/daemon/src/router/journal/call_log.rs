@@ -1,0 +1,381 @@
+//! Writes records of finished calls to the log, many in one entry, without delaying the responses.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures_util::future::join_all;
+use snakepit_machine::{
+    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, ID_BYTES_MAX, Principal,
+    RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls,
+};
+use snakepit_pool::{Reads, ToolCall};
+use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_raft::ProposeError;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::digests::{arguments_digest, result_digest, unless_sealed};
+use super::outcome::{LoggedOutcome, clip, ending};
+use super::reads::snapshot;
+use super::{CallJournal, RETRY_PAUSE, StreamRun, is_temporary};
+use crate::failure::Failure;
+use crate::locks::Locked as _;
+
+/// Maximum number of records that wait for the log. Further ones are dropped, so that no response waits for its record,
+/// for example while the disks are full.
+const RECORDS_WAITING_MAX: usize = 8_192;
+/// How long records are collected for one entry. An entry with many records costs little more than one with a single
+/// record.
+const COLLECT_TIME: Duration = Duration::from_millis(50);
+/// Records that are not in the log, because too many others were waiting, or because they were refused.
+const DROPPED: &str = "snakepit_journal_dropped_total";
+
+/// Records that wait for the log.
+#[derive(Debug)]
+pub(super) struct CallLog {
+    records: mpsc::Sender<CallRecord>,
+    /// Taken by the task that writes the records.
+    receiver: Mutex<Option<mpsc::Receiver<CallRecord>>>,
+    /// Number of dropped records that are not reported yet.
+    dropped: AtomicU64,
+}
+
+impl Default for CallLog {
+    fn default() -> Self {
+        let (records, receiver) = mpsc::channel(RECORDS_WAITING_MAX);
+        Self {
+            records,
+            receiver: Mutex::new(Some(receiver)),
+            dropped: AtomicU64::new(0),
+        }
+    }
+}
+
+impl CallLog {
+    fn put(&self, record: CallRecord) {
+        if self.records.try_send(record).is_err() {
+            metrics::counter!(DROPPED).increment(1);
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Reports the records that were dropped since the last time.
+    fn report_dropped(&self) {
+        let dropped = self.dropped.swap(0, Ordering::Relaxed);
+        if dropped > 0 {
+            tracing::error!(
+                dropped,
+                "calls are not in the log, because {RECORDS_WAITING_MAX} other records waited"
+            );
+        }
+    }
+}
+
+/// Records the end of a call. If it is dropped early, the call is recorded as cancelled.
+pub(crate) struct CallRecorder {
+    journal: Arc<CallJournal>,
+    record: Option<CallRecord>,
+    reads: Option<Arc<Reads>>,
+    stream: Option<StreamRun>,
+}
+
+impl CallRecorder {
+    pub(crate) fn start(journal: &Arc<CallJournal>, call: &ToolCall, tool_version: &str) -> Self {
+        let started = SystemTime::now().duration_since(UNIX_EPOCH);
+        let record = CallRecord {
+            call_id: call.call_id.clone(),
+            session_id: call.session_id().to_owned(),
+            pool: call.pool.clone(),
+            tool: call.tool().to_owned(),
+            tool_version: clip(tool_version),
+            principal: shortened(&call.principal.name),
+            request_id: call.request_id.clone(),
+            arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call)),
+            started_ms: started.map_or(0, |since| since.as_millis() as u64),
+            ..CallRecord::default()
+        };
+        Self {
+            journal: journal.clone(),
+            reads: call.reads.clone(),
+            stream: StreamRun::begin(call, journal.replica.id()),
+            record: Some(record),
+        }
+    }
+
+    /// Records the result of a call.
+    pub(crate) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
+        if let Some(record) = self.record.take() {
+            self.journal.records.put(self.with_result(record, result));
+        }
+    }
+
+    /// The record of a call with this result.
+    pub(crate) fn ended(
+        &self,
+        result: &Result<ExecuteToolResponse, Failure>,
+    ) -> Option<CallRecord> {
+        Some(self.with_result(self.record.clone()?, result))
+    }
+
+    /// Records nothing, because the log has the record.
+    pub(crate) fn discard(mut self) {
+        self.record = None;
+    }
+
+    /// Records the outcome of a call without a response.
+    pub(crate) fn record_outcome(mut self, outcome: LoggedOutcome) {
+        self.send(outcome);
+    }
+
+    fn with_result(
+        &self,
+        record: CallRecord,
+        result: &Result<ExecuteToolResponse, Failure>,
+    ) -> CallRecord {
+        let mut record = self.with_reads(record);
+        let ending = ending(result);
+        record.outcome = ending.outcome;
+        record.error_type = ending.error_type;
+        if let Ok(response) = result {
+            record.pool.clone_from(&response.pool);
+            record.worker = ending.worker;
+            record.node = ending.node;
+            record.duration_us = ending.duration_us;
+            record.queued_us = ending.queued_us;
+            record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
+        }
+        record
+    }
+
+    fn with_reads(&self, mut record: CallRecord) -> CallRecord {
+        let reads = snapshot(self.reads.as_ref());
+        (record.reads, record.reads_left_out) = (reads.noted, reads.left_out);
+        record
+    }
+
+    fn send(&mut self, outcome: LoggedOutcome) {
+        if let Some(mut record) = self.record.take() {
+            record.outcome = outcome.as_str().to_owned();
+            if let Some(stream) = &self.stream {
+                stream.add_to_record(&mut record);
+            }
+            self.journal.records.put(self.with_reads(record));
+        }
+    }
+}
+
+impl Drop for CallRecorder {
+    fn drop(&mut self) {
+        self.send(LoggedOutcome::Cancelled);
+    }
+}
+
+impl CallJournal {
+    /// Writes the records of calls to the log until `stop`, and then the remaining ones. Also waits until the log has the
+    /// ends of all other calls.
+    pub(crate) async fn run_call_log(self: Arc<Self>, stop: CancellationToken) {
+        let receiver = self.records.receiver.locked().take();
+        let Some(mut receiver) = receiver else { return };
+        let mut records = Vec::new();
+        loop {
+            let first = receiver.recv_many(&mut records, RECORDED_CALLS_MAX);
+            if stop.run_until_cancelled(first).await.is_none() {
+                break;
+            }
+            let pause = tokio::time::sleep(COLLECT_TIME);
+            let _ = stop.run_until_cancelled(pause).await;
+            while records.len() < RECORDED_CALLS_MAX
+                && let Ok(record) = receiver.try_recv()
+            {
+                records.push(record);
+            }
+            self.log_records(&mut records).await;
+        }
+        // Write these first, because the other calls may take longer than the node waits.
+        while let Ok(record) = receiver.try_recv() {
+            records.push(record);
+        }
+        self.log_records(&mut records).await;
+        self.tasks.close();
+        self.tasks.wait().await;
+        receiver.close();
+        while receiver.recv_many(&mut records, RECORDED_CALLS_MAX).await > 0 {
+            self.log_records(&mut records).await;
+        }
+    }
+
+    /// Writes records to the log, with as few entries as possible.
+    async fn log_records(&self, records: &mut Vec<CallRecord>) {
+        let interrupted = records.extract_if(.., |record| is_interrupted(record));
+        let in_sessions = interrupted.map(|record| self.log_in_session(record));
+        let left = join_all(in_sessions.collect::<Vec<_>>()).await;
+        records.extend(left.into_iter().flatten());
+        while !records.is_empty() {
+            let rest = records.split_off(entry_len(records));
+            let calls = std::mem::replace(records, rest);
+            self.records.report_dropped();
+            for (record, failure) in write_all(calls, |calls| self.log_entry(calls)).await {
+                metrics::counter!(DROPPED).increment(1);
+                tracing::error!(call_id = record.call_id, %failure, "the record of a call was refused");
+            }
+        }
+    }
+
+    /// Writes one entry. Tries again until the log accepts or refuses it.
+    async fn log_entry(&self, calls: Vec<CallRecord>) -> Result<(), Failure> {
+        // The records contain calls of several principals.
+        let nobody = Principal::default();
+        let request_id = format!("calls:{}", uuid::Uuid::now_v7());
+        let body = Body::RecordCalls(RecordCalls { calls });
+        loop {
+            match self
+                .replica
+                .propose_for(&nobody, &request_id, body.clone())
+                .await
+            {
+                Ok(_) => return Ok(()),
+                Err(
+                    failure @ (Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))),
+                ) => {
+                    return Err(failure);
+                }
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Writes a record as an event of its session. Returns it if this is not possible.
+    async fn log_in_session(&self, record: CallRecord) -> Option<CallRecord> {
+        if self.replica.machine_version() < COMMITS_SINCE {
+            return Some(record);
+        }
+        let principal = Principal {
+            name: record.principal.clone(),
+            verified: false,
+        };
+        let request_id = format!("call:{}:record", record.call_id);
+        let body = Body::Commit(Commit {
+            session_id: record.session_id.clone(),
+            call: Some(CommittedCall::Record(record.clone().into())),
+            ..Commit::default()
+        });
+        loop {
+            match self
+                .replica
+                .propose_for(&principal, &request_id, body.clone())
+                .await
+            {
+                Ok(_) => return None,
+                Err(failure) if is_temporary(&failure) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => return Some(record),
+            }
+        }
+    }
+}
+
+/// A name that fits into the log. A longer one ends with a hash, so that different names stay different.
+fn shortened(name: &str) -> String {
+    if name.len() <= ID_BYTES_MAX {
+        return name.to_owned();
+    }
+    let hash = blake3::hash(name.as_bytes()).to_hex();
+    let end = format!("…{}", &hash[..32]);
+    let kept = name.floor_char_boundary(ID_BYTES_MAX - end.len());
+    format!("{}{end}", &name[..kept])
+}
+
+/// Whether a call may have made only some of its changes. Readers of its session need its end to understand them.
+fn is_interrupted(record: &CallRecord) -> bool {
+    use LoggedOutcome::{Cancelled, Deadline, Lost};
+    let outcome = LoggedOutcome::from_text(&record.outcome);
+    !record.session_id.is_empty() && matches!(outcome, Some(Cancelled | Deadline | Lost))
+}
+
+/// Writes records, and returns those that are refused. The log accepts all records of an entry or none, so a refused entry
+/// is divided.
+async fn write_all<F>(
+    records: Vec<CallRecord>,
+    write: impl Fn(Vec<CallRecord>) -> F,
+) -> Vec<(CallRecord, Failure)>
+where
+    F: Future<Output = Result<(), Failure>>,
+{
+    let (mut entries, mut refused) = (vec![records], Vec::new());
+    while let Some(mut entry) = entries.pop() {
+        match write(entry.clone()).await {
+            Ok(()) => {}
+            Err(_) if entry.len() > 1 => {
+                let second_half = entry.split_off(entry.len() / 2);
+                entries.extend([second_half, entry]);
+            }
+            Err(failure) => refused.extend(entry.pop().map(|record| (record, failure))),
+        }
+    }
+    refused
+}
+
+/// How many of the first records fit into one entry, by their number and by the number of variables that the calls read.
+fn entry_len(calls: &[CallRecord]) -> usize {
+    let mut reads = 0;
+    let fits = |call: &&CallRecord| {
+        reads += call.reads.len();
+        reads <= RECORDED_READS_MAX
+    };
+    let calls = calls.iter().take(RECORDED_CALLS_MAX);
+    calls.take_while(fits).count().max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::CallRead;
+
+    use super::*;
+
+    #[test]
+    fn records_beyond_the_limit_are_dropped_and_counted() {
+        let log = CallLog::default();
+        for _ in 0..RECORDS_WAITING_MAX + 3 {
+            log.put(CallRecord::default());
+        }
+        assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
+        let mut receiver = log.receiver.lock().unwrap().take().unwrap();
+        assert!(receiver.try_recv().is_ok());
+        log.put(CallRecord::default());
+        assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
+    }
+
+    #[tokio::test]
+    async fn a_refused_record_does_not_cost_the_others() {
+        let record = |node| CallRecord {
+            node,
+            ..CallRecord::default()
+        };
+        let written = Mutex::new(Vec::new());
+        let write = |entry: Vec<CallRecord>| {
+            let nodes: Vec<_> = entry.iter().map(|record| record.node).collect();
+            if nodes.contains(&3) {
+                return std::future::ready(Err(Failure::Invalid("as asked".into())));
+            }
+            written.lock().unwrap().extend(nodes);
+            std::future::ready(Ok(()))
+        };
+        let refused = write_all((0..7).map(record).collect(), write).await;
+        assert!(matches!(&refused[..], [(record, _)] if record.node == 3));
+        assert_eq!(*written.lock().unwrap(), [0, 1, 2, 4, 5, 6]);
+    }
+
+    #[test]
+    fn entries_have_limited_calls_and_reads() {
+        let call = |reads: usize| CallRecord {
+            reads: vec![CallRead::default(); reads],
+            ..CallRecord::default()
+        };
+        let half = RECORDED_READS_MAX / 2;
+        assert_eq!(entry_len(&[call(half), call(half), call(0), call(1)]), 3);
+        assert_eq!(entry_len(&[call(0), call(half)]), 2);
+        assert_eq!(entry_len(&[call(half + 1), call(half)]), 1);
+        let many = vec![call(0); RECORDED_CALLS_MAX + 1];
+        assert_eq!(entry_len(&many), RECORDED_CALLS_MAX);
+    }
+}

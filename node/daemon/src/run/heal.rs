@@ -1,0 +1,140 @@
+//! Replaces the state of a node whose own data is wrong. The node records the reason in its data directory, stops, and
+//! restarts in the same process. Before it joins the Raft group again, it replaces its state with a snapshot of a
+//! healthy node. It keeps its Raft log, whose entries are checked separately, and its vote, because it could otherwise
+//! vote twice.
+
+use std::convert::Infallible;
+use std::os::unix::process::CommandExt as _;
+use std::time::Duration;
+
+use snakepit_raft::{CopyClient, LocalNode, Stores, wall_clock_ms};
+use snakepit_storage::{LogStorage as _, NodeAddress, StateStorage as _};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Settings;
+use crate::health::Progress;
+use crate::replica::integrity::HealRecord;
+
+/// Time between two attempts to get a snapshot.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a snapshot after which the log says what to do. Until then, the other nodes may just be starting.
+const FIRST_REPORT: Duration = Duration::from_secs(10);
+/// Time after which the log says it again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// What an operator can do if no other node sends a snapshot.
+const HINT: &str = "start all other nodes; if their data is lost or damaged too, restore a data directory from a copy";
+
+/// What a node may do after [`heal`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HealOutcome {
+    /// Join the Raft group: the state is correct, or was replaced.
+    Healthy,
+    /// Only answer reads: the state is damaged for this reason, and no other node has a copy.
+    NoOtherCopy(String),
+    /// Stop: the node was asked to stop before another node sent a snapshot.
+    Stopped,
+}
+
+/// Replace the state if the data directory requests it. Retries until another node sends a snapshot, or until `stop`.
+pub async fn heal(
+    settings: &Settings,
+    local: &LocalNode,
+    stores: &Stores,
+    progress: &watch::Sender<Progress>,
+    stop: &CancellationToken,
+) -> anyhow::Result<HealOutcome> {
+    let data_dir = &settings.node.data_dir;
+    let record = HealRecord::read(data_dir)?;
+    if record.reason.is_empty() {
+        return Ok(HealOutcome::Healthy);
+    }
+    let mut others = stores.state.member_addresses()?;
+    others.remove(&settings.node.id);
+    if others.is_empty() {
+        return Ok(HealOutcome::NoOtherCopy(record.reason));
+    }
+    let reason = record.reason;
+    tracing::warn!(
+        reason,
+        "the state of this node is wrong; replacing it with a snapshot of another node"
+    );
+    metrics::gauge!("snakepit_out_of_service").set(1.0);
+    let detail = format!("{reason}; the state is being replaced with a copy of another node");
+    progress.send_replace(Progress::Healing(detail));
+    let mut next_report = Instant::now() + FIRST_REPORT;
+    loop {
+        let mut problems = Vec::new();
+        for (from, address) in &others {
+            match replace_state(local, stores, *from, address).await {
+                Ok(()) => {
+                    let record = HealRecord {
+                        healed_ms: wall_clock_ms(),
+                        ..HealRecord::default()
+                    };
+                    record.write(data_dir)?;
+                    metrics::counter!("snakepit_heals_total").increment(1);
+                    metrics::gauge!("snakepit_out_of_service").set(0.0);
+                    tracing::warn!(from, "replaced the state of this node");
+                    return Ok(HealOutcome::Healthy);
+                }
+                Err(error) => problems.push(format!("node {from}: {error:#}")),
+            }
+        }
+        let problems = problems.join("; ");
+        if Instant::now() >= next_report {
+            next_report = Instant::now() + REPORT_INTERVAL;
+            tracing::error!(
+                reason,
+                problems,
+                "the state of this node is wrong, and no other node sends an intact copy; the node serves no requests and keeps trying; hint: {HINT}"
+            );
+        }
+        progress.send_replace(Progress::Healing(format!(
+            "{reason}; no other node sends an intact copy: {problems}; hint: {HINT}"
+        )));
+        let pause = stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL));
+        if pause.await.is_none() {
+            return Ok(HealOutcome::Stopped);
+        }
+    }
+}
+
+/// Replace the state with a snapshot of another node. The snapshot must cover the entries that were purged from this
+/// node's log.
+async fn replace_state(
+    local: &LocalNode,
+    stores: &Stores,
+    from: u64,
+    address: &NodeAddress,
+) -> anyhow::Result<()> {
+    let client = CopyClient::new(local, from, address);
+    let (purged, _) = stores.log.bounds()?;
+    let at_least_index = purged.map_or(0, |id| id.index);
+    let committed = stores.log.committed()?;
+    let staging_dir = client
+        .pull_snapshot(&stores.state, at_least_index, committed)
+        .await?;
+    let state = stores.state.clone();
+    let snapshot = tokio::task::spawn_blocking(move || state.replace(&staging_dir)).await??;
+    tracing::info!(snapshot = snapshot.id, "installed a snapshot");
+    Ok(())
+}
+
+/// Restart the node in this process, with the same arguments. Returns only if this fails.
+///
+/// # Errors
+///
+/// The system cannot start the program.
+pub fn restart_process() -> anyhow::Result<Infallible> {
+    let mut arguments = std::env::args_os();
+    let mut command = std::process::Command::new("/proc/self/exe");
+    if let Some(name) = arguments.next() {
+        command.arg0(name);
+    }
+    let error = command.args(arguments).exec();
+    Err(anyhow::anyhow!(
+        "the node cannot restart itself: {error}; hint: start it again"
+    ))
+}

@@ -1,0 +1,332 @@
+//! Runs a node: binds its addresses, opens its stores, joins the Raft group and serves requests. Stops in the opposite
+//! order.
+
+mod departure;
+mod founding;
+mod heal;
+mod joining;
+mod servers;
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use snakepit_evidence::checkpoint::SigningKey;
+use snakepit_evidence::terminal::{Keep, Stream};
+use snakepit_pool::Pools;
+use snakepit_raft::{
+    Group, LocalNode, MovedCopy, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies,
+    moved_copy,
+};
+use snakepit_storage::identity::{DataLock, link_archive};
+use snakepit_storage::{Identity, LogStore, StateStore};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use self::departure::{leave, retire, take_id, until_dismissed};
+use self::heal::HealOutcome;
+use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
+use crate::config::{Flags, Settings, environment};
+use crate::gate::{MetricsGate, Users};
+use crate::health::{ProcessChecks, Progress, Readiness};
+use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
+use crate::peers::Peers;
+use crate::replica::{DiskSpace, Replica, too_full};
+use crate::router::{Router, wanted_pools};
+use crate::services::Node;
+use crate::subject_keys::KeyStore;
+use crate::system::{hardware, open_files, signals};
+use crate::{http, telemetry, web};
+
+/// Maximum time for each part of the node to stop, after the workers have stopped.
+const STOP_STEP_MAX: Duration = Duration::from_secs(2);
+/// Maximum size of a message between nodes without its log entries.
+const PEER_MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// Run a node until SIGTERM or SIGINT. A second signal ends the process immediately.
+pub async fn node(flags: Flags) -> anyhow::Result<()> {
+    let mut settings = Settings::load(&flags, environment())?;
+    if flags.print_config {
+        return print_settings(&settings).await;
+    }
+    telemetry::init_log(&settings.log, node_id(&settings))?;
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
+    }
+    let stop = CancellationToken::new();
+    tokio::spawn(signals::handle(stop.clone()));
+    open_files::limit_connections(&mut settings, open_files::raise_limit());
+    match run(settings, stop).await? {
+        StopReason::Requested => Ok(()),
+        StopReason::NeedsHealing | StopReason::NewId => match heal::restart_process()? {},
+    }
+}
+
+/// Print the settings as a settings file, and the labels of this machine as comments.
+async fn print_settings(settings: &Settings) -> anyhow::Result<()> {
+    let mut text = settings.render()?;
+    text += "\n# labels of this node, with those of its machine\n";
+    for (label, value) in hardware::labels(&settings.node).await {
+        let _ = writeln!(text, "# {label} = {value:?}");
+    }
+    Stream::Output.write(&text, Keep::Lines)?;
+    Ok(())
+}
+
+/// Why a node has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// The caller has asked the node to stop, or it was removed from its cluster.
+    Requested,
+    /// The node's state is wrong. It is replaced on the next start.
+    NeedsHealing,
+    /// A cluster has given the empty node another id, which it has from the next start.
+    NewId,
+}
+
+/// The id with which a node runs. That of its data directory counts, because a cluster may have chosen it.
+fn node_id(settings: &Settings) -> u64 {
+    let identity = Identity::read(&settings.node.data_dir).ok().flatten();
+    identity.map_or(settings.node.id.max(1), |identity| identity.node_id)
+}
+
+/// Load the key that signs checkpoints. Returns `None` if the settings name no key.
+fn signing_key(settings: &Settings) -> anyhow::Result<Option<SigningKey>> {
+    let path = &settings.audit.signing_key;
+    if path.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let key = SigningKey::load(path).map_err(|error| {
+        anyhow::anyhow!(
+            "audit.signing_key = {} cannot be used: {error}; hint: create a key with `snakepit log keygen`",
+            path.display()
+        )
+    })?;
+    Ok(Some(key))
+}
+
+/// Run a node with these settings until `stop`.
+pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Result<StopReason> {
+    let metrics = telemetry::Metrics::install()?;
+    // Bind the addresses first, so that the node has changed nothing if a port is in use.
+    let certificates = Certificates::load(&settings)?;
+    let listeners = Listeners::bind(&settings, certificates.as_ref()).await?;
+    if let Some(web) = &listeners.web {
+        // The system may have selected the port.
+        settings.listen.web = web.address()?.to_string();
+    }
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(metrics.clone().upkeep()),
+    );
+    let settings_copy = settings.clone();
+    let configured_id = settings.node.id;
+    settings.node.id = node_id(&settings);
+    settings.has_no_id = configured_id == 0 && settings.node.id == 1;
+    let traces = telemetry::init_traces(&settings)?;
+    let signing_key = signing_key(&settings)?;
+    let opened = tokio::task::spawn_blocking(move || open(&settings_copy));
+    settings.node.labels = hardware::labels(&settings.node).await;
+    let (lock, identity, stores) = opened.await??;
+    let security = certificates
+        .as_ref()
+        .map(|certificates| certificates.security(settings.node.insecure));
+    let address = settings.address(&identity.incarnation);
+    let ignored_rank = identity.replaced_by;
+    let local = LocalNode::new(identity)
+        .with_address(address)
+        .with_security(security.unwrap_or_default());
+    // The servers for HTTP, other nodes and workers stop last, because running requests need them.
+    let late_stop = CancellationToken::new();
+    let mut servers = JoinSet::new();
+    let progress = Arc::new(watch::Sender::new(Progress::Starting));
+    let checks = ProcessChecks {
+        progress: progress.clone(),
+        certificates,
+    };
+    let metrics_gate = MetricsGate::default();
+    let http = http::serve(
+        listeners.http,
+        Arc::new(checks),
+        metrics,
+        metrics_gate.clone(),
+        late_stop.clone(),
+    );
+    servers.spawn(async move { Ok(http.await?) });
+    match moved_copy(&local, &stores.log, &stores.state).await? {
+        None => {}
+        Some(MovedCopy::Old(reason)) => return Err(retire(&settings, &reason)),
+        Some(MovedCopy::Second(address)) => anyhow::bail!(
+            "node {} already runs at {address}, and {} is a copy of its data directory; hint: a new node needs an empty directory",
+            local.id(),
+            settings.node.data_dir.display()
+        ),
+    }
+    let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop).await?;
+    if heal_outcome == HealOutcome::Stopped {
+        return Ok(StopReason::Requested);
+    }
+    let options = raft_options(&settings);
+    let (log, state) = (stores.log.clone(), stores.state.clone());
+    let group = Group::start(local, options, log, state, Arc::new(SystemClocks)).await?;
+    let copies = copies(&group, &stores);
+    let socket = snakepit_pool::socket_path(&settings.node.data_dir)?;
+    let workers = WorkerSockets::listen(&socket)?;
+    let pool_settings = wanted_pools(&settings, &stores.state)?;
+    let pools = Pools::start(pool_settings, settings.node.id, socket)?;
+    let keys = Arc::new(KeyStore::open(&settings.node.data_dir)?);
+    let peers = Peers::start(&group, PEER_MESSAGE_BYTES_MAX, &stop);
+    let state = stores.state.clone();
+    let replica = Replica::new(settings, group, state, keys, signing_key, peers.clone());
+    let router = Router::new(replica.clone(), pools, peers);
+    let node = Node::new(replica.clone(), router.clone());
+    if let HealOutcome::NoOtherCopy(reason) = &heal_outcome {
+        replica.set_read_only(reason);
+    }
+    let data_dir = std::path::absolute(&node.replica.settings.node.data_dir)?;
+    tracing::info!(cluster = node.replica.settings.node.cluster_id, data = %data_dir.display(), "the node is up");
+
+    let peers_stop = late_stop.clone();
+    servers.spawn(serve_peers(
+        node.clone(),
+        copies,
+        listeners.peer,
+        peers_stop,
+    ));
+    servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()));
+    // No client may get an answer from a node that was replaced or removed while it was down.
+    let dismissal = replica.group.dismissal(ignored_rank).await;
+    let users = Users::start(replica.clone(), stop.clone());
+    metrics_gate.accept_tokens(users.clone());
+    if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
+        servers.spawn(web::serve(
+            node.clone(),
+            listeners.client.address()?,
+            users.clone(),
+            listener,
+            stop.clone(),
+        ));
+    }
+    if dismissal.is_none() {
+        progress.send_replace(Progress::Up(Readiness(node.clone())));
+        servers.spawn(serve_clients(
+            node.clone(),
+            users,
+            listeners.client,
+            stop.clone(),
+        ));
+    }
+    tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
+    tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
+    tokio::spawn(replica.clone().run_monitor(stop.clone()));
+    tokio::spawn(router.clone().run_pool_updates(stop.clone()));
+    tokio::spawn(replica.clone().run_integrity_checks(stop.clone()));
+    tokio::spawn(replica.clone().run_archiver(stop.clone()));
+    tokio::spawn(replica.clone().run_key_sync(stop.clone()));
+    tokio::spawn(router.clone().run_balancer(stop.clone()));
+    tokio::spawn(router.clone().run_search_for_lost_calls(stop.clone()));
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(node.clone().sample_activity()),
+    );
+    let guard = node.replica.group.guard();
+    let recorder_stop = CancellationToken::new();
+    let recorder = tokio::spawn(router.journal.clone().run_call_log(recorder_stop.clone()));
+
+    let result = tokio::select! {
+        // `stop` also ends a server, so check `stop` first.
+        biased;
+        () = stop.cancelled() => Ok(StopReason::Requested),
+        result = until_dismissed(&node, ignored_rank, dismissal) => result,
+        id = guard.given_id() => take_id(&node, id, configured_id),
+        reason = node.replica.until_disk_is_full() => Err(reason),
+        reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
+        result = leave(&node) => result,
+        () = node.replica.integrity.wants_healing() => Ok(StopReason::NeedsHealing),
+        reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
+        Some(result) = servers.join_next() => Err(match result {
+            Ok(Ok(())) => anyhow::anyhow!("a server stopped unexpectedly"),
+            Ok(Err(error)) => error,
+            Err(error) => error.into(),
+        }),
+    };
+    stop.cancel();
+    tracing::info!("the node is stopping");
+    node.router
+        .pools
+        .drain_and_stop(Instant::now() + REQUESTS_GRACE)
+        .await;
+    // Their clients continue on other nodes. An open watch would delay the end of the servers.
+    node.end_watches();
+    recorder_stop.cancel();
+    // Without a quorum, the last records of calls cannot be written.
+    finish("recorder of calls", recorder).await;
+    snakepit_pool::events::close();
+    finish("Raft group", node.replica.group.stop()).await;
+    late_stop.cancel();
+    finish("servers", servers.join_all()).await;
+    if let Some(traces) = traces {
+        finish("export of traces", traces.stop()).await;
+    }
+    tracing::info!("the node has stopped");
+    // Unlock the data directory only now.
+    drop(lock);
+    result
+}
+
+/// Wait for a part of the node to stop. If it takes too long, continue without it, because the process ends soon.
+async fn finish<T>(part: &str, work: impl Future<Output = T>) {
+    if tokio::time::timeout(STOP_STEP_MAX, work).await.is_err() {
+        tracing::warn!(
+            part,
+            "did not stop within {STOP_STEP_MAX:?}; continuing without it"
+        );
+    }
+}
+
+/// Lock the data directory, and open both stores.
+fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
+    let dir = &settings.node.data_dir;
+    let lock = DataLock::acquire(dir)?;
+    if let (DiskSpace::None, free_bytes) =
+        DiskSpace::measure(dir, settings.limits.disk_reserve_bytes)
+    {
+        return Err(too_full(dir, free_bytes));
+    }
+    let identity =
+        Identity::open_or_create(dir, settings.node.id, Some(&settings.node.cluster_id))?;
+    link_archive(dir, &settings.audit.archive_dir)?;
+    let stores = Stores {
+        log: Arc::new(LogStore::open(dir)?),
+        state: Arc::new(StateStore::open(dir)?),
+    };
+    Ok((lock, identity, stores))
+}
+
+fn raft_options(settings: &Settings) -> RaftOptions {
+    let raft = &settings.raft;
+    RaftOptions {
+        heartbeat_interval_ms: raft.heartbeat_interval_ms,
+        election_timeout_min_ms: raft.election_timeout_min_ms,
+        election_timeout_max_ms: raft.election_timeout_max_ms,
+        snapshot_entries: raft.snapshot_entries,
+        log_entries_kept: raft.log_entries_kept,
+        log_bytes_max: raft.log_bytes_max,
+        append_bytes_max: raft.append_bytes_max,
+        proposal_commands_max: raft.proposal_commands_max,
+        proposal_bytes_max: raft.proposal_bytes_max,
+        proposals_in_flight_max: raft.proposals_in_flight_max,
+        propose_queue_max: raft.propose_queue_max,
+        propose_queue_bytes_max: raft.propose_queue_bytes_max,
+        reads_with_votes: raft.reads_with_votes,
+        skip_entry: raft.skip_entry,
+        machine_version_max: u32::try_from(raft.machine_version_max).unwrap_or(u32::MAX),
+        apply_lag_max: Duration::from_millis(raft.apply_lag_max_ms),
+        // The largest message of a client becomes a log entry. It must fit into a message together with other entries.
+        message_bytes_max: settings.limits.message_bytes_max
+            + raft.append_bytes_max
+            + PEER_MESSAGE_OVERHEAD_BYTES,
+        limits: settings.limits.machine_limits(),
+    }
+}

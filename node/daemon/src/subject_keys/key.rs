@@ -1,0 +1,173 @@
+//! Encrypts with XChaCha20-Poly1305. A random nonce of 24 bytes precedes the encrypted data.
+
+use std::fmt;
+use std::str::FromStr;
+
+use chacha20poly1305::aead::{Aead as _, Payload};
+use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
+use rand::Rng as _;
+use sha2::{Digest as _, Sha256};
+
+const KEY_BYTES: usize = 32;
+const NONCE_BYTES: usize = 24;
+const ID_BYTES: usize = 16;
+
+/// The public id of a key: the first 16 bytes of its SHA-256 digest, in hexadecimal.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyId(String);
+
+impl KeyId {
+    /// The id as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for KeyId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+        if text.len() == 2 * ID_BYTES && text.bytes().all(hex) {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(format!("{text:?} is not the id of a key"))
+        }
+    }
+}
+
+/// Data cannot be decrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the data was encrypted with a different key or for a different place, or it was changed")]
+pub struct OpenError;
+
+/// A key. Its bytes are overwritten when it is dropped.
+pub struct Key {
+    id: KeyId,
+    bytes: [u8; KEY_BYTES],
+    cipher: XChaCha20Poly1305,
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Key")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Key {
+    fn drop(&mut self) {
+        zeroize::Zeroize::zeroize(&mut self.bytes);
+    }
+}
+
+impl Key {
+    /// Create a random key.
+    pub fn generate() -> Self {
+        let mut bytes = [0; KEY_BYTES];
+        rand::rng().fill_bytes(&mut bytes);
+        Self::new(bytes)
+    }
+
+    /// The key with these bytes; `None` if there are not exactly 32.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().ok().map(Self::new)
+    }
+
+    fn new(bytes: [u8; KEY_BYTES]) -> Self {
+        Self {
+            id: KeyId(snakepit_proto::hex(&Sha256::digest(bytes)[..ID_BYTES])),
+            cipher: XChaCha20Poly1305::new(&bytes.into()),
+            bytes,
+        }
+    }
+
+    /// The id of the key.
+    pub fn id(&self) -> &KeyId {
+        &self.id
+    }
+
+    /// The secret bytes of the key.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// A digest that reveals nothing about the data without the key. The digest of empty data is empty.
+    pub fn digest(&self, data: &[u8]) -> Vec<u8> {
+        if data.is_empty() {
+            return Vec::new();
+        }
+        blake3::keyed_hash(&self.bytes, data).as_bytes().to_vec()
+    }
+
+    /// Encrypt data for one place, for example one variable. [`Self::open`] refuses it for any other place.
+    pub fn seal(&self, place: &[u8], data: &[u8]) -> Vec<u8> {
+        let mut nonce = [0; NONCE_BYTES];
+        rand::rng().fill_bytes(&mut nonce);
+        let payload = Payload {
+            msg: data,
+            aad: place,
+        };
+        let mut sealed = nonce.to_vec();
+        // The cipher fails only for data of 256 GiB and more.
+        sealed.extend(
+            self.cipher
+                .encrypt(&XNonce::from(nonce), payload)
+                .unwrap_or_default(),
+        );
+        sealed
+    }
+
+    /// Decrypt data that [`Self::seal`] has encrypted for the same place.
+    pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
+        let (nonce, encrypted) = sealed.split_first_chunk::<NONCE_BYTES>().ok_or(OpenError)?;
+        let payload = Payload {
+            msg: encrypted,
+            aad: place,
+        };
+        self.cipher
+            .decrypt(&XNonce::from(*nonce), payload)
+            .map_err(|_| OpenError)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sealed_data_can_be_opened_only_for_its_place() {
+        let key = Key::generate();
+        let sealed = key.seal(b"a", b"secret");
+        assert_eq!(key.open(b"a", &sealed), Ok(b"secret".to_vec()));
+        assert_eq!(key.open(b"b", &sealed), Err(OpenError));
+        assert_eq!(Key::generate().open(b"a", &sealed), Err(OpenError));
+        for index in 0..sealed.len() {
+            let mut changed = sealed.clone();
+            changed[index] ^= 1;
+            assert_eq!(key.open(b"a", &changed), Err(OpenError));
+            assert_eq!(key.open(b"a", &sealed[..index]), Err(OpenError));
+        }
+        assert_ne!(key.seal(b"a", b"secret"), sealed);
+        assert!(!format!("{key:?}").contains(&format!("{:?}", key.bytes())));
+    }
+
+    #[test]
+    fn keys_are_identified_by_their_bytes() {
+        let key = Key::generate();
+        let copy = Key::from_bytes(key.bytes()).unwrap();
+        assert_eq!(copy.id(), key.id());
+        assert_eq!(key.id().to_string().parse(), Ok(key.id().clone()));
+        assert!(Key::from_bytes(&[0; 31]).is_none());
+        for invalid in ["", "../x", &"A".repeat(32), &"a".repeat(31)] {
+            assert!(invalid.parse::<KeyId>().is_err(), "{invalid}");
+        }
+    }
+}

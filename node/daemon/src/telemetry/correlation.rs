@@ -1,0 +1,118 @@
+//! The correlation id connects everything that belongs to the same piece of work, on all nodes and workers. Callers
+//! send it in the header `x-snakepit-correlation-id` or, for tool calls, as `correlation_id` in the metadata of the
+//! call. Responses and errors return it. A tool call without an id gets a new one.
+
+use std::sync::{Arc, Mutex};
+
+use hyper::HeaderMap;
+use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::headers;
+
+use crate::failure::{Failure, check_length};
+use crate::locks::Locked as _;
+
+/// Maximum length of a correlation id, in bytes.
+const CORRELATION_ID_BYTES_MAX: usize = 256;
+/// Key of the correlation id in the metadata of a tool call.
+const METADATA_KEY: &str = "correlation_id";
+
+/// The correlation id of a request; empty if there is none. A tool call can bring its own id, so all clones of this
+/// change together.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CorrelationId(Arc<Mutex<String>>);
+
+impl CorrelationId {
+    pub(crate) fn new(id: String) -> Self {
+        Self(Arc::new(Mutex::new(id)))
+    }
+
+    pub(crate) fn get(&self) -> String {
+        self.0.locked().clone()
+    }
+
+    fn set(&self, id: &str) {
+        *self.0.locked() = id.to_owned();
+    }
+}
+
+/// The correlation id in the headers of a request; empty if there is none.
+pub(crate) fn of_headers(headers: &HeaderMap) -> Result<String, Failure> {
+    let id = headers::text(headers, headers::CORRELATION_ID)?.unwrap_or_default();
+    check_length(headers::CORRELATION_ID, &id, CORRELATION_ID_BYTES_MAX)?;
+    Ok(id.into_owned())
+}
+
+/// The correlation id of a tool call: from its metadata, otherwise that of the request, otherwise a new one. The request
+/// and the metadata of the call get it, too.
+pub(crate) fn of_call(
+    call: &mut ExecuteToolRequest,
+    of_request: &CorrelationId,
+) -> Result<String, Failure> {
+    let metadata = &mut call.metadata;
+    if let Some(id) = metadata.get(METADATA_KEY).filter(|id| !id.is_empty()) {
+        check_length("metadata correlation_id", id, CORRELATION_ID_BYTES_MAX)?;
+        of_request.set(id);
+        return Ok(id.clone());
+    }
+    let mut id = of_request.get();
+    if id.is_empty() {
+        id = uuid::Uuid::now_v7().to_string();
+        of_request.set(&id);
+    }
+    metadata.insert(METADATA_KEY.to_owned(), id.clone());
+    Ok(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::metadata::MetadataMap;
+
+    use super::*;
+
+    fn call_with_ids(
+        metadata_id: Option<&str>,
+        header_id: Option<&str>,
+    ) -> Result<(String, ExecuteToolRequest), Failure> {
+        let mut metadata = MetadataMap::new();
+        if let Some(id) = header_id {
+            headers::insert_text(&mut metadata, headers::CORRELATION_ID, id);
+        }
+        let mut request = ExecuteToolRequest::default();
+        if let Some(id) = metadata_id {
+            let key = METADATA_KEY.to_owned();
+            request.metadata.insert(key, id.to_owned());
+        }
+        let of_request = CorrelationId::new(of_headers(metadata.as_ref())?);
+        let id = of_call(&mut request, &of_request)?;
+        assert_eq!(of_request.get(), id);
+        Ok((id, request))
+    }
+
+    #[test]
+    fn metadata_takes_precedence_over_header() {
+        let id = |metadata_id, header_id| call_with_ids(metadata_id, header_id).unwrap().0;
+        assert_eq!(id(Some("metadata"), Some("header")), "metadata");
+        assert_eq!(id(None, Some("header")), "header");
+        assert_eq!(id(Some(""), Some("header")), "header");
+        let (new_id, request) = call_with_ids(None, None).unwrap();
+        assert_eq!(new_id.len(), 36);
+        assert_eq!(request.metadata[METADATA_KEY], new_id);
+    }
+
+    #[test]
+    fn ids_have_limits() {
+        let longest = "x".repeat(256);
+        let too_long = format!("{longest}x");
+        assert_eq!(call_with_ids(Some(&longest), None).unwrap().0, longest);
+        assert!(call_with_ids(Some(&too_long), None).is_err());
+        assert!(call_with_ids(None, Some(&too_long)).is_err());
+    }
+
+    #[test]
+    fn ids_may_have_any_characters() {
+        for id in ["é", "a\nb", "c 1"] {
+            assert_eq!(call_with_ids(Some(id), None).unwrap().0, id);
+            assert_eq!(call_with_ids(None, Some(id)).unwrap().0, id);
+        }
+    }
+}

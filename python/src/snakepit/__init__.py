@@ -12,6 +12,7 @@ from snakepit._version import __version__ as __version__
 
 try:
     import importlib
+    import sys
     from typing import TYPE_CHECKING, Any
 
     from snakepit import errors
@@ -106,67 +107,42 @@ __all__ = [
     "write_document",
 ]
 
-# The module of each name. Names are imported at first use, so that workers start faster.
-_MODULES = {
-    "Adapter": "_tools._adapter",
-    "AsyncClient": "_client._aio_client",
-    "AsyncLog": "_client._watch",
-    "AsyncOptimization": "_client._optimization",
-    "AsyncPrograms": "_client._programs",
-    "AsyncService": "_offers.service",
-    "AsyncSession": "_client._aio_session",
-    "AsyncToolStream": "_client._tool_stream",
-    "AsyncTransaction": "_client._transaction",
-    "AsyncWatch": "_client._watch",
-    "CallOptions": "_client._ops.tools",
-    "CallResult": "_client._ops.tools",
-    "Cause": "_values._change",
-    "Client": "_client._client",
-    "Content": "_values._content",
-    "Dependency": "_values._variable",
-    "LocalCluster": "_local._cluster",
-    "Lock": "_values._variable",
-    "Log": "_client._watch",
-    "Erasure": "_client._ops.subjects",
-    "LogEvent": "_client._ops.log",
-    "Node": "_local._cluster",
-    "Optimization": "_client._optimization",
-    "Pool": "_client._ops.pools",
-    "Program": "_client._ops.programs",
-    "Programs": "_client._programs",
-    "Registered": "_values._variable",
-    "Service": "_offers.service",
-    "Session": "_client._session",
-    "SessionInfo": "_client._ops.sessions",
-    "Subject": "_client._ops.subjects",
-    "SnakepitError": "errors",
-    "StreamChunk": "_values._chunks",
-    "ToolChunk": "_client._ops.tools",
-    "ToolError": "errors",
-    "ToolInfo": "_client._ops.catalog",
-    "ToolStream": "_client._tool_stream",
-    "Transaction": "_client._transaction",
-    "Update": "_values._change",
-    "Variable": "_values._variable",
-    "VariableNotFoundError": "errors",
-    "Version": "_values._change",
-    "Versions": "_client._ops.batches",
-    "Watch": "_client._watch",
-    "WorkerInfo": "_client._ops.pools",
-    "connect": "_client._client",
-    "connect_async": "_client._aio_client",
-    "read_document": "_values._document",
-    "run_as_script": "_local._script",
-    "serve": "_offers.service",
-    "serve_async": "_offers.service",
-    "tool": "_tools._tool",
-    "write_document": "_values._document",
+# The names of each module. They are imported at first use, so that workers start faster.
+_NAMES = {
+    "_client._aio_client": ["AsyncClient", "connect_async"],
+    "_client._aio_session": ["AsyncSession"],
+    "_client._client": ["Client", "connect"],
+    "_client._ops.batches": ["Versions"],
+    "_client._ops.catalog": ["ToolInfo"],
+    "_client._ops.log": ["LogEvent"],
+    "_client._ops.pools": ["Pool", "WorkerInfo"],
+    "_client._ops.programs": ["Program"],
+    "_client._ops.sessions": ["SessionInfo"],
+    "_client._ops.subjects": ["Erasure", "Subject"],
+    "_client._ops.tools": ["CallOptions", "CallResult", "ToolChunk"],
+    "_client._optimization": ["AsyncOptimization", "Optimization"],
+    "_client._programs": ["AsyncPrograms", "Programs"],
+    "_client._session": ["Session"],
+    "_client._tool_stream": ["AsyncToolStream", "ToolStream"],
+    "_client._transaction": ["AsyncTransaction", "Transaction"],
+    "_client._watch": ["AsyncLog", "AsyncWatch", "Log", "Watch"],
+    "_local._cluster": ["LocalCluster", "Node"],
+    "_local._script": ["run_as_script"],
+    "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
+    "_tools._adapter": ["Adapter"],
+    "_tools._tool": ["tool"],
+    "_values._change": ["Cause", "Update", "Version"],
+    "_values._chunks": ["StreamChunk"],
+    "_values._content": ["Content"],
+    "_values._document": ["read_document", "write_document"],
+    "_values._variable": ["Dependency", "Lock", "Registered", "Variable"],
+    "errors": ["SnakepitError", "ToolError", "VariableNotFoundError"],
 }
 
 
 def __getattr__(name: str) -> Any:
     """Import a name at its first use and keep it."""
-    module = _MODULES.get(name)
+    module = next((module for module, names in _NAMES.items() if name in names), None)
     if module is None:
         raise AttributeError(f"module 'snakepit' has no attribute {name!r}")
     try:
@@ -180,3 +156,18 @@ def __getattr__(name: str) -> Any:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+class _StoredPaths:
+    """Finds the modules that stored data names. Python asks it only for modules that have no file."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> Any:  # noqa: ARG004
+        if not name.startswith("snakepit._"):
+            return None
+        from snakepit._stored_paths import find_spec
+
+        return find_spec(name)
+
+
+sys.meta_path.append(_StoredPaths())

@@ -7,6 +7,14 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "src"
+# From the lowest to the highest. The first has the few modules that all layers need.
+LAYERS = (
+    {"errors", "_hidden_modules", "_installation", "_running", "_stored_paths", "_version"},
+    {"_values"},
+    {"_transport"},
+    {"_client"},
+    {"_tools"},
+)
 
 
 def _name(path: Path) -> str:
@@ -40,3 +48,19 @@ def test_the_package_does_not_know_its_bridge() -> None:
     for module in MODULES:
         if module.partition(".")[0] == "snakepit":
             assert not {name for name in _imports(module) if name.startswith("snakepit_bridge")}, module
+
+
+def _layer(module: str) -> int:
+    """The place in `LAYERS`. All other parts are above them."""
+    part = module.removeprefix("snakepit.").partition(".")[0]
+    return next((place for place, parts in enumerate(LAYERS) if part in parts), len(LAYERS))
+
+
+def test_no_layer_imports_a_higher_one() -> None:
+    for module in MODULES:
+        assert not {name for name in _imports(module) if _layer(name) > _layer(module)}, module
+
+
+def test_only_public_modules_and_the_base_lie_at_the_top() -> None:
+    names = {path.stem for path in SOURCE.glob("snakepit/_*.py")}
+    assert names == {"__init__", *LAYERS[0]} - {"errors"}

@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from snakepit._client._scope import Call, Page
 from snakepit._client._traces import short_traces
+from snakepit._stored_paths import keep_stored_path
 
 T = TypeVar("T")
 
@@ -58,3 +59,6 @@ class Pages(Iterator[T]):
         from snakepit._client import _html
 
         return _html.table(self._read())
+
+
+keep_stored_path(__name__)

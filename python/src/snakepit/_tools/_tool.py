@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, overload
 from uuid import UUID
 
+from snakepit._stored_paths import keep_stored_path
 from snakepit._tools._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
 from snakepit.errors import Invalid
 
@@ -300,3 +301,6 @@ def _session_names(hints: Mapping[str, object]) -> dict[str, object]:
     snakepit = sys.modules["snakepit"]
     used = (name for name in _SESSION_NAMES if any(name in str(hint) for hint in hints.values()))
     return {"snakepit": snakepit, **{name: getattr(snakepit, name) for name in used}}
+
+
+keep_stored_path(__name__)

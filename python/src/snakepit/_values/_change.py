@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
 from snakepit._values._variable import Dependency, Variable, decode_dependencies, decode_variable, to_datetime
 
@@ -127,3 +128,6 @@ def decode_cause(cause: pb.ChangeCause) -> Cause:
         worker=cause.worker,
         node=cause.node,
     )
+
+
+keep_stored_path(__name__)

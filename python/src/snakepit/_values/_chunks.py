@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass
 from typing import Any, Final
 
+from snakepit._stored_paths import keep_stored_path
 from snakepit._values import _encoding, _unserializable
 from snakepit.errors import Invalid
 
@@ -51,3 +52,6 @@ def decode_chunk(data: bytes, metadata: dict[str, str]) -> Any:
     if metadata.get(CONTENT_TYPE) == OCTETS:
         return data
     return _encoding.decode_json(data) if data else None
+
+
+keep_stored_path(__name__)

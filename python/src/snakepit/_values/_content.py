@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from snakepit._stored_paths import keep_stored_path
 from snakepit.errors import Invalid
 
 # The only key of the map that is sent. Its value is the list of blocks.
@@ -150,3 +151,6 @@ def _encode(data: _Bytes) -> str:
 def _value(fields: Mapping[str, Any]) -> str | bytes:
     encoded = fields.get("data", fields.get("blob"))
     return str(fields.get("text", fields.get("uri", ""))) if encoded is None else base64.b64decode(encoded)
+
+
+keep_stored_path(__name__)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
 
 
@@ -100,3 +101,6 @@ def _lock(status: pb.OptimizationStatus) -> Lock | None:
         started_at=to_datetime(status.started_at),
         expires_at=to_datetime(status.expires_at),
     )
+
+
+keep_stored_path(__name__)

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 from snakepit._client._ops import lists, variables
 from snakepit._client._scope import Call, Scope, Steps, or_empty
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods, _status
 from snakepit.errors import Exhausted, SnakepitError, VariableNotFoundError
 
@@ -141,3 +142,6 @@ def update(
         return Versions(dict(response.new_versions), errors)
 
     return scope.call(_methods.SET_VARIABLES, request, read)
+
+
+keep_stored_path(__name__)

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 from snakepit._client._scope import Scope, Steps
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 
 SessionUse = Literal["none", "optional", "required"]
@@ -71,3 +72,6 @@ def _names_only(spec: pb.ToolSpec) -> dict[str, Any]:
         "properties": {parameter.name: {} for parameter in spec.parameters},
         "required": [parameter.name for parameter in spec.parameters if parameter.required],
     }
+
+
+keep_stored_path(__name__)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from snakepit._client._ops import variables
 from snakepit._client._scope import Call, Scope, Steps, or_empty, require_success
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Denied, Refused
@@ -83,3 +84,6 @@ def stop(scope: Scope, name: str, optimization_id: str, *, force: bool = False) 
         return (yield from variables.get(scope, name))
     except Denied:
         return None
+
+
+keep_stored_path(__name__)

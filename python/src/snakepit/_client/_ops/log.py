@@ -13,6 +13,7 @@ from google.protobuf.json_format import MessageToDict
 from snakepit._client._scope import Call
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import events_v1_pb2 as events
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _attempts, _methods, _status
 from snakepit._values._change import Cause
 from snakepit._values._event_fields import fields_of
@@ -207,3 +208,6 @@ def _ms(moment: datetime | None) -> int:
     if moment.tzinfo is None:
         raise Invalid("a time has no time zone", hint="give one, for example datetime.now(UTC)")
     return max(1, round(moment.timestamp() * 1000))
+
+
+keep_stored_path(__name__)

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar
 
 from snakepit._client._scope import Call, Scope, to_json
 from snakepit._proto import cluster_v1_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit.errors import Invalid, SnakepitError
 
@@ -226,3 +227,6 @@ def _worker(worker: pb.Worker) -> WorkerInfo:
         principal=worker.principal,
         problem_age_s=worker.problem_age_ms / 1000,
     )
+
+
+keep_stored_path(__name__)

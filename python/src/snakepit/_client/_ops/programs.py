@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from snakepit._client._scope import Call, Page, Scope, Steps, or_empty
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._values._codec import Codec
 from snakepit._values._variable import to_datetime
@@ -109,3 +110,6 @@ def _decode_program(program: pb.Program, codec: Codec) -> Program:
         updated_at=to_datetime(program.updated_at),
         expires_at=to_datetime(program.expires_at) if program.HasField("expires_at") else None,
     )
+
+
+keep_stored_path(__name__)

@@ -11,6 +11,7 @@ from typing import Final
 from snakepit._client._scope import Call, Page, Scope, Steps, or_empty, require_success
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Invalid
@@ -162,3 +163,6 @@ def _info(response: pb.GetSessionResponse) -> SessionInfo:
         enable_telemetry=response.config.enable_telemetry,
         subject=response.subject,
     )
+
+
+keep_stored_path(__name__)

@@ -9,6 +9,7 @@ from typing import Final
 
 from snakepit._client._scope import Call, Page, Scope
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 
 PAGE: Final = 1000
@@ -64,3 +65,6 @@ def _subject(subject: pb.Subject) -> Subject:
 
 def _time(ms: int) -> datetime:
     return datetime.fromtimestamp(ms / 1000, UTC)
+
+
+keep_stored_path(__name__)

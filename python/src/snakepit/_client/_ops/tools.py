@@ -8,6 +8,7 @@ from typing import Any, Final, TypedDict
 
 from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
@@ -276,3 +277,6 @@ def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
         value = _chunks.decode_chunk(chunk.data, metadata)
         return ToolChunk(value, chunk.number, chunk.call_id, metadata)
     return None
+
+
+keep_stored_path(__name__)

@@ -1,0 +1,58 @@
+"""The paths by which stored data names our classes. They stay the same when a module moves.
+
+Pickles and the checkpoints of LangGraph contain the module of each object, and import it when they are read.
+Other releases must read them too, and programs list these paths as those that may be loaded.
+"""
+
+from __future__ import annotations
+
+import importlib
+import re
+import sys
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any, Final
+
+_OPS: Final = ("batches", "catalog", "locks", "log", "pools", "programs", "sessions", "subjects", "tools")
+# Each stored path, and the module that has its classes.
+_MODULES: Final = {
+    "snakepit._pages": "snakepit._client._lists",
+    "snakepit._tool": "snakepit._tools._tool",
+    **{
+        f"snakepit._{name}": f"snakepit._values._{name}"
+        for name in ("change", "chunks", "content", "variable")
+    },
+    **{f"snakepit._ops.{name}": f"snakepit._client._ops.{name}" for name in _OPS},
+}
+_STORED: Final = {module: path for path, module in _MODULES.items()}
+# The objects of these modules cannot be stored, but a pickled function can refer to their exported names.
+_EXPORTING: Final = re.compile(
+    r"snakepit\._(adapter|aio_client|aio_session|document|optimization|programs|serve|session|tool_stream"
+    r"|transaction|watch)"
+)
+
+
+def keep_stored_path(name: str) -> None:
+    """Give the classes of a module their stored path. Call it in the module's last line."""
+    module = sys.modules[_STORED[name]] = sys.modules[name]
+    for value in vars(module).values():
+        if isinstance(value, type) and value.__module__ == name:
+            value.__module__ = _STORED[name]
+
+
+def find_spec(path: str) -> ModuleSpec | None:
+    """How to import a stored path; None for other names."""
+    if path == "snakepit._ops":
+        return ModuleSpec(path, None, is_package=True)
+    loader: Any = _Alias()
+    return ModuleSpec(path, loader) if path in _MODULES or _EXPORTING.fullmatch(path) else None
+
+
+class _Alias:
+    """A loader. `importlib.abc` has its base class, but takes long to import."""
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = importlib.import_module(_MODULES.get(module.__name__, "snakepit"))

@@ -1,0 +1,63 @@
+"""Tests that objects which earlier releases have stored still load, and that these can load today's."""
+
+from __future__ import annotations
+
+import base64
+import json
+import pickle
+import subprocess
+import sys
+import typing
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
+
+import snakepit
+from tests.package import stored_objects
+
+FILES = sorted(Path(__file__).with_name("stored").glob("*.json"))
+RELEASES = pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
+# Nothing has imported the package before the first pickle does.
+LOAD = """
+import base64, json, pickle, sys
+for data in json.load(open(sys.argv[1]))["pickle"].values():
+    pickle.loads(base64.b64decode(data))
+"""
+
+
+def stored(file: Path, form: str) -> dict[str, bytes]:
+    return {name: base64.b64decode(data) for name, data in json.loads(file.read_text())[form].items()}
+
+
+@RELEASES
+def test_pickles_load_in_a_new_process(file: Path) -> None:
+    subprocess.run([sys.executable, "-W", "error", "-c", LOAD, file], check=True)
+
+
+@RELEASES
+def test_pickles_give_the_classes_of_today(file: Path) -> None:
+    today = stored_objects.objects()
+    for name, data in stored(file, "pickle").items():
+        loaded = pickle.loads(data)
+        assert loaded is today[name] if "." in name else type(loaded) is type(today[name]), name
+
+
+def test_objects_are_pickled_as_before() -> None:
+    recorded = stored(FILES[-1], "pickle")
+    for name, value in stored_objects.objects().items():
+        if "." not in name:
+            assert pickle.dumps(value, 4) == recorded[name], name
+
+
+@RELEASES
+def test_checkpoints_load_if_only_our_classes_are_allowed(file: Path) -> None:
+    today = stored_objects.records()
+    serializer = JsonPlusSerializer(allowed_msgpack_modules=[type(value) for value in today.values()])
+    for name, data in stored(file, "msgpack").items():
+        assert type(serializer.loads_typed(("msgpack", data))) is type(today[name]), name
+
+
+def test_annotations_of_stored_classes_can_be_resolved() -> None:
+    assert typing.get_type_hints(snakepit.Variable)["created_at"] is datetime

@@ -22,7 +22,10 @@ except (ImportError, AttributeError) as error:
 
 if TYPE_CHECKING:
     from snakepit._client._aio_client import AsyncClient, connect_async
+    from snakepit._client._aio_optimization import AsyncOptimization
+    from snakepit._client._aio_programs import AsyncPrograms
     from snakepit._client._aio_session import AsyncSession
+    from snakepit._client._aio_tool_stream import AsyncToolStream
     from snakepit._client._client import Client, connect
     from snakepit._client._ops.batches import Versions
     from snakepit._client._ops.catalog import ToolInfo
@@ -32,10 +35,10 @@ if TYPE_CHECKING:
     from snakepit._client._ops.sessions import SessionInfo
     from snakepit._client._ops.subjects import Erasure, Subject
     from snakepit._client._ops.tools import CallOptions, CallResult, ToolChunk
-    from snakepit._client._optimization import AsyncOptimization, Optimization
-    from snakepit._client._programs import AsyncPrograms, Programs
+    from snakepit._client._optimization import Optimization
+    from snakepit._client._programs import Programs
     from snakepit._client._session import Session
-    from snakepit._client._tool_stream import AsyncToolStream, ToolStream
+    from snakepit._client._tool_stream import ToolStream
     from snakepit._client._transaction import AsyncTransaction, Transaction
     from snakepit._client._watch import AsyncLog, AsyncWatch, Log, Watch
     from snakepit._local._cluster import LocalCluster, Node
@@ -110,6 +113,9 @@ __all__ = [
 # The names of each module. They are imported at first use, so that workers start faster.
 _NAMES = {
     "_client._aio_client": ["AsyncClient", "connect_async"],
+    "_client._aio_optimization": ["AsyncOptimization"],
+    "_client._aio_programs": ["AsyncPrograms"],
+    "_client._aio_tool_stream": ["AsyncToolStream"],
     "_client._aio_session": ["AsyncSession"],
     "_client._client": ["Client", "connect"],
     "_client._ops.batches": ["Versions"],
@@ -120,10 +126,10 @@ _NAMES = {
     "_client._ops.sessions": ["SessionInfo"],
     "_client._ops.subjects": ["Erasure", "Subject"],
     "_client._ops.tools": ["CallOptions", "CallResult", "ToolChunk"],
-    "_client._optimization": ["AsyncOptimization", "Optimization"],
-    "_client._programs": ["AsyncPrograms", "Programs"],
+    "_client._optimization": ["Optimization"],
+    "_client._programs": ["Programs"],
     "_client._session": ["Session"],
-    "_client._tool_stream": ["AsyncToolStream", "ToolStream"],
+    "_client._tool_stream": ["ToolStream"],
     "_client._transaction": ["AsyncTransaction", "Transaction"],
     "_client._watch": ["AsyncLog", "AsyncWatch", "Log", "Watch"],
     "_local._cluster": ["LocalCluster", "Node"],

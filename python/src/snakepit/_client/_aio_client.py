@@ -1,4 +1,4 @@
-"""The client for asyncio."""
+"""The client for asyncio: calls tools and manages sessions through any node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Self, Unpack
 
+from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._aio_session import AsyncSession
+from snakepit._client._aio_tool_stream import AsyncToolStream
 from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
 from snakepit._client._ops.catalog import ToolInfo
 from snakepit._client._ops.log import LogQuery, LogState
@@ -16,10 +18,8 @@ from snakepit._client._ops.pools import Action, Pool, WorkerInfo
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
 from snakepit._client._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
-from snakepit._client._programs import AsyncPrograms
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
-from snakepit._client._tool_stream import AsyncToolStream
 from snakepit._client._traces import short_trace, short_traces
 from snakepit._client._watch import AsyncLog
 from snakepit._transport._aio_endpoints import AsyncEndpoints
@@ -31,7 +31,23 @@ from snakepit.errors import SessionNotFoundError
 
 @short_traces
 class AsyncClient:
-    """`Client` for asyncio. It can be used in several event loops, for example in several `asyncio.run`."""
+    """A connection to a cluster through some of its nodes.
+
+    `endpoints` is a connection string, or a list, or a text with commas, of host:port or unix:path. A text
+    that begins with a slash is the path of a file with one of these. Defaults are the environment variable
+    SNAKEPIT_ENDPOINTS, the file that `snakepit login` writes, and the cluster on this machine. `principal` is
+    the caller's name in the audit log; it is not verified.
+    `timeout_s` limits each request, including retries on other nodes. Without it, the pool limits calls and
+    streams of tools (`call_timeout_ms`, 5 minutes by default), and all other requests have 30 s. If a node
+    dies, its pending requests are sent to another node with the same request id, except calls of tools that
+    must not run twice. With `spread`, successive calls go to successive nodes. `consistency` applies to all
+    reads: linearizable (the default), lease or stale. `allow_pickle` accepts pickled lists of numbers from
+    old clients, but no other pickled data.
+
+    Without asyncio, it is safe to share between threads.
+
+    With asyncio, it can be used in several event loops, for example in several `asyncio.run`.
+    """
 
     def __init__(
         self,

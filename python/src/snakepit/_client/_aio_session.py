@@ -2,37 +2,50 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Literal, overload
 
-from snakepit._client._ops import batches, exchange, history, locks, relations, sessions, variables
+from snakepit._client._aio_optimization import AsyncOptimization
+from snakepit._client._aio_programs import AsyncPrograms
+from snakepit._client._bases import AsyncSessionBase
+from snakepit._client._ops import batches, commits, exchange, history, locks, relations, sessions, variables
 from snakepit._client._ops.batches import Versions
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.watches import WatchState
-from snakepit._client._optimization import AsyncOptimization
-from snakepit._client._programs import AsyncPrograms
-from snakepit._client._scope import Call, Page, Scope, consistency_metadata, principal_metadata
+from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
-from snakepit._client._shared_changes import AsyncSharedChanges
-from snakepit._client._traces import short_traces, shorten
-from snakepit._client._views import AsyncViews
+from snakepit._client._traces import short_traces
+from snakepit._client._transaction import AsyncTransaction
 from snakepit._client._watch import AsyncWatch
 from snakepit._transport._methods import AsyncTransport, Metadata
 from snakepit._values._change import Version
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
 from snakepit._values._variable import Registered, Variable
-from snakepit.errors import Exhausted, SnakepitError
+from snakepit.errors import Exhausted
 
 
 @short_traces
-class AsyncSession(AsyncSharedChanges, AsyncViews):
-    """A session and its typed variables, for asyncio. It has the methods of `Session`, to be awaited.
+class AsyncSession(AsyncSessionBase):
+    """A session and its typed variables, replicated by the cluster.
 
-    Histories, watches, `keys`, `values` and `items` are async iterators. Operators are left out, because
-    Python cannot await them: use `await session.get("x")` for ``session["x"]``, and `exists` for ``in``.
-    Functions given to `update` may be coroutine functions.
+    A tool gets the caller's session. A client creates one with `Client.create_session`, or opens an existing
+    one with `Client.session`. By default, a read sees every write that was acknowledged before it, on any
+    node. Versions begin at 1. This object caches nothing; nodes cache only for sessions that were created
+    with `enable_caching`. All methods raise the errors of `snakepit.errors`: SessionNotFoundError if the
+    session no longer exists, VariableNotFoundError for an unknown name, Invalid if a value violates its type
+    or a constraint, Denied if access rules exclude the caller.
+
+    Without asyncio, a session is a mapping: `session["x"] = value` sets the variable, and registers it first
+    if it does not exist; `v` offers the same as attributes. Each read returns a new copy:
+    ``session["x"] += [1]`` writes the list, but ``session["x"].append(1)`` changes only the copy.
+    `dict(session)` sends one request per value, `dict(session.items())` reads all values together.
+
+    With asyncio, histories, watches, `keys`, `values` and `items` are async iterators. Operators are left
+    out, because Python cannot await them: use `await session.get("x")` for ``session["x"]``, and `exists` for
+    ``in``. Functions given to `update` may be coroutine functions.
     """
 
     __slots__ = ("_id", "_scope", "_sender")
@@ -249,19 +262,66 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
         self, pattern: str = "", *, page_size: int = variables.PAGE
     ) -> AsyncIterator[Variable]:
         """The same as `list_variables`, read in pages of `page_size` while you iterate."""
-        return self._decode(variables.list_variables(self._scope, pattern, page_size=page_size))
-
-    async def _decode(self, call: Call[Page[Any]]) -> AsyncIterator[Variable]:
-        try:
-            async for found in self._sender.pages(call):
-                yield await self._sender.run(variables.decode(self._scope, found))
-        except SnakepitError as error:
-            shorten(error)
-            raise
+        call = variables.list_variables(self._scope, pattern, page_size=page_size)
+        return self._sender.pages(call, lambda found: variables.decode(self._scope, found))
 
     async def names(self, pattern: str = "") -> list[str]:
         """The names of all variables, or of those that match the glob."""
         return await self._sender.run(variables.names(self._scope, pattern))
+
+    # --- variables that several callers share ---
+
+    async def setdefault(self, name: str, value: Any) -> Any:
+        """The value. If the variable does not exist, it is created with `value`."""
+        return await self._sender.run(commits.setdefault(self._scope, name, value))
+
+    async def add(self, name: str, amount: float = 1) -> Any:
+        """Add a number to a variable, and return the sum. A missing variable counts as 0."""
+        return await self._sender.run(commits.add(self._scope, name, amount))
+
+    async def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
+        """Add an item to the end of a list, and return its new length. A missing list counts as empty.
+
+        With `keep_last`, the same change drops the oldest items, so that at most this many stay.
+        """
+        return await self.extend(name, (item,), keep_last=keep_last)
+
+    async def extend(
+        self,
+        name: str,
+        items: Iterable[Any],
+        *,
+        expected_length: int | None = None,
+        keep_last: int | None = None,
+    ) -> int:
+        """Add items to the end of a list, and return its new length. See `append` for `keep_last`.
+
+        With `expected_length`, raises Conflict if the list has a different length before.
+        """
+        steps = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return await self._sender.run(steps)
+
+    async def keep_last(self, name: str, count: int) -> int:
+        """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
+        return await self.extend(name, (), keep_last=count)
+
+    async def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return await self._sender.run(commits.last(self._scope, name, count))
+
+    async def pop_last(self, name: str) -> Any:
+        """Remove the last item of a list, and return it. Raises IndexError if the list is empty."""
+        return commits.only_item(name, await self._sender.send(commits.pop_last(self._scope, name)))
+
+    @contextlib.asynccontextmanager
+    async def transaction(self) -> AsyncIterator[AsyncTransaction]:
+        """Changes that the end of the block writes together. After an exception, nothing is written.
+
+        Raises Conflict if a variable that the block has read was changed meanwhile; see `transact`.
+        """
+        transaction = AsyncTransaction.begin(self._sender, self._scope)
+        yield transaction
+        await self._sender.run(commits.commit(transaction.draft))
 
     # --- history and watches ---
 
@@ -382,11 +442,6 @@ class AsyncSession(AsyncSharedChanges, AsyncViews):
     async def delete_session(self) -> bool:
         """The same as `close` with `force`."""
         return await self.close(force=True)
-
-    async def keys(self) -> AsyncIterator[str]:
-        """All names. No values are read."""
-        for name in await self.names():
-            yield name
 
     async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
         async for variable in self.iter_variables():

@@ -1,3 +1,4 @@
+# Generated from _aio_client.py by scripts/lib/sync_client.py. Do not edit.
 """The client: calls tools and manages sessions through any node."""
 
 from __future__ import annotations
@@ -28,12 +29,10 @@ from snakepit._values._codec import Codec
 from snakepit._values._document import Document
 from snakepit.errors import SessionNotFoundError
 
-__all__ = ["CallResult", "Client", "connect"]
-
 
 @short_traces
 class Client:
-    """A connection to a cluster through some of its nodes. Safe to share between threads.
+    """A connection to a cluster through some of its nodes.
 
     `endpoints` is a connection string, or a list, or a text with commas, of host:port or unix:path. A text
     that begins with a slash is the path of a file with one of these. Defaults are the environment variable
@@ -45,6 +44,8 @@ class Client:
     must not run twice. With `spread`, successive calls go to successive nodes. `consistency` applies to all
     reads: linearizable (the default), lease or stale. `allow_pickle` accepts pickled lists of numbers from
     old clients, but no other pickled data.
+
+    It is safe to share between threads.
     """
 
     def __init__(

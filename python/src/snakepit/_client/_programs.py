@@ -1,25 +1,26 @@
-"""Programs as mappings: those of a session, or those of the whole cluster."""
+# Generated from _aio_programs.py by scripts/lib/sync_client.py. Do not edit.
+"""The programs of a session, or those of the whole cluster."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
+from snakepit._client._bases import ProgramsBase
 from snakepit._client._ops import programs
 from snakepit._client._ops.programs import Program
 from snakepit._client._scope import Scope
-from snakepit._client._sender import AsyncSender, Sender
+from snakepit._client._sender import Sender
 from snakepit._client._traces import short_traces
-from snakepit._client._views import AsyncViews, Views
-from snakepit.errors import ProgramNotFoundError
 
 
 @short_traces
-class Programs(Views):
+class Programs(ProgramsBase):
     """Named documents, of a session or of the cluster.
 
-    A mapping from ids to values. Use `put` and `program` for versions and metadata. A session's programs end
-    with it; the cluster's programs expire `ttl_s` seconds after their last change.
+    A session's programs end with it; the cluster's programs expire `ttl_s` seconds after their last change.
+
+    This is a mapping from ids to values. Use `put` and `program` for versions and metadata.
     """
 
     __slots__ = ("_scope", "_sender")
@@ -73,77 +74,6 @@ class Programs(Views):
         """Whether the program exists."""
         return self._sender.run(programs.exists(self._scope, program_id))
 
-    def __getitem__(self, program_id: str) -> Any:
-        return self.program(program_id).value
-
-    def __setitem__(self, program_id: str, value: Any) -> None:
-        self.put(program_id, value)
-
-    def __delitem__(self, program_id: str) -> None:
-        if not self.delete(program_id):
-            raise ProgramNotFoundError(f"Program not found: {program_id}")
-
-    def __contains__(self, program_id: object) -> bool:
-        return isinstance(program_id, str) and self.exists(program_id)
-
-    def __len__(self) -> int:
-        return len(self.keys())
-
     def _pairs(self) -> Iterator[tuple[str, Any]]:
-        return ((program.id, program.value) for program in self.list())
-
-
-@short_traces
-class AsyncPrograms(AsyncViews):
-    """`Programs` for asyncio, with methods instead of operators."""
-
-    __slots__ = ("_scope", "_sender")
-
-    def __init__(self, sender: AsyncSender, scope: Scope) -> None:
-        self._sender = sender
-        self._scope = scope
-
-    async def get(self, program_id: str, default: Any = None) -> Any:
-        """The value, or `default` if the program does not exist."""
-        return await self._sender.run(programs.get(self._scope, program_id, default))
-
-    async def program(self, program_id: str) -> Program:
-        """The program with its version, times and metadata."""
-        return await self._sender.send(programs.program(self._scope, program_id))
-
-    async def put(
-        self,
-        program_id: str,
-        value: Any,
-        *,
-        metadata: Mapping[str, str] | None = None,
-        expected_version: int = 0,
-        ttl_s: int = 0,
-    ) -> int:
-        """Create or replace a program. Returns its version. See `Programs.put`."""
-        return await self._sender.send(
-            programs.put(
-                self._scope,
-                program_id,
-                value,
-                metadata=metadata,
-                expected_version=expected_version,
-                ttl_s=ttl_s,
-            )
-        )
-
-    def list(self, pattern: str = "") -> AsyncIterator[Program]:
-        """The programs whose whole id matches the glob, by id, read in pages while you iterate."""
-        return self._sender.pages(programs.list_programs(self._scope, pattern))
-
-    async def delete(self, program_id: str) -> bool:
-        """Delete a program. Returns False if it did not exist."""
-        return await self._sender.send(programs.delete(self._scope, program_id))
-
-    async def exists(self, program_id: str) -> bool:
-        """Whether the program exists."""
-        return await self._sender.run(programs.exists(self._scope, program_id))
-
-    async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
-        async for program in self.list():
+        for program in self.list():
             yield program.id, program.value

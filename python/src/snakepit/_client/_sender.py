@@ -1,11 +1,11 @@
-"""Sends the calls that `_ops` creates. The only difference between the sync and the asyncio client."""
+"""Sends the calls that `_ops` creates. The clients with and without asyncio differ only here."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, TypeVar
 
 from snakepit._client._lists import Pages
@@ -46,9 +46,9 @@ class Sender:
             result: R = end.value
             return result
 
-    def pages(self, call: Call[Page[T]]) -> Iterator[T]:
-        """The items of a list, read in pages while the caller iterates."""
-        return Pages(call, self.send)
+    def pages(self, call: Call[Page[T]], convert: Callable[[T], Steps[Any]] | None = None) -> Iterator[Any]:
+        """The items of a list, read in pages while the caller iterates. `convert` completes each one."""
+        return Pages(call, self.send, None if convert is None else lambda item: self.run(convert(item)))
 
     def _do(self, step: Call[Any] | Apply | Pause) -> Any:
         if isinstance(step, Call):
@@ -84,18 +84,20 @@ class AsyncSender:
             result: R = end.value
             return result
 
-    async def pages(self, call: Call[Page[T]]) -> AsyncIterator[T]:
-        """The items of a list, read in pages while the caller iterates."""
+    async def pages(
+        self, call: Call[Page[T]], convert: Callable[[T], Steps[Any]] | None = None
+    ) -> AsyncIterator[Any]:
+        """The items of a list, read in pages while the caller iterates. `convert` completes each one."""
         next_page: Call[Page[T]] | None = call
-        while next_page is not None:
-            try:
+        try:
+            while next_page is not None:
                 page = await self.send(next_page)
-            except SnakepitError as error:
-                shorten(error)
-                raise
-            for item in page.items:
-                yield item
-            next_page = page.next_page
+                for item in page.items:
+                    yield item if convert is None else await self.run(convert(item))
+                next_page = page.next_page
+        except SnakepitError as error:
+            shorten(error)
+            raise
 
     async def _do(self, step: Call[Any] | Apply | Pause) -> Any:
         if isinstance(step, Call):

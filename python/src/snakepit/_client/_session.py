@@ -1,13 +1,14 @@
-"""The state of a session, for tools and clients."""
+# Generated from _aio_session.py by scripts/lib/sync_client.py. Do not edit.
+"""The state of a session."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, KeysView, Mapping
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Literal, overload
 
-from snakepit._client._attributes import Attributes
-from snakepit._client._lists import Pages
-from snakepit._client._ops import batches, exchange, history, locks, relations, sessions, variables
+from snakepit._client._bases import SessionBase
+from snakepit._client._ops import batches, commits, exchange, history, locks, relations, sessions, variables
 from snakepit._client._ops.batches import Versions
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
@@ -16,9 +17,8 @@ from snakepit._client._optimization import Optimization
 from snakepit._client._programs import Programs
 from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import Sender
-from snakepit._client._shared_changes import SharedChanges
 from snakepit._client._traces import short_traces
-from snakepit._client._views import Views
+from snakepit._client._transaction import Transaction
 from snakepit._client._watch import Watch
 from snakepit._transport._methods import Metadata, Transport
 from snakepit._values._change import Version
@@ -27,24 +27,22 @@ from snakepit._values._document import Document
 from snakepit._values._variable import Registered, Variable
 from snakepit.errors import Exhausted
 
-__all__ = ["Session", "SessionInfo"]
-
 
 @short_traces
-class Session(SharedChanges, Views):
+class Session(SessionBase):
     """A session and its typed variables, replicated by the cluster.
 
     A tool gets the caller's session. A client creates one with `Client.create_session`, or opens an existing
     one with `Client.session`. By default, a read sees every write that was acknowledged before it, on any
     node. Versions begin at 1. This object caches nothing; nodes cache only for sessions that were created
-    with `enable_caching`.
+    with `enable_caching`. All methods raise the errors of `snakepit.errors`: SessionNotFoundError if the
+    session no longer exists, VariableNotFoundError for an unknown name, Invalid if a value violates its type
+    or a constraint, Denied if access rules exclude the caller.
 
-    A session is a mapping: `session["x"] = value` sets the variable, and registers it first if it does not
-    exist; `v` offers the same as attributes. Each read returns a new copy: ``session["x"] += [1]`` writes the
-    list, but ``session["x"].append(1)`` changes only the copy. `dict(session)` sends one request per value,
-    `dict(session.items())` reads all values together. All methods raise the errors of `snakepit.errors`:
-    SessionNotFoundError if the session no longer exists, VariableNotFoundError for an unknown name, Invalid
-    if a value violates its type or a constraint, Denied if access rules exclude the caller.
+    A session is a mapping: `session["x"] = value` sets the variable, and registers it first
+    if it does not exist; `v` offers the same as attributes. Each read returns a new copy:
+    ``session["x"] += [1]`` writes the list, but ``session["x"].append(1)`` changes only the copy.
+    `dict(session)` sends one request per value, `dict(session.items())` reads all values together.
     """
 
     __slots__ = ("_id", "_scope", "_sender")
@@ -72,11 +70,6 @@ class Session(SharedChanges, Views):
     def caller(self) -> str:
         """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
         return self._scope.caller
-
-    @property
-    def v(self) -> Attributes:
-        """The variables as attributes: ``session.v.x = 1``."""
-        return Attributes(self)
 
     @property
     def programs(self) -> Programs:
@@ -107,7 +100,7 @@ class Session(SharedChanges, Views):
     # --- one variable ---
 
     def get(self, name: str, default: Any = None) -> Any:
-        """The value, or `default` if the variable does not exist. ``session[name]`` raises an error then."""
+        """The value, or `default` if the variable does not exist. `variable` raises an error then."""
         return self._sender.run(variables.get(self._scope, name, default))
 
     def variable(self, name: str, *, bypass_cache: bool = False) -> Variable:
@@ -263,13 +256,65 @@ class Session(SharedChanges, Views):
     def iter_variables(self, pattern: str = "", *, page_size: int = variables.PAGE) -> Iterator[Variable]:
         """The same as `list_variables`, read in pages of `page_size` while you iterate."""
         call = variables.list_variables(self._scope, pattern, page_size=page_size)
-        return Pages(
-            call, self._sender.send, lambda found: self._sender.run(variables.decode(self._scope, found))
-        )
+        return self._sender.pages(call, lambda found: variables.decode(self._scope, found))
 
     def names(self, pattern: str = "") -> list[str]:
         """The names of all variables, or of those that match the glob."""
         return self._sender.run(variables.names(self._scope, pattern))
+
+    # --- variables that several callers share ---
+
+    def setdefault(self, name: str, value: Any) -> Any:
+        """The value. If the variable does not exist, it is created with `value`."""
+        return self._sender.run(commits.setdefault(self._scope, name, value))
+
+    def add(self, name: str, amount: float = 1) -> Any:
+        """Add a number to a variable, and return the sum. A missing variable counts as 0."""
+        return self._sender.run(commits.add(self._scope, name, amount))
+
+    def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
+        """Add an item to the end of a list, and return its new length. A missing list counts as empty.
+
+        With `keep_last`, the same change drops the oldest items, so that at most this many stay.
+        """
+        return self.extend(name, (item,), keep_last=keep_last)
+
+    def extend(
+        self,
+        name: str,
+        items: Iterable[Any],
+        *,
+        expected_length: int | None = None,
+        keep_last: int | None = None,
+    ) -> int:
+        """Add items to the end of a list, and return its new length. See `append` for `keep_last`.
+
+        With `expected_length`, raises Conflict if the list has a different length before.
+        """
+        steps = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
+        return self._sender.run(steps)
+
+    def keep_last(self, name: str, count: int) -> int:
+        """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
+        return self.extend(name, (), keep_last=count)
+
+    def last(self, name: str, count: int) -> list[Any]:
+        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        return self._sender.run(commits.last(self._scope, name, count))
+
+    def pop_last(self, name: str) -> Any:
+        """Remove the last item of a list, and return it. Raises IndexError if the list is empty."""
+        return commits.only_item(name, self._sender.send(commits.pop_last(self._scope, name)))
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[Transaction]:
+        """Changes that the end of the block writes together. After an exception, nothing is written.
+
+        Raises Conflict if a variable that the block has read was changed meanwhile; see `transact`.
+        """
+        transaction = Transaction.begin(self._sender, self._scope)
+        yield transaction
+        self._sender.run(commits.commit(transaction.draft))
 
     # --- history and watches ---
 
@@ -332,7 +377,7 @@ class Session(SharedChanges, Views):
         lease_s: float = 0,
         config: Mapping[str, str] | None = None,
     ) -> Optimization:
-        """Lock a variable for the `with` block, so that only `set` of the returned object can write it.
+        """Lock a variable for the `with` block, so that only `set` of its result can write it.
 
         The lock ends with the block, or `lease_s` seconds (0: 30 s) after the last write or `renew`.
         """
@@ -389,34 +434,9 @@ class Session(SharedChanges, Views):
         """The same as `close` with `force`."""
         return self.close(force=True)
 
-    # --- mapping methods ---
-
-    def keys(self) -> KeysView[str]:
-        """All names. No values are read."""
-        return dict.fromkeys(self.names()).keys()
-
-    def __getitem__(self, name: str) -> Any:
-        return self._sender.run(variables.get(self._scope, name))
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        self.put(name, value)
-
-    def __delitem__(self, name: str) -> None:
-        self.delete(name)
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and self.exists(name)
-
-    def __bool__(self) -> bool:
-        """Always True, without a request: `if session:` tests whether there is a session object."""
-        return True
-
-    def __len__(self) -> int:
-        """The number of variables, including those that the caller may not read."""
-        return self.info().variables
-
     def _pairs(self) -> Iterator[tuple[str, Any]]:
-        return ((variable.name, variable.value) for variable in self.iter_variables())
+        for variable in self.iter_variables():
+            yield variable.name, variable.value
 
     def __repr__(self) -> str:
         return f"Session({self._id!r})"

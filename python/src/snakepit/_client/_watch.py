@@ -19,32 +19,39 @@ from snakepit.errors import SnakepitError
 T = TypeVar("T", Update, LogEvent)
 
 
-@short_traces
-class ResumableStream(Generic[T]):
-    """An iterator over a stream, and a context manager that closes it.
+class _Base(Generic[T]):
+    __slots__ = ("_message", "_ready", "_state", "_stream")
 
-    If its node dies, it continues on another node without gaps or duplicates. `close` can be called from any
-    thread, and ends a `next` that is waiting.
-    """
-
-    __slots__ = ("_closed", "_message", "_ready", "_sender", "_state", "_stream")
-
-    def __init__(self, sender: Sender, state: WatchState | LogState) -> None:
-        self._sender = sender
+    def __init__(self, state: WatchState | LogState) -> None:
         self._state: Any = state
         self._ready: deque[T] = deque()
-        self._closed = threading.Event()
         self._stream: Any = None
         # The message whose list is being read. It is kept in case the caller interrupts this.
         self._message: Any = None
-        # Open the stream now, so that it includes changes before the first read.
-        self._open()
 
     @property
     def position(self) -> int:
         """The log position of the last item that was read; 0 before the first item."""
         position: int = self._state.position
         return position
+
+
+@short_traces
+class ResumableStream(_Base[T]):
+    """An iterator over a stream, and a context manager that closes it.
+
+    If its node dies, it continues on another node without gaps or duplicates. `close` can be called from any
+    thread, and ends a `next` that is waiting.
+    """
+
+    __slots__ = ("_closed", "_sender")
+
+    def __init__(self, sender: Sender, state: WatchState | LogState) -> None:
+        super().__init__(state)
+        self._sender = sender
+        self._closed = threading.Event()
+        # Open the stream now, so that it includes changes before the first read.
+        self._open()
 
     def __iter__(self) -> Self:
         return self
@@ -135,28 +142,18 @@ class Log(ResumableStream[LogEvent]):
 
 
 @short_traces
-class AsyncResumableStream(Generic[T]):
+class AsyncResumableStream(_Base[T]):
     """`ResumableStream` for asyncio: an async iterator, and an async context manager that closes it.
 
     It opens the stream when it is entered or first read.
     """
 
-    __slots__ = ("_closed", "_message", "_ready", "_sender", "_state", "_stream")
+    __slots__ = ("_closed", "_sender")
 
     def __init__(self, sender: AsyncSender, state: WatchState | LogState) -> None:
+        super().__init__(state)
         self._sender = sender
-        self._state: Any = state
-        self._ready: deque[T] = deque()
         self._closed = False
-        self._stream: Any = None
-        # The message whose list is being read. It is kept in case the caller interrupts this.
-        self._message: Any = None
-
-    @property
-    def position(self) -> int:
-        """The log position of the last item that was read; 0 before the first item."""
-        position: int = self._state.position
-        return position
 
     def __aiter__(self) -> Self:
         return self

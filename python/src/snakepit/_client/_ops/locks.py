@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from snakepit._client._ops import variables
 from snakepit._client._scope import Call, Scope, Steps, or_empty, require_success
@@ -15,6 +15,8 @@ from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Denied, Refused
+
+S = TypeVar("S")
 
 
 class Lease(NamedTuple):
@@ -84,6 +86,58 @@ def stop(scope: Scope, name: str, optimization_id: str, *, force: bool = False) 
         return (yield from variables.get(scope, name))
     except Denied:
         return None
+
+
+class OptimizationState(Generic[S]):
+    """What `Optimization` and `AsyncOptimization` know without a request."""
+
+    __slots__ = ("_lease", "_request", "_sender", "_value", "_version")
+
+    def __init__(self, sender: S, request: LockRequest) -> None:
+        self._sender = sender
+        self._request = request
+        self._lease: Lease | None = None
+        self._value: Any = None
+        self._version = 0
+
+    @property
+    def name(self) -> str:
+        """The variable's name."""
+        return self._request.name
+
+    @property
+    def id(self) -> str:
+        """The optimization's id, sent with the owner's writes. Raises Refused outside of the `with` block."""
+        return self._active_lease().id
+
+    @property
+    def optimizer_id(self) -> str:
+        """Who optimizes. A new optimization with the same optimizer id takes over the lock."""
+        return self._request.optimizer_id
+
+    @property
+    def expires_at(self) -> datetime:
+        """When the lock ends, according to the last start or renewal. Writes extend the lock too."""
+        return self._active_lease().expires_at
+
+    @property
+    def value(self) -> Any:
+        """The value when the variable was locked, or the last value set; after the block, the final value."""
+        return self._value
+
+    @property
+    def version(self) -> int:
+        """The version of `value`."""
+        return self._version
+
+    def _active_lease(self) -> Lease:
+        if self._lease is None:
+            raise Refused(f"{self._request.name} is not locked by this object", hint="enter it with `with`")
+        return self._lease
+
+    def _record(self, value: Any, version: int) -> int:
+        self._value, self._version = value, version
+        return version
 
 
 keep_stored_path(__name__)

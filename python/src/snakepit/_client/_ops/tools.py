@@ -45,14 +45,14 @@ class CallOptions:
     """Options of a call. One object can be used for many calls.
 
     `timeout_s` limits the call with all its retries; the default is that of the client, or else of the pool.
-    Only `pool` may run the tool. `idempotent` states whether the call may run again if its worker or node
-    dies, and overrides the tool's own setting. A repeated call with the same `idempotency_key` does not run
-    again, but returns the answer of the first call; streams do not support this. With your own `request_id`,
-    you can repeat the call after an error whose `maybe_done` is set. `correlation_id` is attached to all
-    events and requests of the call. `metadata` is sent with the call; docs/bridge.md lists the keys that
-    nodes know. `principal` is for whom this call is made, instead of the client's own principal. It is not
-    verified. With `wait=False`, the client does not repeat a call that is refused because no worker is free,
-    but raises Exhausted. The call still waits in the queue of its pool, if the pool has one.
+    Only `pool` may run the tool. With `idempotent=True`, the call may run again if its worker or node dies,
+    also if the tool is not marked so. A repeated call with the same `idempotency_key` does not run again, but
+    returns the answer of the first call; streams do not support this. `request_id` names the request in logs,
+    and does not make a repetition safe. `correlation_id` is attached to all events and requests of the call.
+    `metadata` is sent with the call; docs/bridge.md lists the keys that nodes know. `principal` is for whom
+    this call is made, instead of the client's own principal. It is not verified. With `wait=False`, the
+    client does not repeat a call that is refused because no worker is free, but raises Exhausted. The call
+    still waits in the queue of its pool, if the pool has one.
     """
 
     timeout_s: float | None = None

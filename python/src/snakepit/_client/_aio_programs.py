@@ -1,0 +1,80 @@
+"""The programs of a session, or those of the whole cluster, for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+from snakepit._client._bases import AsyncProgramsBase
+from snakepit._client._ops import programs
+from snakepit._client._ops.programs import Program
+from snakepit._client._scope import Scope
+from snakepit._client._sender import AsyncSender
+from snakepit._client._traces import short_traces
+
+
+@short_traces
+class AsyncPrograms(AsyncProgramsBase):
+    """Named documents, of a session or of the cluster.
+
+    A session's programs end with it; the cluster's programs expire `ttl_s` seconds after their last change.
+
+    Without asyncio, this is a mapping from ids to values. Use `put` and `program` for versions and metadata.
+
+    With asyncio, it has methods instead of operators.
+    """
+
+    __slots__ = ("_scope", "_sender")
+
+    def __init__(self, sender: AsyncSender, scope: Scope) -> None:
+        self._sender = sender
+        self._scope = scope
+
+    async def get(self, program_id: str, default: Any = None) -> Any:
+        """The value, or `default` if the program does not exist."""
+        return await self._sender.run(programs.get(self._scope, program_id, default))
+
+    async def program(self, program_id: str) -> Program:
+        """The program with its version, times and metadata."""
+        return await self._sender.send(programs.program(self._scope, program_id))
+
+    async def put(
+        self,
+        program_id: str,
+        value: Any,
+        *,
+        metadata: Mapping[str, str] | None = None,
+        expected_version: int = 0,
+        ttl_s: int = 0,
+    ) -> int:
+        """Create or replace a program. Returns its version.
+
+        `ttl_s` applies to the cluster's programs (0: an hour). With `expected_version`, raises Conflict if
+        the current version is different (compare-and-set).
+        """
+        return await self._sender.send(
+            programs.put(
+                self._scope,
+                program_id,
+                value,
+                metadata=metadata,
+                expected_version=expected_version,
+                ttl_s=ttl_s,
+            )
+        )
+
+    def list(self, pattern: str = "") -> AsyncIterator[Program]:
+        """The programs whose whole id matches the glob, by id, read in pages while you iterate."""
+        return self._sender.pages(programs.list_programs(self._scope, pattern))
+
+    async def delete(self, program_id: str) -> bool:
+        """Delete a program. Returns False if it did not exist."""
+        return await self._sender.send(programs.delete(self._scope, program_id))
+
+    async def exists(self, program_id: str) -> bool:
+        """Whether the program exists."""
+        return await self._sender.run(programs.exists(self._scope, program_id))
+
+    async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:
+        async for program in self.list():
+            yield program.id, program.value

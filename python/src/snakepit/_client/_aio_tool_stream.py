@@ -1,0 +1,104 @@
+"""The values of a streaming tool, as its caller reads them, for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import TracebackType
+from typing import Any, Self
+
+from snakepit._client._ops.tools import CallOptions, ToolChunk
+from snakepit._client._scope import Call
+from snakepit._client._tool_stream_state import ToolStreamState
+from snakepit._client._traces import short_traces
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport._aio_endpoints import AsyncEndpoints, AsyncStream
+from snakepit.errors import SnakepitError
+
+
+@short_traces
+class AsyncToolStream:
+    """The values that a streaming tool yields, as they arrive. `aclose` cancels the call.
+
+    If the node dies and the pool's journal is `full`, the stream continues on another node without gaps or
+    duplicates. If an idempotent tool must run again for this, and yields other values, the stream raises
+    Lost. `chunks` also gives the numbers of the values.
+    """
+
+    def __init__(self, endpoints: AsyncEndpoints, call: Call[ToolChunk | None], options: CallOptions) -> None:
+        self._endpoints = endpoints
+        self._state = ToolStreamState(
+            call, endpoints.budget_s(call.method, options.timeout_s), nodes=endpoints.count
+        )
+        self._request_id = options.request_id
+        self._stream: AsyncStream[pb.ToolChunk] | None = None
+        self._ended = False
+
+    @property
+    def call_id(self) -> str:
+        """The id of the call that yielded the last value; empty before the first value."""
+        return self._state.call_id
+
+    @property
+    def number(self) -> int:
+        """The number of the last value in the stream, from 0; -1 before the first value."""
+        return self._state.number
+
+    async def chunks(self) -> AsyncIterator[ToolChunk]:
+        """The values with their numbers and metadata."""
+        while (chunk := await self._next()) is not None:
+            yield chunk
+
+    async def aclose(self) -> None:
+        """End the stream and cancel the tool."""
+        self._ended = True
+        if self._stream is not None:
+            await self._stream.aclose()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        chunk = await self._next()
+        if chunk is None:
+            raise StopAsyncIteration
+        return chunk.value
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.aclose()
+
+    async def _next(self) -> ToolChunk | None:
+        while not self._ended:
+            try:
+                async for response in self._open():
+                    chunk = self._state.call.read(response)
+                    if chunk is not None:
+                        self._state.record(chunk)
+                        return chunk
+                await self.aclose()
+            except SnakepitError as error:
+                await asyncio.sleep(await self._reset(error))
+        return None
+
+    def _open(self) -> AsyncStream[pb.ToolChunk]:
+        if self._stream is None:
+            call = self._state.call
+            self._stream = self._endpoints.stream(
+                call.method, call.request, timeout_s=self._state.remaining_s(), request_id=self._request_id
+            )
+        return self._stream
+
+    async def _reset(self, error: SnakepitError) -> float:
+        if self._stream is not None:
+            await self._stream.aclose()
+        self._stream, self._request_id = None, ""
+        try:
+            return self._state.delay_after(error)
+        except SnakepitError:
+            self._ended = True
+            raise

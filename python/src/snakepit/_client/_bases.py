@@ -1,0 +1,164 @@
+"""The methods of sessions and programs that differ with asyncio. All others are generated from one source."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, KeysView
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from snakepit._client._attributes import Attributes
+from snakepit._client._ops import commits, variables
+from snakepit._client._ops.programs import Program
+from snakepit._client._ops.sessions import SessionInfo
+from snakepit._client._scope import Scope
+from snakepit._client._sender import AsyncSender, Sender
+from snakepit._client._traces import short_traces
+from snakepit._client._transaction import AsyncTransaction, Transaction
+from snakepit._client._views import AsyncViews, Views
+from snakepit.errors import Conflict, ProgramNotFoundError
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@short_traces
+class SessionBase(Views):
+    """The operators of `Session`, and its transactions of functions."""
+
+    __slots__ = ()
+
+    _scope: Scope
+    _sender: Sender
+    # Methods of the subclass.
+    delete: Callable[..., None]
+    exists: Callable[..., bool]
+    info: Callable[..., SessionInfo]
+    names: Callable[..., list[str]]
+    put: Callable[..., int]
+
+    def transact(
+        self, function: Callable[Concatenate[Transaction, P], R], /, *arguments: P.args, **named: P.kwargs
+    ) -> R:
+        """Call `function(transaction, …)`, write its changes together, and return its result.
+
+        After a conflict with another writer, it runs again. Raises Conflict after 5 s of running time.
+        """
+        attempts = commits.Attempts()
+        while True:
+            attempts.begin()
+            transaction = Transaction.begin(self._sender, self._scope)
+            try:
+                result = function(transaction, *arguments, **named)
+                self._sender.run(commits.commit(transaction.draft))
+            except Conflict as conflict:
+                if not transaction.draft.is_outdated:
+                    raise
+                time.sleep(attempts.pause_s(conflict))
+            else:
+                return result
+
+    @property
+    def v(self) -> Attributes:
+        """The variables as attributes: ``session.v.x = 1``."""
+        return Attributes(self)
+
+    def keys(self) -> KeysView[str]:
+        """All names. No values are read."""
+        return dict.fromkeys(self.names()).keys()
+
+    def __getitem__(self, name: str) -> Any:
+        return self._sender.run(variables.get(self._scope, name))
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self.put(name, value)
+
+    def __delitem__(self, name: str) -> None:
+        self.delete(name)
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self.exists(name)
+
+    def __bool__(self) -> bool:
+        """Always True, without a request: `if session:` tests whether there is a session object."""
+        return True
+
+    def __len__(self) -> int:
+        """The number of variables, including those that the caller may not read."""
+        return self.info().variables
+
+
+@short_traces
+class AsyncSessionBase(AsyncViews):
+    """Python cannot await operators, so `AsyncSession` has none."""
+
+    __slots__ = ()
+
+    _scope: Scope
+    _sender: AsyncSender
+    names: Callable[..., Awaitable[list[str]]]
+
+    async def transact(
+        self,
+        function: Callable[Concatenate[AsyncTransaction, P], Any],
+        /,
+        *arguments: P.args,
+        **named: P.kwargs,
+    ) -> Any:
+        """Call `function(transaction, …)`, write its changes together, and return its result.
+
+        After a conflict with another writer, it runs again. Raises Conflict after 5 s of running time.
+        """
+        attempts = commits.Attempts()
+        while True:
+            attempts.begin()
+            transaction = AsyncTransaction.begin(self._sender, self._scope)
+            try:
+                result = function(transaction, *arguments, **named)
+                if inspect.isawaitable(result):
+                    result = await result
+                await self._sender.run(commits.commit(transaction.draft))
+            except Conflict as conflict:
+                if not transaction.draft.is_outdated:
+                    raise
+                await asyncio.sleep(attempts.pause_s(conflict))
+            else:
+                return result
+
+    async def keys(self) -> AsyncIterator[str]:
+        """All names. No values are read."""
+        for name in await self.names():
+            yield name
+
+
+@short_traces
+class ProgramsBase(Views):
+    """The operators of `Programs`."""
+
+    __slots__ = ()
+
+    # Methods of the subclass.
+    delete: Callable[..., bool]
+    exists: Callable[..., bool]
+    program: Callable[..., Program]
+    put: Callable[..., int]
+
+    def __getitem__(self, program_id: str) -> Any:
+        return self.program(program_id).value
+
+    def __setitem__(self, program_id: str, value: Any) -> None:
+        self.put(program_id, value)
+
+    def __delitem__(self, program_id: str) -> None:
+        if not self.delete(program_id):
+            raise ProgramNotFoundError(f"Program not found: {program_id}")
+
+    def __contains__(self, program_id: object) -> bool:
+        return isinstance(program_id, str) and self.exists(program_id)
+
+    def __len__(self) -> int:
+        return len(self.keys())
+
+
+AsyncProgramsBase = AsyncViews

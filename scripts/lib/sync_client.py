@@ -1,0 +1,64 @@
+"""Writes the Python client without asyncio from the one for asyncio. `--check` only compares them.
+
+Each file `_aio_NAME.py` of `snakepit/_client` gives `_NAME.py`. In docstrings, a paragraph that begins with
+"With asyncio," is left out, and one that begins with "Without asyncio," loses these words.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+FOLDER = ROOT / "python/src/snakepit/_client"
+# They apply in this order.
+REPLACEMENTS = (
+    (r"(?s)\n\n +With asyncio,.*?(?=\n\n|\n +\"\"\")", ""),
+    (r"\bawait ", ""),
+    (r"\basync (?=(def|for|with)\b)", ""),
+    (r"\basync(?=contextmanager\b)", ""),
+    (r"\[(\w+) for \1 in (\w+)\]", r"list(\2)"),
+    (r"\bAsync(?=[A-Z])|(?<=\bStop)Async|_async\b|(?<=\._)aio_", ""),
+    (r"\b__a(enter|exit|iter|next)__\b", r"__\1__"),
+    (r"\baclose\b", "close"),
+    (r"\basyncio(?=\.sleep\b)|(?<=\nimport )asyncio\b", "time"),
+    (r",? for asyncio\b", ""),
+)
+
+
+def convert(source: Path, target: Path) -> str:
+    """The text of `target`, formatted."""
+    text = source.read_text()
+    for pattern, replacement in REPLACEMENTS:
+        text = re.sub(pattern, replacement, text)
+    text = re.sub(r"Without asyncio, (\w)", lambda match: match[1].upper(), text)
+    text = f"# Generated from {source.name} by scripts/lib/{Path(__file__).name}. Do not edit.\n{text}"
+    for command in (["check", "--select=I", "--fix-only"], ["format"]):
+        ruff = [sys.executable, "-m", "ruff", *command, "--quiet", f"--stdin-filename={target}"]
+        text = subprocess.run(ruff, input=text, stdout=subprocess.PIPE, text=True, check=True).stdout
+    return text
+
+
+def main() -> int:
+    """Write or compare all files."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--check", action="store_true", help="fail if a file is out of date")
+    check = parser.parse_args().check
+    code = 0
+    for source in sorted(FOLDER.glob("_aio_*.py")):
+        target = source.with_name(source.name.removeprefix("_aio"))
+        text = convert(source, target)
+        if not check:
+            target.write_text(text)
+        elif not target.exists() or target.read_text() != text:
+            print(f"error: {target.relative_to(ROOT)} is out of date", file=sys.stderr)
+            print(f"hint: edit {source.name}, and run scripts/lib/{Path(__file__).name}", file=sys.stderr)
+            code = 1
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

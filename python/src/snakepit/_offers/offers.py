@@ -13,8 +13,8 @@ from typing import Final
 
 from snakepit._offers import process_hooks, replacement
 from snakepit._offers.node_offer import Offer, OfferSettings, logger
+from snakepit._transport._base_endpoints import NO_ENDPOINTS
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
-from snakepit._transport._endpoints import NO_ENDPOINTS
 from snakepit._transport._status import is_untrusted
 from snakepit.errors import Invalid, Refused, SnakepitError, Unavailable
 from snakepit.worker._callbacks import Callbacks

@@ -17,7 +17,7 @@ from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
 from snakepit._transport import _methods
 from snakepit._transport._aio_endpoints import AsyncEndpoints, AsyncStream
 from snakepit._transport._endpoints import Endpoints, Stream
-from snakepit._transport._methods import A, Metadata, Method, Q
+from snakepit._transport._methods import A, Method, Q
 
 if TYPE_CHECKING:
     from snakepit._offers.source import Source
@@ -105,28 +105,12 @@ class MemoryEndpoints(Endpoints):
         self._node = node
         self._job = job
 
-    def unary(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        *,
-        timeout_s: float | None = None,  # noqa: ARG002
-        metadata: Metadata = (),  # noqa: ARG002
-        request_id: str = "",  # noqa: ARG002
-    ) -> A:
+    def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. There are no time limits."""
         response: A = self._node.answer(method, request, self._job)
         return response
 
-    def stream(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        *,
-        timeout_s: float | None = None,  # noqa: ARG002
-        metadata: Metadata = (),  # noqa: ARG002
-        request_id: str = "",  # noqa: ARG002
-    ) -> Stream[A]:
+    def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> Stream[A]:
         """The responses."""
         return Stream(self._node.stream(method, request), _ignore)
 
@@ -149,15 +133,7 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
         self._node = node
         self._job = job
 
-    async def unary(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        *,
-        timeout_s: float | None = None,  # noqa: ARG002
-        metadata: Metadata = (),  # noqa: ARG002
-        request_id: str = "",  # noqa: ARG002
-    ) -> A:
+    async def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. Tools run on another thread, because they may use an event loop of their own."""
         response: A
         if method.runs_tool:
@@ -166,15 +142,7 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
             response = self._node.answer(method, request, self._job)
         return response
 
-    def stream(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        *,
-        timeout_s: float | None = None,  # noqa: ARG002
-        metadata: Metadata = (),  # noqa: ARG002
-        request_id: str = "",  # noqa: ARG002
-    ) -> AsyncStream[A]:
+    def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> AsyncStream[A]:
         """The responses."""
         return AsyncStream(_AsyncChunks(self._node.stream(method, request)), _ignore)
 

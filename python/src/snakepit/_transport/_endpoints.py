@@ -4,47 +4,34 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import math
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, Self
+from typing import Any, Generic, Self
 
 import grpc
 
 from snakepit._proto import cluster_v1_pb2 as cluster
-from snakepit._running import current
 from snakepit._transport import _attempts, _gevent, _methods, _status
-from snakepit._transport._absence import DefaultTargets, absence_of
-from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, TIMEOUT_S, Attempts
+from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
+from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
 from snakepit._transport._channels import (
     LARGE_BYTES,
-    MESSAGE_BYTES_MAX,
     Tls,
     open_channel,
-    token_header,
-    wants_grpcio,
 )
-from snakepit._transport._histories import Histories
 from snakepit._transport._http2.channel import Channel
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
-from snakepit._transport._nodes import ASK_TIMEOUT_S, Nodes, may_follow
-from snakepit._transport._status import from_rpc_error
+from snakepit._transport._nodes import ASK_TIMEOUT_S
 from snakepit._transport._tool_frames import FrameChannel
 from snakepit.errors import Invalid, SnakepitError
 
-__all__ = ["MESSAGE_BYTES_MAX", "TIMEOUT_S", "Endpoints", "Stream", "from_rpc_error"]
 
-NO_ENDPOINTS: Final = "name at least one node, for example 127.0.0.1:7001"
-
-
-class Endpoints:
+class Endpoints(BaseEndpoints):
     """Channels to nodes, opened at first use and closed by `close`. Safe to share between threads.
 
-    A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
-    successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
-    response use `_http2`, and streams use grpcio. In a worker, `frames` carries the small ones.
+    In a worker, `frames` carries the small calls.
     """
 
     def __init__(
@@ -52,36 +39,14 @@ class Endpoints:
         targets: Sequence[str],
         tls: Tls | None = None,
         *,
-        metadata: Metadata = (),
-        timeout_s: float | None = None,
-        message_bytes_max: int = MESSAGE_BYTES_MAX,
-        spread: bool = False,
-        finds_nodes: bool = False,
         frames: FrameChannel | None = None,
+        **options: Any,
     ) -> None:
-        if not targets:
-            raise Invalid("no endpoints", hint=NO_ENDPOINTS)
-        self._nodes = Nodes(targets, finds_nodes=finds_nodes and may_follow(targets, tls))
-        self._targets = self._nodes.targets
-        # Only clients find nodes. The transaction of a tool does not know what its own client does.
-        self._is_of_client = finds_nodes
-        self._is_named = not isinstance(targets, DefaultTargets)
-        self._tls = tls
-        self._metadata = (*token_header(tls), *metadata)
-        self._histories = Histories()
-        self._timeout_s = timeout_s
-        self._message_bytes_max = message_bytes_max
-        self._spread = spread
-        self._lock = threading.Lock()
-        self._wants_grpcio = wants_grpcio()
+        super().__init__(targets, tls, **options)
         self._frames = None if self._wants_grpcio else frames
         self._http2: dict[str, Channel] = {}
         self._channels: dict[tuple[str, bool], grpc.Channel] = {}
         self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
-        self._first = 0
-        self._closed = False
-        # Whether a node has ever answered a request.
-        self._has_answered = False
 
     def unary(
         self,
@@ -97,17 +62,7 @@ class Endpoints:
         Raises the error of the last attempt. Its `maybe_done` covers all attempts.
         """
         headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
-        attempts = Attempts(
-            self._targets,
-            self._begin(),
-            self.budget_s(method, timeout_s),
-            deduplicated=method.deduplicated,
-            repeatable=method.repeatable,
-            runs_tool=method.runs_tool and method.waits,
-            absence=absence_of(self._targets, may_wait=self._may_wait(timeout_s), is_named=self._is_named),
-            add_targets=self._nodes.add_named,
-            request=request,
-        )
+        attempts = self._attempts(method, request, timeout_s)
         while True:
             try:
                 response = self._send(
@@ -122,10 +77,7 @@ class Endpoints:
             except grpc.RpcError as error:
                 time.sleep(attempts.delay_after(error))
             else:
-                self._has_answered = True
-                if not self._spread:
-                    self._first = attempts.index
-                if self._nodes.should_ask(is_failover=attempts.is_failover):
+                if self._answered(attempts):
                     self._ask(attempts.target)
                 return response
 
@@ -143,17 +95,7 @@ class Endpoints:
         After that, the next request begins at another node. With an infinite `timeout_s`, the stream has no
         time limit, but `Stream.index` limits the wait for its headers.
         """
-        index = self._begin()
-        limit_s = self.budget_s(method, timeout_s)
-        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
-        call = self._callable(
-            self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
-        )(
-            request,
-            timeout=None if math.isinf(limit_s) else limit_s,
-            metadata=headers + self._histories.headers,
-        )
-        return Stream(call, lambda: self._avoid(index), self._histories)
+        return Stream(*self._open_stream(method, request, timeout_s, metadata, request_id))
 
     def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
@@ -169,15 +111,6 @@ class Endpoints:
             except grpc.RpcError as error:
                 responses.append(_status.from_rpc_error(error))
         return responses
-
-    @property
-    def count(self) -> int:
-        """The number of nodes."""
-        return len(self._targets)
-
-    def budget_s(self, method: Method[Any, Any], timeout_s: float | None) -> float:
-        """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
-        return _attempts.budget_s(method, timeout_s, self._timeout_s)
 
     def close(self) -> None:
         """Close all channels. Pending calls fail with Unknown."""
@@ -199,26 +132,6 @@ class Endpoints:
         with contextlib.suppress(grpc.RpcError):
             status = self._send(target, _methods.STATUS, cluster.StatusRequest(), ASK_TIMEOUT_S, headers)
             self._nodes.learn(status)
-
-    def _may_wait(self, timeout_s: float | None) -> bool:
-        return self._has_answered or timeout_s is not None or self._timeout_s is not None
-
-    def _begin(self) -> int:
-        if self._is_of_client and (call := current.get()) is not None:
-            call.before_request()
-        if not self._spread:
-            return self._first
-        with self._lock:
-            self._first = (self._first + 1) % len(self._nodes.configured)
-            return self._first
-
-    def _avoid(self, index: int) -> None:
-        """Begin the next request at another node, because this node's stream broke."""
-        with self._lock:
-            if len(self._targets) == 1:
-                self._nodes.add_named()
-            if self._first == index and not self._spread:
-                self._first = (index + 1) % len(self._targets)
 
     def _send(
         self,
@@ -280,12 +193,7 @@ class Endpoints:
                     target, self._tls, message_bytes_max=self._message_bytes_max, is_patient=is_patient
                 )
                 self._channels[target, is_patient] = channel
-            factory: Any = channel.unary_stream if streamed else channel.unary_unary
-            stub = factory(
-                method.path,
-                request_serializer=method.request.SerializeToString,
-                response_deserializer=method.response.FromString,
-            )
+            stub = stub_of(channel, method, streamed=streamed)
             call: Callable[..., Any] = stub
             if not streamed:
                 call = functools.partial(_gevent.with_call, stub) if is_gevent else stub.with_call
@@ -293,17 +201,10 @@ class Endpoints:
             return call
 
 
-class Stream(Generic[A]):
+class Stream(BaseStream, Generic[A]):
     """The responses of one node, as they arrive. `close` cancels the call, from any thread."""
 
-    __slots__ = ("__weakref__", "_call", "_closed", "_has_headers", "_histories", "_on_break")
-
-    def __init__(self, call: Any, on_break: Callable[[], None], histories: Histories | None = None) -> None:
-        self._call = call
-        self._histories = histories
-        self._has_headers = False
-        self._on_break = on_break
-        self._closed = False
+    __slots__ = ()
 
     def __iter__(self) -> Self:
         return self
@@ -314,11 +215,7 @@ class Stream(Generic[A]):
         except grpc.RpcError as error:
             if self._closed:
                 raise StopIteration from None
-            if self._histories is not None:
-                self._histories.read_error(error)
-            if _status.status_code(error) in _status.RESUMABLE_CODES:
-                self._on_break()
-            raise from_rpc_error(error) from error
+            raise self._failure(error) from error
         except StopIteration:
             self._read_headers()
             raise
@@ -363,11 +260,3 @@ class Stream(Generic[A]):
 
     def __del__(self) -> None:
         self._call.cancel()
-
-
-def log_index(headers: Any) -> int:
-    """The log index in the headers of a response; 0 if it is missing."""
-    for key, value in headers or ():
-        if key == _methods.INDEX and value.isdecimal():
-            return int(value)
-    return 0

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._transport import _tool_frames
+from snakepit._transport._attempts import TIMEOUT_S
 from snakepit._transport._channels import Tls
-from snakepit._transport._endpoints import TIMEOUT_S, Endpoints
+from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import CALL_TOKEN, A, Metadata, Method, Q, Transport
 
 if TYPE_CHECKING:

@@ -1,0 +1,175 @@
+"""What connections to nodes have in common, with and without asyncio: all that does not wait."""
+
+from __future__ import annotations
+
+import math
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import grpc
+
+from snakepit._running import current
+from snakepit._transport import _attempts, _methods, _status
+from snakepit._transport._absence import DefaultTargets, absence_of
+from snakepit._transport._attempts import Attempts
+from snakepit._transport._channels import (
+    LARGE_BYTES,
+    MESSAGE_BYTES_MAX,
+    Tls,
+    token_header,
+    wants_grpcio,
+)
+from snakepit._transport._histories import Histories
+from snakepit._transport._methods import A, Metadata, Method, Q
+from snakepit._transport._nodes import Nodes, may_follow
+from snakepit.errors import Invalid, SnakepitError
+
+NO_ENDPOINTS: Final = "name at least one node, for example 127.0.0.1:7001"
+
+
+class BaseEndpoints(ABC):
+    """Chooses the node of each request.
+
+    A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
+    successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
+    response use `_http2`, and streams use grpcio.
+    """
+
+    def __init__(
+        self,
+        targets: Sequence[str],
+        tls: Tls | None = None,
+        *,
+        metadata: Metadata = (),
+        timeout_s: float | None = None,
+        message_bytes_max: int = MESSAGE_BYTES_MAX,
+        spread: bool = False,
+        finds_nodes: bool = False,
+    ) -> None:
+        if not targets:
+            raise Invalid("no endpoints", hint=NO_ENDPOINTS)
+        self._nodes = Nodes(targets, finds_nodes=finds_nodes and may_follow(targets, tls))
+        self._targets = self._nodes.targets
+        # Only clients find nodes. The transaction of a tool does not know what its own client does.
+        self._is_of_client = finds_nodes
+        self._is_named = not isinstance(targets, DefaultTargets)
+        self._tls = tls
+        self._metadata = (*token_header(tls), *metadata)
+        self._histories = Histories()
+        self._timeout_s = timeout_s
+        self._message_bytes_max = message_bytes_max
+        self._spread = spread
+        self._wants_grpcio = wants_grpcio()
+        self._lock = threading.Lock()
+        self._first = 0
+        self._closed = False
+        # Whether a node has ever answered a request.
+        self._has_answered = False
+
+    @property
+    def count(self) -> int:
+        """The number of nodes."""
+        return len(self._targets)
+
+    def budget_s(self, method: Method[Any, Any], timeout_s: float | None) -> float:
+        """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
+        return _attempts.budget_s(method, timeout_s, self._timeout_s)
+
+    def _attempts(self, method: Method[Q, A], request: Q, timeout_s: float | None) -> Attempts:
+        may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
+        return Attempts(
+            self._targets,
+            self._begin(),
+            _attempts.budget_s(method, timeout_s, self._timeout_s),
+            deduplicated=method.deduplicated,
+            repeatable=method.repeatable,
+            runs_tool=method.runs_tool and method.waits,
+            absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
+            add_targets=self._nodes.add_named,
+            request=request,
+        )
+
+    def _answered(self, attempts: Attempts) -> bool:
+        """Remember the node that has answered. Returns whether to ask it for the addresses of the others."""
+        self._has_answered = True
+        if not self._spread:
+            self._first = attempts.index
+        return self._nodes.should_ask(is_failover=attempts.is_failover)
+
+    def _open_stream(
+        self, method: Method[Q, A], request: Q, timeout_s: float | None, metadata: Metadata, request_id: str
+    ) -> tuple[Any, Callable[[], None], Histories]:
+        """Send a request to one node. Returns the arguments of a `BaseStream`."""
+        index = self._begin()
+        limit_s = self.budget_s(method, timeout_s)
+        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
+        call = self._callable(
+            self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
+        )(
+            request,
+            timeout=None if math.isinf(limit_s) else limit_s,
+            metadata=headers + self._histories.headers,
+        )
+        return call, lambda: self._avoid(index), self._histories
+
+    def _begin(self) -> int:
+        if self._is_of_client and (call := current.get()) is not None:
+            call.before_request()
+        if not self._spread:
+            return self._first
+        with self._lock:
+            self._first = (self._first + 1) % len(self._nodes.configured)
+            return self._first
+
+    def _avoid(self, index: int) -> None:
+        """Begin the next request at another node, because this node's stream broke."""
+        with self._lock:
+            if len(self._targets) == 1:
+                self._nodes.add_named()
+            if self._first == index and not self._spread:
+                self._first = (index + 1) % len(self._targets)
+
+    @abstractmethod
+    def _callable(
+        self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
+    ) -> Callable[..., Any]:
+        """The function of grpcio that sends this method to this node."""
+
+
+def stub_of(channel: Any, method: Method[Q, A], *, streamed: bool) -> Any:
+    """The function that sends a method over a channel of grpcio."""
+    return (channel.unary_stream if streamed else channel.unary_unary)(
+        method.path,
+        request_serializer=method.request.SerializeToString,
+        response_deserializer=method.response.FromString,
+    )
+
+
+class BaseStream:
+    """The state of a stream from one node."""
+
+    __slots__ = ("__weakref__", "_call", "_closed", "_has_headers", "_histories", "_on_break")
+
+    def __init__(self, call: Any, on_break: Callable[[], None], histories: Histories | None = None) -> None:
+        self._call = call
+        self._histories = histories
+        self._has_headers = False
+        self._on_break = on_break
+        self._closed = False
+
+    def _failure(self, error: grpc.RpcError) -> SnakepitError:
+        if self._histories is not None:
+            self._histories.read_error(error)
+        if _status.status_code(error) in _status.RESUMABLE_CODES:
+            self._on_break()
+        return _status.from_rpc_error(error)
+
+
+def log_index(headers: Any) -> int:
+    """The log index in the headers of a response; 0 if it is missing."""
+    for key, value in headers or ():
+        if key == _methods.INDEX and value.isdecimal():
+            return int(value)
+    return 0

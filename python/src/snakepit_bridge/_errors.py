@@ -53,10 +53,12 @@ def from_rpc_error(error: grpc.RpcError) -> Exception:
     """Convert gRPC's error to the error to raise."""
     if isinstance(error, errors.SnakepitError):
         return error
-    code = _code_of(error)
+    code = _status.status_code(error)
     details = getattr(error, "details", None)
     text = details() if callable(details) else str(error)
-    return from_snakepit_error(_status.from_status(code, text), code)
+    # The kinds of the other trailers are finer than the errors that these programs expect.
+    missing = _status.read_trailers(error).get(_status.MISSING, "")
+    return from_snakepit_error(_status.from_status(code, text, {_status.MISSING: missing}), code)
 
 
 def from_snakepit_error(failure: errors.SnakepitError, code: grpc.StatusCode | None = None) -> Exception:
@@ -64,7 +66,7 @@ def from_snakepit_error(failure: errors.SnakepitError, code: grpc.StatusCode | N
     if isinstance(failure, grpc.RpcError):
         return failure
     if code is None:
-        code = _code_of(failure.__cause__)
+        code = _status.status_code(failure.__cause__)
     if code is None:
         code = next((c for kind, c in _CODES if isinstance(failure, kind)), grpc.StatusCode.UNKNOWN)
     error_type: Any = type(failure)
@@ -88,9 +90,3 @@ def _combined_type(kind: Any) -> Any:
     if issubclass(kind, errors.SessionNotFoundError):
         bases = (kind, errors.VariableNotFoundError, _Status)
     return type(kind.__name__, bases, {"__module__": kind.__module__, "__doc__": kind.__doc__})
-
-
-def _code_of(error: BaseException | None) -> grpc.StatusCode | None:
-    code = getattr(error, "code", None)
-    value = code() if callable(code) else None
-    return value if isinstance(value, grpc.StatusCode) else None

@@ -19,6 +19,7 @@ from typing import Any, Final
 from snakepit import _installation
 from snakepit._local import _keeper, _ports
 from snakepit._tools import _importing
+from snakepit._transport import _wording
 from snakepit.errors import Invalid, Refused, Unavailable
 
 _ATTEMPTS: Final = 5
@@ -74,7 +75,7 @@ class Launch:
             output = f"{self.command_output()}\n{self.logs()}"
             self.end()
             is_last = attempt + 1 == _ATTEMPTS or self._settings.base_port or self._has_cluster()
-            if is_last or "is in use" not in output:
+            if is_last or not _wording.is_port_in_use(output):
                 raise Unavailable(f"the cluster does not start: {output}", hint="see the lines above")
 
     def command_output(self) -> str:
@@ -129,8 +130,8 @@ class Launch:
             check=False,
         )
         if completed.returncode != 0:
-            message, _, hint = completed.stderr.strip().partition("\nhint: ")
-            raise Refused(message.removeprefix("error: "), hint=hint or None)
+            message, hint = _wording.split_hint(completed.stderr.strip(), "\nhint: ")
+            raise Refused(message.removeprefix("error: "), hint=hint)
         return json.loads(completed.stdout)
 
     @property
@@ -182,11 +183,11 @@ class Launch:
     def _require_workers(self, report: Any) -> None:
         for pool in report["pools"]:
             # If the folder is used again, it can contain other pools.
-            if _importing.UNGUARDED in (pool["problem"] or ""):
+            if _importing.is_unguarded(pool["problem"] or ""):
                 raise _importing.unguarded(self._settings.adapter)
             if pool["name"] == _POOL and pool["problem"]:
-                reason, _, hint = pool["problem"].partition("; hint: ")
-                raise Unavailable(f"the workers do not start: {reason}\n{self.logs()}", hint=hint or None)
+                reason, hint = _wording.split_hint(pool["problem"])
+                raise Unavailable(f"the workers do not start: {reason}\n{self.logs()}", hint=hint)
 
     def _read_report(self, deadline: float) -> Any:
         """The command's report once all nodes are ready; None if it ends before, or after the deadline."""

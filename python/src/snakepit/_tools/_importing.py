@@ -11,8 +11,8 @@ from typing import Final
 
 from snakepit.errors import Invalid
 
-# Near the beginning of `unguarded`'s message. A launcher searches the workers' problems for it.
-UNGUARDED: Final = "starts a cluster whenever its module is imported"
+# Near the beginning of `unguarded`'s message.
+_UNGUARDED: Final = "starts a cluster whenever its module is imported"
 _adapter = ""
 
 
@@ -36,9 +36,14 @@ def refuse_cluster() -> None:
 def unguarded(adapter: str) -> Invalid:
     """The error of an adapter that starts a cluster when it is imported."""
     return Invalid(
-        f"{adapter} {UNGUARDED}, and each worker imports it; start the cluster in the script only:\n\n"
+        f"{adapter} {_UNGUARDED}, and each worker imports it; start the cluster in the script only:\n\n"
         '    if __name__ == "__main__":\n'
         "        with snakepit.LocalCluster(...) as cluster:\n"
         "            ...\n",
         hint='start the cluster within `if __name__ == "__main__":`',
     )
+
+
+def is_unguarded(problem: str) -> bool:
+    """Whether the problem of a pool is this error. A worker that does not start can report only text."""
+    return _UNGUARDED in problem

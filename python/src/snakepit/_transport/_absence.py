@@ -14,7 +14,7 @@ from typing import Final
 import grpc
 
 from snakepit import _installation
-from snakepit._transport import _status
+from snakepit._transport import _status, _wording
 from snakepit.errors import Unavailable
 
 # A node opens its ports when its process starts. So if they refuse connections for this long, no node is
@@ -50,7 +50,7 @@ class Absence:
     def check(self, error: grpc.RpcError, delay_s: float, *, is_last: bool) -> None:
         """Raise Unavailable if no cluster runs here. `delay_s` is the time until the next attempt."""
         now = self._clock()
-        if "connection refused" not in str(_status.from_rpc_error(error)).lower():
+        if not _wording.is_connection_refused(_status.from_rpc_error(error).message):
             # Something runs here.
             self._refused_since = math.inf
         elif now + delay_s - self._refused_since >= ABSENT_AFTER_S:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any, Final
 
 import grpc
 
 from snakepit import errors
+from snakepit._transport import _wording
 
 # Trailing metadata of errors: the kind of error, whether the request took effect (`no` or `maybe`), and the
 # leader's address.
 ERROR_KIND: Final = "x-snakepit-error-kind"
 DONE: Final = "x-snakepit-done"
 LEADER: Final = "x-snakepit-leader"
+# Older nodes do not send these: what was not found, the setting whose limit is reached, and the time until a
+# circuit closes.
+MISSING: Final = "x-snakepit-missing"
+LIMIT: Final = "x-snakepit-limit"
+RETRY_AFTER_MS: Final = "x-snakepit-retry-after-ms"
 
 _KINDS: dict[grpc.StatusCode, type[errors.SnakepitError]] = {
     grpc.StatusCode.INVALID_ARGUMENT: errors.Invalid,
@@ -34,7 +39,7 @@ _KINDS: dict[grpc.StatusCode, type[errors.SnakepitError]] = {
     grpc.StatusCode.DATA_LOSS: errors.DataLoss,
 }
 
-# Kinds of errors in a node's responses. `not_found` is missing, because its exception depends on the text.
+# Kinds of errors in a node's responses. `not_found` is missing, because its exception depends on the object.
 _NAMED: dict[str, type[errors.SnakepitError]] = {
     "invalid": errors.Invalid,
     "already_exists": errors.AlreadyExists,
@@ -49,43 +54,8 @@ _NAMED: dict[str, type[errors.SnakepitError]] = {
     "unknown": errors.Unknown,
     "lost": errors.Lost,
 }
-# The time until a circuit closes, in a node's error text.
-_RETRY_AFTER: Final = re.compile(r"\bretry after (\d+) ms")
-# The size and the limit of a message that is too large, in the error texts of gRPC and tonic.
-_TOO_LARGE: Final = re.compile(
-    r"larger than max \((\d+) vs\. (\d+)\)|too large: found (\d+) bytes, the limit is: (\d+)"
-)
-# Matches if the message was a response, so that the request may have taken effect.
-_ANSWERED: Final = re.compile(r"CLIENT: Received|SERVER: Sent|encoded message")
-# How nodes refuse a call because no worker is free. This excludes calls that are bound to one busy worker,
-# because their pool is set to fail fast.
-_NO_FREE_WORKER: Final = re.compile(
-    r"the queue of pool \S+ is full|no worker of pool \S+ was free within"
-    r"|the workers of pool \S+ are still starting|this node already serves \d+ requests"
-)
-# What gRPC says if the caller's time limit has passed, and what to do about it. The text of a node says
-# "deadline", but Python programs set `timeout_s`.
-_TOO_LATE: Final = "deadline exceeded"
-_LONGER_DEADLINE: Final = "set a longer deadline"
-_LONGER_TIMEOUT: Final = "set a longer timeout_s"
-# Separates a node's error text from its hint.
-_HINT: Final = "; hint: "
-# The error kind of an exception in a streaming tool. The text is `Type: message`.
-_TOOL: Final = "tool"
-
-# How gRPC's UNAVAILABLE texts begin if there was no connection, so that no request was sent.
-_NOT_CONNECTED: Final = ("failed to connect", "errors resolving", "dns resolution failed")
-
-# How gRPC says that a node has a certificate of another authority, or for another name.
-_OTHER_CERTIFICATE: Final = re.compile(
-    "CERTIFICATE_VERIFY_FAILED|certificate signature failure|Hostname Verification Check failed"
-)
-_UNTRUSTED: Final = "the node's certificate does not match the connection string"
-# OpenSSL's reason, in the texts of Python and of gRPC.
-_REASON: Final = re.compile(r"(?:certificate verify failed|CERTIFICATE_VERIFY_FAILED): ([\w ,-]*\w)")
-# How OpenSSL says that the time is outside a certificate's validity.
-_OTHER_TIME: Final = re.compile("certificate (is not yet valid|has expired)")
-_UNTIMELY: Final = "by the clock of this machine, the node's certificate"
+# The limits that a call reaches if no worker is free.
+_BUSY_LIMITS: Final = ("queue_max", "queue_timeout_ms", "concurrent_requests_max")
 
 # Codes after which the same request can be sent again with the same id.
 RETRYABLE_CODES = frozenset({grpc.StatusCode.UNAVAILABLE})
@@ -109,7 +79,6 @@ RESUMABLE_CODES = frozenset(
 # Errors that a repeated request would get again.
 OUTCOMES: Final = (errors.ToolError, errors.Lost)
 
-_MISSING: Final = re.compile(r"\b(variable|session|program) not found")
 _MISSING_KINDS: Final[dict[str, type[errors.NotFound]]] = {
     "variable": errors.VariableNotFoundError,
     "session": errors.SessionNotFoundError,
@@ -142,13 +111,17 @@ def is_resumable(error: errors.SnakepitError) -> bool:
 
 def is_busy(error: errors.SnakepitError) -> bool:
     """Whether a node refused a call only because no worker was free. A later attempt may succeed."""
-    is_refused = isinstance(error, errors.Exhausted) and not error.maybe_done
-    return is_refused and _NO_FREE_WORKER.match(error.message) is not None
+    return isinstance(error, errors.Exhausted) and not error.maybe_done and limit_of(error) in _BUSY_LIMITS
+
+
+def limit_of(error: errors.SnakepitError) -> str:
+    """The setting whose limit is reached; empty if it is not known."""
+    return getattr(error, "_limit", "") or _wording.limit(error.message)
 
 
 def is_untrusted(error: errors.SnakepitError) -> bool:
     """Whether the client did not trust a node. It has sent nothing to this node."""
-    return error.message.startswith((_UNTRUSTED, _UNTIMELY))
+    return hasattr(error, "_is_untrusted")
 
 
 def is_definitive(error: errors.SnakepitError) -> bool:
@@ -181,56 +154,49 @@ def from_status(
     trailers = trailers or {}
     text = details or (code.name if code else "no status")
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        text = text.replace(_LONGER_DEADLINE, _LONGER_TIMEOUT)
-        if text.lower() == _TOO_LATE:
-            text = f"no answer within the time limit{_HINT}{_LONGER_TIMEOUT}"
+        text = _wording.for_timeout(text)
     maybe_done = {"no": False, "maybe": True}.get(trailers.get(DONE, ""))
     name = trailers.get(ERROR_KIND, "")
     if name == "not_found" or (code is grpc.StatusCode.NOT_FOUND and name not in _NAMED):
-        return _not_found(text)
-    if name == _TOOL:
-        return _tool_error(text)
-    if size := _TOO_LARGE.search(text):
-        return _too_large(text, *filter(None, size.groups()))
-    if code is grpc.StatusCode.UNAVAILABLE and _OTHER_CERTIFICATE.search(text):
-        return _untrusted(text)
+        return _not_found(text, trailers.get(MISSING, ""))
+    if name == "tool":
+        return errors.ToolError(*_wording.exception_of_tool(text))
+    if size := _wording.too_large(text):
+        return _too_large(*size)
+    if code is grpc.StatusCode.UNAVAILABLE and (problem := _wording.certificate_problem(text)):
+        return _untrusted(*problem)
     kind = _NAMED.get(name) or (_KINDS.get(code, errors.SnakepitError) if code else errors.Unknown)
     if code is grpc.StatusCode.UNAVAILABLE and maybe_done is None:
         # The connection broke, or a proxy answered instead of the node, maybe after the node got the request.
-        maybe_done = not text.lower().startswith(_NOT_CONNECTED)
-    failure = kind(text, maybe_done=maybe_done, hint=text.partition(_HINT)[2] or None)
-    if isinstance(failure, errors.CircuitOpen) and (retry_after := _RETRY_AFTER.search(text)):
-        failure.retry_after_s = int(retry_after[1]) / 1000
+        maybe_done = not _wording.was_not_connected(text)
+    failure = kind(text, maybe_done=maybe_done, hint=_wording.split_hint(text)[1])
+    if LIMIT in trailers:
+        vars(failure)["_limit"] = trailers[LIMIT]
+    if isinstance(failure, errors.CircuitOpen):
+        after_ms = trailers.get(RETRY_AFTER_MS) or _wording.retry_after_ms(text)
+        failure.retry_after_s = int(after_ms) / 1000 if after_ms.isdecimal() else 0.0
     return failure
 
 
 def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
     """The exception for a response with `success = false`. Without a kind, it depends on the text only."""
-    if kind in _NAMED:
-        return _NAMED[kind](text)
-    lower = text.lower()
-    if "not found" in lower:
-        return _not_found(text)
-    if "version" in lower and ("mismatch" in lower or "expected" in lower or "current" in lower):
-        return errors.Conflict(text)
-    if "denied" in lower or "not permitted" in lower:
-        return errors.Denied(text)
-    if "locked" in lower:
-        return errors.Refused(text)
-    return errors.Invalid(text or "refused without a reason")
+    if kind not in _NAMED:
+        kind = _wording.refusal_kind(text)
+    return _not_found(text) if kind == "not_found" else _NAMED[kind](text or "refused without a reason")
 
 
-def _untrusted(text: str) -> errors.Unavailable:
-    problem, hint = _UNTRUSTED, "check its addresses and its key or its authorities"
-    if match := _OTHER_TIME.search(text):
-        problem, hint = f"{_UNTIMELY} {match[1]}", "set this clock, or renew the certificate"
-    elif match := _REASON.search(text):
-        problem = f"{problem}; {match[1]}"
-    return errors.Unavailable(f"{problem}; {hint}", hint=hint, maybe_done=False)
+def _untrusted(validity: str, reason: str) -> errors.Unavailable:
+    problem = "the node's certificate does not match the connection string" + (reason and f"; {reason}")
+    hint = "check its addresses and its key or its authorities"
+    if validity:
+        problem = f"by the clock of this machine, the node's certificate {validity}"
+        hint = "set this clock, or renew the certificate"
+    error = errors.Unavailable(f"{problem}; {hint}", hint=hint, maybe_done=False)
+    vars(error)["_is_untrusted"] = True
+    return error
 
 
-def _too_large(text: str, size: str, limit: str) -> errors.Invalid:
-    is_response = _ANSWERED.search(text) is not None
+def _too_large(size: str, limit: str, is_response: bool) -> errors.Invalid:
     subject, hint = ("response", "request less at once") if is_response else ("request", "send less at once")
     return errors.Invalid(
         f"the {subject} has {size} bytes, but the limit of a message is {limit}; {hint}",
@@ -239,17 +205,5 @@ def _too_large(text: str, size: str, limit: str) -> errors.Invalid:
     )
 
 
-def _tool_error(text: str) -> errors.ToolError:
-    kind, colon, message = text.partition(": ")
-    if colon and kind.replace(".", "_").isidentifier():
-        return errors.ToolError(kind, message)
-    return errors.ToolError("ToolError", text)
-
-
-def _not_found(text: str) -> errors.NotFound:
-    lower = text.lower()
-    match = _MISSING.search(lower)
-    if match:
-        return _MISSING_KINDS[match[1]](text)
-    kinds = (kind for word, kind in _MISSING_KINDS.items() if word in lower)
-    return next(kinds, errors.NotFound)(text)
+def _not_found(text: str, missing: str = "") -> errors.NotFound:
+    return _MISSING_KINDS.get(missing or _wording.missing(text), errors.NotFound)(text)

@@ -193,7 +193,7 @@ def _plain_map(items: dict[Value, Value], depth: int) -> dict[str, Value]:
             error.add_step(text)
             raise
     if len(plain) != len(items):
-        raise MisfitError("has two keys that are the same text, for example 1 and '1'; use one kind of key")
+        raise MisfitError("has two keys that are the same text, for example 1 and '1'", "use one kind of key")
     return plain
 
 
@@ -201,7 +201,7 @@ def _key(key: object) -> str:
     simple = _simplified(key)
     if simple is None or isinstance(simple, (str, bool, int, float)):
         return simple if isinstance(simple, str) else _encode_top_level(simple)[1].strip('"')
-    raise MisfitError(f"has a key of type {name_of(type(key))}; use strings or numbers")
+    raise MisfitError(f"has a key of type {name_of(type(key))}", "use strings or numbers")
 
 
 def _escaped(key: str) -> str:

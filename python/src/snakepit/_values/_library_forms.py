@@ -49,7 +49,7 @@ def has_form(kind: type) -> bool:
 
 def misfit(kind: type) -> MisfitError:
     """The error for an instance of a class without a form."""
-    return MisfitError(f"is of type {name_of(kind)}, which has no JSON form; {_advice(kind)}")
+    return MisfitError(f"is of type {name_of(kind)}, which has no JSON form", _advice(kind))
 
 
 def _call(value: Any, name: str, method: Callable[[Any], Any]) -> Any:

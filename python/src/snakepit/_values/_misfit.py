@@ -16,9 +16,10 @@ class MisfitError(Exception):
     `reason` continues a sentence about it, or begins with a colon.
     """
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
+    def __init__(self, reason: str, hint: str | None = None) -> None:
+        self.reason = f"{reason}; {hint}" if hint else reason
+        super().__init__(self.reason)
+        self.hint = hint
         self.steps: list[str] = []
 
     def add_step(self, key: int | str) -> None:
@@ -32,7 +33,7 @@ class MisfitError(Exception):
         ellipsis = "[…]" if len(steps) > _STEPS_MAX else ""
         path = f"{name}{''.join(steps[:_STEPS_MAX])}{ellipsis}"
         space = "" if self.reason.startswith(":") else " "
-        return Invalid(f"{path}{space}{self.reason}", hint=self.reason.partition("; ")[2] or None)
+        return Invalid(f"{path}{space}{self.reason}", hint=self.hint)
 
 
 def name_of(kind: type) -> str:

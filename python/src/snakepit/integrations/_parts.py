@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
 import sys
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -23,6 +22,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._transport import _status
 from snakepit._values import _content, _encoding
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SnakepitError, Unavailable
@@ -46,7 +46,7 @@ ABANDONED_AFTER: Final = timedelta(hours=1)
 _ROOM_BYTES_MIN: Final = 1000
 # What a request needs for an item besides its JSON.
 _ITEM_BYTES: Final = 48
-_LIMITS: Final = re.compile(r"value_bytes_max|change_bytes_max|message_bytes_max|batch_variables_max")
+_LIMITS: Final = ("value_bytes_max", "change_bytes_max", "message_bytes_max", "batch_variables_max")
 # The only key of a reference, and of a value that is stored as JSON inside a string.
 _TAG: Final = "__snakepit_stored__"
 # Keys that would make a value read as something else.
@@ -205,7 +205,7 @@ def is_refusal(error: SnakepitError) -> bool:
 
 def is_too_large(error: SnakepitError) -> bool:
     """Whether a smaller request could succeed."""
-    return is_refusal(error) and _LIMITS.search(error.message) is not None
+    return is_refusal(error) and _status.limit_of(error) in _LIMITS
 
 
 def is_abandoned(changed_at: datetime) -> bool:

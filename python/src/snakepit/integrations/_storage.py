@@ -15,7 +15,7 @@ from snakepit._client._ops import commits, sessions, variables
 from snakepit._client._scope import Call, Page, Pause, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
-from snakepit._transport import _methods
+from snakepit._transport import _methods, _wording
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
 
@@ -26,7 +26,6 @@ Cluster = AsyncClient | str | Sequence[str]
 
 # The highest value of `limits.ttl_max_ms`: 100 years.
 TTL_MAX_S: Final = 100 * 366 * 24 * 3600
-_TTL_LIMITS: Final = re.compile(r"the ttl is \d+ ms, it must be (\d+) to (\d+) ms")
 # Three such names and a prefix fit into the 256 bytes of an id.
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9_.@-]{1,48}")
 _ALL_ITEMS: Final = 2**64 - 1
@@ -62,10 +61,10 @@ def within_ttl_limits(ttl_s: int, write: Callable[[int], Steps[T]]) -> Steps[T]:
     try:
         return (yield from write(min(ttl_s, TTL_MAX_S)))
     except Invalid as error:
-        limits = _TTL_LIMITS.match(error.message)
+        limits = _wording.ttl_limits_s(error.message)
         if limits is None:
             raise
-    shortest_s, longest_s = -(-int(limits[1]) // 1000), int(limits[2]) // 1000
+    shortest_s, longest_s = limits
     return (yield from write(min(max(ttl_s, shortest_s), longest_s)))
 
 

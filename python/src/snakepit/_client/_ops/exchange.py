@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from snakepit._client._ops import sessions
 from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._transport import _methods
+from snakepit._transport import _methods, _wording
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _document, _export_parts
 from snakepit._values._document import Document
@@ -19,8 +18,6 @@ from snakepit.errors import AlreadyExists, Conflict, Exhausted, Invalid, Refused
 # What a request needs besides its export.
 _REQUEST_BYTES: Final = 4 << 10
 _PART_BYTES_MAX: Final = 4 << 20
-# How a node with a lower limit for messages refuses a request.
-_MESSAGE_LIMIT: Final = re.compile(r"(?:the limit of a message|message_bytes_max) is (\d+)")
 
 
 class Imported(NamedTuple):
@@ -55,10 +52,9 @@ def import_session(document: Document, session_id: str) -> Steps[Imported]:
         try:
             whole = yield _import(export, session_id)
         except (Invalid, Exhausted) as error:
-            limit = _MESSAGE_LIMIT.search(error.message)
-            if limit is None or error.maybe_done:
+            bytes_max = _wording.message_bytes_max(error.message)
+            if not bytes_max or error.maybe_done:
                 raise
-            bytes_max = int(limit[1])
         else:
             return Imported(whole.session_id, whole.variables, whole.programs)
     part, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))

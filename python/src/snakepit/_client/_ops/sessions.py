@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,7 +11,7 @@ from snakepit._client._scope import Call, Page, Scope, Steps, or_empty, require_
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
-from snakepit._transport import _methods
+from snakepit._transport import _methods, _wording
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Invalid
 
@@ -20,8 +19,6 @@ PAGE: Final = 1000
 # How long after its last use a session ends if its creator does not say it, and the node's default is not
 # longer. That is usually one hour, because programs of the bridge protocol expect it.
 TTL_S: Final = 30 * 24 * 3600
-# The longest time to live that the cluster allows, in its refusal of a longer one.
-_TTL_MAX: Final = re.compile(r"the ttl is \d+ ms, it must be \d+ to (\d+) ms")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +77,10 @@ def create(
     try:
         return bool((yield call))
     except Invalid as error:
-        limit = _TTL_MAX.match(error.message)
-        if ttl_s is not None or limit is None:
+        limits_s = _wording.ttl_limits_s(error.message)
+        if ttl_s is not None or limits_s is None:
             raise
-    request.config.ttl_seconds, request.ttl_is_minimum = int(limit[1]) // 1000, False
+    request.config.ttl_seconds, request.ttl_is_minimum = limits_s[1], False
     return bool((yield call))
 
 

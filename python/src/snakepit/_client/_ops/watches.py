@@ -7,7 +7,6 @@ change, the missing initial values are read from the variables' history, as they
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,7 +15,7 @@ from typing import Final
 from snakepit._client._ops import history, lists, variables
 from snakepit._client._scope import Call, Page, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._transport import _attempts, _methods, _status
+from snakepit._transport import _attempts, _methods, _status, _wording
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
 from snakepit._values._change import Update, Version, decode_update
 from snakepit._values._variable import Variable, decode_variable
@@ -188,6 +187,5 @@ def _initial(variable: Variable, version: Version, position: int) -> Update:
 
 def _fell_behind(error: FellBehind, position: int) -> FellBehind:
     """Set the position to continue from: that of the last update, or the one in the node's message."""
-    numbers = re.findall(r"\d+", error.message)
-    error.position = position or (int(numbers[-1]) if numbers else 0)
+    error.position = position or _wording.last_position(error.message)
     return error

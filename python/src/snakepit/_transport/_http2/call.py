@@ -153,7 +153,7 @@ def _not_valid(reason: object) -> Failure:
 
 
 def _too_large(verb: str, size: int, limit: int) -> Failure:
-    # `_status` recognises this form, which grpcio uses too.
+    # `_wording` recognises this form, which grpcio uses too.
     return Failure(
         StatusCode.RESOURCE_EXHAUSTED, f"CLIENT: {verb} message larger than max ({size} vs. {limit})"
     )

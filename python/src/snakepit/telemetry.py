@@ -8,7 +8,6 @@ with the call's events and its requests to the node.
 from __future__ import annotations
 
 import contextlib
-import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextvars import ContextVar, Token
@@ -78,16 +77,7 @@ def span(name: str, **metadata: Any) -> Iterator[dict[str, Any]]:
 
     The last event has the `duration` in ns and everything that the block adds to the returned dict.
     """
-    event_metadata = dict(metadata)
-    emit(f"{name}.start", {"system_time": time.time_ns()}, event_metadata)
-    start_ns = time.perf_counter_ns()
-    try:
-        yield event_metadata
-    except BaseException as error:
-        event_metadata["error_type"] = type(error).__qualname__
-        emit(f"{name}.exception", {"duration": time.perf_counter_ns() - start_ns}, event_metadata)
-        raise
-    emit(f"{name}.stop", {"duration": time.perf_counter_ns() - start_ns}, event_metadata)
+    yield from _telemetry_events.span(emit, name, metadata)
 
 
 def get_correlation_id() -> str:

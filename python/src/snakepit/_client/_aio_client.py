@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from types import TracebackType
 from typing import Any, Self, Unpack
 
 from snakepit._client._aio_programs import AsyncPrograms
@@ -291,8 +290,11 @@ class AsyncClient:
         Selects sessions whose whole id matches the glob `pattern`, that have all of `metadata`, were created
         in the given period and have not been used for `idle_s` seconds.
         """
-        session_filter = sessions.SessionFilter(pattern, metadata, created_after, created_before, idle_s)
-        return self._sender.pages(sessions.list_sessions(session_filter, page_size=page_size))
+        period = (created_after, created_before)
+        call = sessions.list_sessions(
+            pattern, metadata=metadata, created=period, idle_s=idle_s, page_size=page_size
+        )
+        return self._sender.pages(call)
 
     def subjects(self) -> AsyncIterator[Subject]:
         """The subjects whose keys encrypt sealed sessions, by name, read in pages while you iterate."""
@@ -325,9 +327,7 @@ class AsyncClient:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 

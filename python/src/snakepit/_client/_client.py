@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from types import TracebackType
 from typing import Any, Self, Unpack
 
 from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
@@ -290,8 +289,11 @@ class Client:
         Selects sessions whose whole id matches the glob `pattern`, that have all of `metadata`, were created
         in the given period and have not been used for `idle_s` seconds.
         """
-        session_filter = sessions.SessionFilter(pattern, metadata, created_after, created_before, idle_s)
-        return self._sender.pages(sessions.list_sessions(session_filter, page_size=page_size))
+        period = (created_after, created_before)
+        call = sessions.list_sessions(
+            pattern, metadata=metadata, created=period, idle_s=idle_s, page_size=page_size
+        )
+        return self._sender.pages(call)
 
     def subjects(self) -> Iterator[Subject]:
         """The subjects whose keys encrypt sealed sessions, by name, read in pages while you iterate."""
@@ -324,9 +326,7 @@ class Client:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 

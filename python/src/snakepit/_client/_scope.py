@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, replace
@@ -90,6 +91,18 @@ class Scope:
             method = replace(method, metadata=(*method.metadata, *self.metadata))
         return Call(method, request, read)
 
+    def pages(self, method: Method[Q, A], request: Any, items: Callable[[A], list[T]]) -> Call[Page[T]]:
+        """Create the call for the first page of a list. Its messages have fields for the token of a page."""
+
+        def read(response: Any) -> Page[T]:
+            if not response.next_page_token:
+                return Page(items(response), None)
+            next_request = copy.deepcopy(request)
+            next_request.page_token = response.next_page_token
+            return Page(items(response), self.pages(method, next_request, items))
+
+        return self.call(method, request, read)
+
     def decode(self, value: AnyMessage, binary: bytes) -> Any:
         """Decode a value of a response."""
         return self.codec.decode(value, binary or None)
@@ -111,6 +124,16 @@ def principal_metadata(principal: object) -> Metadata:
         hint = "give a text, for example str(user_id)"
         raise Invalid(f"principal is a {type(principal).__name__}; {hint}", hint=hint)
     return ((_methods.PRINCIPAL, principal),) if principal else ()
+
+
+def all_items(next_page: Call[Page[T]] | None) -> Steps[list[T]]:
+    """Read all pages of a list."""
+    items: list[T] = []
+    while next_page is not None:
+        page: Page[T] = yield next_page
+        items += page.items
+        next_page = page.next_page
+    return items
 
 
 def require_success(response: Any) -> Any:

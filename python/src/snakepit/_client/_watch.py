@@ -6,7 +6,6 @@ import asyncio
 import math
 import threading
 from collections import deque
-from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from snakepit._client._ops.log import LogEvent, LogState
@@ -83,9 +82,7 @@ class ResumableStream(_Base[T]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def _next(self) -> T | None:
@@ -187,9 +184,7 @@ class AsyncResumableStream(_Base[T]):
             await self._open()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
     async def _next(self) -> T | None:

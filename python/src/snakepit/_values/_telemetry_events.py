@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -44,6 +44,19 @@ def _measure(value: Any) -> pb.TelemetryValue:
     if isinstance(value, float):
         return pb.TelemetryValue(float_value=value)
     return pb.TelemetryValue(string_value=text(value))
+
+
+def span(emit: Callable[..., None], name: str, metadata: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Send the events before and after a `with` block."""
+    emit(f"{name}.start", {"system_time": time.time_ns()}, metadata)
+    start_ns = time.perf_counter_ns()
+    try:
+        yield metadata
+    except BaseException as error:
+        metadata["error_type"] = type(error).__qualname__
+        emit(f"{name}.exception", {"duration": time.perf_counter_ns() - start_ns}, metadata)
+        raise
+    emit(f"{name}.stop", {"duration": time.perf_counter_ns() - start_ns}, metadata)
 
 
 class Controls:

@@ -12,7 +12,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._ops import commits, sessions, variables
-from snakepit._client._scope import Call, Page, Pause, Scope, Steps
+from snakepit._client._scope import Call, Pause, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
 from snakepit._transport import _methods, _wording
@@ -127,13 +127,7 @@ def write_or_create(write: Call[T], create: Steps[bool]) -> Steps[T]:
 
 def all_sessions(pattern: str) -> Steps[list[sessions.SessionInfo]]:
     """The sessions whose id matches the pattern."""
-    found: list[sessions.SessionInfo] = []
-    call: Call[Page[sessions.SessionInfo]] | None = sessions.list_sessions(sessions.SessionFilter(pattern))
-    while call is not None:
-        page: Page[sessions.SessionInfo] = yield call
-        found += page.items
-        call = page.next_page
-    return found
+    return all_items(sessions.list_sessions(pattern))
 
 
 def find_sessions(pattern: str, *names: str) -> Steps[list[tuple[str, list[Any]]]]:

@@ -38,7 +38,38 @@ from snakepit.integrations._memories import Memories
 __all__ = ["SnakepitSaver", "SnakepitStore"]
 
 
-class SnakepitSaver(BaseCheckpointSaver[int]):
+class _Clients:
+    """A client for the sync methods, and one for the async methods."""
+
+    def _connect(self, endpoints: str | Sequence[str], principal: str, timeout_s: float | None) -> None:
+        self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
+        self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
+        self._run = self._client._sender.run
+        self._run_async = self._async_client._sender.run
+
+    def close(self) -> None:
+        """Close the connections of the sync methods. `aclose` closes all."""
+        self._client.close()
+
+    async def aclose(self) -> None:
+        """Close all connections. The data stays in the cluster."""
+        self.close()
+        await self._async_client.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+
+class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
     """Stores each thread as the session `<prefix>langgraph/<thread_id>`, for sync and async graphs.
 
     `endpoints`, `principal` and `timeout_s` are those of `snakepit.connect`. A thread ends `ttl_s` seconds
@@ -57,10 +88,7 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
         timeout_s: float | None = None,
     ) -> None:
         super().__init__(serde=serde)
-        self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
-        self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
-        self._run = self._client._sender.run
-        self._run_async = self._async_client._sender.run
+        self._connect(endpoints, principal, timeout_s)
         self._threads = Threads(prefix, ttl_s)
 
     # --- sync ---
@@ -127,16 +155,6 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
         """
         self._run(self._prune(thread_ids, strategy))
 
-    def close(self) -> None:
-        """Close the connections of the sync methods. `aclose` closes all."""
-        self._client.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
     # --- asyncio ---
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
@@ -194,17 +212,6 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
         """See `prune`."""
         await self._run_async(self._prune(thread_ids, strategy))
-
-    async def aclose(self) -> None:
-        """Close all connections. The threads stay in the cluster."""
-        self.close()
-        await self._async_client.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
 
     # --- steps for both ---
 
@@ -315,7 +322,7 @@ class SnakepitSaver(BaseCheckpointSaver[int]):
                 )
 
 
-class SnakepitStore(BaseStore):
+class SnakepitStore(_Clients, BaseStore):
     """Memory across threads, for sync and async graphs. It has no search by meaning, and items do not expire.
 
     Each namespace is the session `<prefix>langgraph-store/<labels>`. `endpoints`, `principal` and `timeout_s`
@@ -330,38 +337,16 @@ class SnakepitStore(BaseStore):
         principal: str = "",
         timeout_s: float | None = None,
     ) -> None:
-        self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
-        self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
+        self._connect(endpoints, principal, timeout_s)
         self._memories = Memories(prefix)
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
         """Run the reads, and then the writes. After an error, some of the writes can have been made."""
-        return self._client._sender.run(self._memories.batch(ops))
+        return self._run(self._memories.batch(ops))
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
         """See `batch`."""
-        return await self._async_client._sender.run(self._memories.batch(ops))
-
-    def close(self) -> None:
-        """Close the connections of the sync methods. `aclose` closes all."""
-        self._client.close()
-
-    async def aclose(self) -> None:
-        """Close all connections. The items stay in the cluster."""
-        self.close()
-        await self._async_client.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
+        return await self._run_async(self._memories.batch(ops))
 
 
 def _thread_and_namespace(config: RunnableConfig) -> tuple[str, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import time
+import functools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -33,18 +33,5 @@ def span(
 
     The last event has the `duration` in ns and everything that the block adds to the returned dict.
     """
-    event_metadata = dict(metadata or {})
-    emit(f"{name}.start", {"system_time": time.time_ns()}, event_metadata, correlation_id)
-    start_ns = time.perf_counter_ns()
-    try:
-        yield event_metadata
-    except BaseException as error:
-        event_metadata |= {"error_type": type(error).__qualname__}
-        emit(
-            f"{name}.exception",
-            {"duration": time.perf_counter_ns() - start_ns},
-            event_metadata,
-            correlation_id,
-        )
-        raise
-    emit(f"{name}.stop", {"duration": time.perf_counter_ns() - start_ns}, event_metadata, correlation_id)
+    send = functools.partial(emit, correlation_id=correlation_id)
+    yield from _telemetry_events.span(send, name, dict(metadata or {}))

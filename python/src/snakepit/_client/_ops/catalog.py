@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from snakepit._client._scope import Scope, Steps
+from snakepit._client._scope import Scope, Steps, all_items
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
@@ -39,16 +39,10 @@ class ToolInfo:
 
 def list_tools() -> Steps[list[ToolInfo]]:
     """The tools of all pools, sorted by name."""
+    call = Scope().pages(_methods.LIST_TOOLS, cluster.ListToolsRequest(), lambda page: list(page.tools))
     # A node of an earlier release ignores the token, and sends all tools again.
-    tools: dict[str, ToolInfo] = {}
-    token = ""
-    while True:
-        request = cluster.ListToolsRequest(page_token=token)
-        page = yield Scope().call(_methods.LIST_TOOLS, request, lambda page: page)
-        tools.update((tool.spec.name, _tool(tool)) for tool in page.tools)
-        token = page.next_page_token
-        if not token:
-            return [tools[name] for name in sorted(tools)]
+    tools = {tool.spec.name: _tool(tool) for tool in (yield from all_items(call))}
+    return [tools[name] for name in sorted(tools)]
 
 
 def _tool(tool: cluster.ListToolsResponse.Tool) -> ToolInfo:

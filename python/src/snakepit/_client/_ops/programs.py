@@ -80,18 +80,12 @@ def exists(scope: Scope, program_id: str) -> Steps[bool]:
     return True
 
 
-def list_programs(scope: Scope, pattern: str = "", *, token: str = "") -> Call[Page[Program]]:
+def list_programs(scope: Scope, pattern: str = "") -> Call[Page[Program]]:
     """The programs whose whole id matches the pattern."""
-    request = pb.ListProgramsRequest(
-        session_id=scope.session_id, pattern=pattern, page_size=PAGE, page_token=token
+    request = pb.ListProgramsRequest(session_id=scope.session_id, pattern=pattern, page_size=PAGE)
+    return scope.pages(
+        _methods.LIST_PROGRAMS, request, lambda page: [_decode_program(p, scope.codec) for p in page.programs]
     )
-
-    def read(response: pb.ListProgramsResponse) -> Page[Program]:
-        items = [_decode_program(program, scope.codec) for program in response.programs]
-        token = response.next_page_token
-        return Page(items, list_programs(scope, pattern, token=token) if token else None)
-
-    return scope.call(_methods.LIST_PROGRAMS, request, read)
 
 
 def delete(scope: Scope, program_id: str) -> Call[bool]:

@@ -105,37 +105,24 @@ def close(scope: Scope, *, force: bool) -> Call[bool]:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class SessionFilter:
-    """The sessions to list; all if empty."""
-
-    pattern: str = ""
-    metadata: Mapping[str, str] | None = None
-    created_after: datetime | None = None
-    created_before: datetime | None = None
-    idle_s: float = 0
-
-
 def list_sessions(
-    session_filter: SessionFilter, *, page_size: int = PAGE, token: str = ""
+    pattern: str,
+    *,
+    metadata: Mapping[str, str] | None = None,
+    created: tuple[datetime | None, datetime | None] = (None, None),
+    idle_s: float = 0,
+    page_size: int = PAGE,
 ) -> Call[Page[SessionInfo]]:
-    """The sessions that match the filter."""
+    """The sessions that match all given filters. `created` is the start and the end of a period."""
     request = cluster.ListSessionsRequest(
         page_size=page_size,
-        page_token=token,
-        pattern=session_filter.pattern,
-        metadata=or_empty(session_filter.metadata),
-        created_after_ms=_ms(session_filter.created_after),
-        created_before_ms=_ms(session_filter.created_before),
-        idle_ms_min=round(session_filter.idle_s * 1000),
+        pattern=pattern,
+        metadata=or_empty(metadata),
+        created_after_ms=_ms(created[0]),
+        created_before_ms=_ms(created[1]),
+        idle_ms_min=round(idle_s * 1000),
     )
-
-    def read(response: cluster.ListSessionsResponse) -> Page[SessionInfo]:
-        token = response.next_page_token
-        next_page = list_sessions(session_filter, page_size=page_size, token=token) if token else None
-        return Page([_info(session) for session in response.sessions], next_page)
-
-    return Scope().call(_methods.LIST_SESSIONS, request, read)
+    return Scope().pages(_methods.LIST_SESSIONS, request, lambda page: list(map(_info, page.sessions)))
 
 
 def _ms(time: datetime | None) -> int:

@@ -46,16 +46,10 @@ def erase(subject: str) -> Call[Erasure]:
     return Scope().call(_methods.ERASE_SUBJECT, pb.EraseSubjectRequest(subject=subject), read)
 
 
-def list_subjects(*, page_size: int = PAGE, token: str = "") -> Call[Page[Subject]]:
+def list_subjects() -> Call[Page[Subject]]:
     """All subjects."""
-    request = pb.ListSubjectsRequest(page_size=page_size, page_token=token)
-
-    def read(response: pb.ListSubjectsResponse) -> Page[Subject]:
-        token = response.next_page_token
-        next_page = list_subjects(page_size=page_size, token=token) if token else None
-        return Page([_subject(subject) for subject in response.subjects], next_page)
-
-    return Scope().call(_methods.LIST_SUBJECTS, request, read)
+    request = pb.ListSubjectsRequest(page_size=PAGE)
+    return Scope().pages(_methods.LIST_SUBJECTS, request, lambda page: list(map(_subject, page.subjects)))
 
 
 def _subject(subject: pb.Subject) -> Subject:

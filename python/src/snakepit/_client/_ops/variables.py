@@ -8,7 +8,18 @@ from typing import Any, Final
 from snakepit._client._conflict_pauses import pauses
 from snakepit._client._lists import Items
 from snakepit._client._ops import lists
-from snakepit._client._scope import Apply, Call, Page, Pause, Scope, Steps, or_empty, require_success, to_json
+from snakepit._client._scope import (
+    Apply,
+    Call,
+    Page,
+    Pause,
+    Scope,
+    Steps,
+    all_items,
+    or_empty,
+    require_success,
+    to_json,
+)
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest, Seen
 from snakepit._transport import _methods
@@ -186,47 +197,31 @@ def delete(scope: Scope, name: str) -> Call[None]:
 
 
 def list_variables(
-    scope: Scope, pattern: str = "", *, page_size: int = PAGE, token: str = "", values: bool = True
+    scope: Scope, pattern: str = "", *, page_size: int = PAGE, values: bool = True
 ) -> Call[Page[pb.Variable]]:
     """The variables whose whole name matches the pattern. Each of them needs `decode`."""
     request = pb.ListVariablesRequest(
-        session_id=scope.id, pattern=pattern, page_size=page_size, page_token=token, without_values=not values
+        session_id=scope.id, pattern=pattern, page_size=page_size, without_values=not values
     )
-
-    def read(response: pb.ListVariablesResponse) -> Page[pb.Variable]:
-        items, token = list(response.variables), response.next_page_token
-        if not token:
-            return Page(items, None)
-        return Page(items, list_variables(scope, pattern, page_size=page_size, token=token, values=values))
-
-    return scope.call(_methods.LIST_VARIABLES, request, read)
+    return scope.pages(_methods.LIST_VARIABLES, request, lambda response: list(response.variables))
 
 
 def list_all_variables(scope: Scope, pattern: str = "") -> Steps[list[Variable]]:
     """All variables whose whole name matches the pattern."""
     result: list[Variable] = Items()
-    for found in (yield from _all_pages(list_variables(scope, pattern))):
+    for found in (yield from all_items(list_variables(scope, pattern))):
         result.append((yield from decode(scope, found)))  # noqa: PERF401
     return result
 
 
 def list_without_values(scope: Scope, pattern: str = "") -> Steps[list[pb.Variable]]:
     """The same, for callers that need no values."""
-    return _all_pages(list_variables(scope, pattern, values=False))
+    return all_items(list_variables(scope, pattern, values=False))
 
 
 def names(scope: Scope, pattern: str = "") -> Steps[list[str]]:
     """The names that match the pattern."""
     return [found.name for found in (yield from list_without_values(scope, pattern))]
-
-
-def _all_pages(next_page: Call[Page[pb.Variable]] | None) -> Steps[list[pb.Variable]]:
-    result: list[pb.Variable] = []
-    while next_page is not None:
-        page: Page[pb.Variable] = yield next_page
-        result.extend(page.items)
-        next_page = page.next_page
-    return result
 
 
 def _nothing(_: object) -> None:

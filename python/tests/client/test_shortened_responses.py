@@ -20,8 +20,10 @@ def _page(*names: str, token: str = "") -> cluster.ListToolsResponse:
 @pytest.mark.parametrize("second", [_page("b"), _page("a", "b")], ids=["rest", "earlier release"])
 def test_tools_are_read_in_pages(second: cluster.ListToolsResponse) -> None:
     steps: Any = catalog.list_tools()
-    assert next(steps).request.page_token == ""
-    assert steps.send(_page("a", token="a")).request.page_token == "a"
+    call = next(steps)
+    assert call.request.page_token == ""
+    call = steps.send(call.read(_page("a", token="a")))
+    assert call.request.page_token == "a"
     with pytest.raises(StopIteration) as end:
-        steps.send(second)
+        steps.send(call.read(second))
     assert [tool.name for tool in end.value.value] == ["a", "b"]

@@ -147,8 +147,10 @@ def _public_methods(kind: Definition) -> dict[str, list[Definition]]:
 
 
 def _function(path: str, forms: Sequence[Definition]) -> Iterator[str]:
-    yield f"#### `{path}`"
-    yield _code([_signature(form) for form in forms[:-1] or forms])
+    signatures = [_signature(form) for form in forms[:-1] or forms]
+    # Without this word, `Session.info` would have the anchor of `SessionInfo`.
+    yield f"#### {'Method' if 'def ' in signatures[0] else 'Property'} `{path}`"
+    yield _code(signatures)
     yield _text(path, forms[-1].node)
 
 

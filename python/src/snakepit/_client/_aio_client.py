@@ -1,14 +1,15 @@
-"""The client for asyncio."""
+"""The client for asyncio: calls tools and manages sessions through any node."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from types import TracebackType
 from typing import Any, Self, Unpack
 
+from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._aio_session import AsyncSession
+from snakepit._client._aio_tool_stream import AsyncToolStream
 from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
 from snakepit._client._ops.catalog import ToolInfo
 from snakepit._client._ops.log import LogQuery, LogState
@@ -16,10 +17,8 @@ from snakepit._client._ops.pools import Action, Pool, WorkerInfo
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
 from snakepit._client._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
-from snakepit._client._programs import AsyncPrograms
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
-from snakepit._client._tool_stream import AsyncToolStream
 from snakepit._client._traces import short_trace, short_traces
 from snakepit._client._watch import AsyncLog
 from snakepit._transport._aio_endpoints import AsyncEndpoints
@@ -31,7 +30,23 @@ from snakepit.errors import SessionNotFoundError
 
 @short_traces
 class AsyncClient:
-    """`Client` for asyncio. It can be used in several event loops, for example in several `asyncio.run`."""
+    """A connection to a cluster through some of its nodes.
+
+    `endpoints` is a connection string, or a list, or a text with commas, of host:port or unix:path. A text
+    that begins with a slash is the path of a file with one of these. Defaults are the environment variable
+    SNAKEPIT_ENDPOINTS, the file that `snakepit login` writes, and the cluster on this machine. `principal` is
+    the caller's name in the audit log; it is not verified.
+    `timeout_s` limits each request, including retries on other nodes. Without it, the pool limits calls and
+    streams of tools (`call_timeout_ms`, 5 minutes by default), and all other requests have 30 s. If a node
+    dies, its pending requests are sent to another node with the same request id, except calls of tools that
+    must not run twice. With `spread`, successive calls go to successive nodes. `consistency` applies to all
+    reads: linearizable (the default), lease or stale. `allow_pickle` accepts pickled lists of numbers from
+    old clients, but no other pickled data.
+
+    Without asyncio, it is safe to share between threads.
+
+    With asyncio, it can be used in several event loops, for example in several `asyncio.run`.
+    """
 
     def __init__(
         self,
@@ -275,8 +290,11 @@ class AsyncClient:
         Selects sessions whose whole id matches the glob `pattern`, that have all of `metadata`, were created
         in the given period and have not been used for `idle_s` seconds.
         """
-        session_filter = sessions.SessionFilter(pattern, metadata, created_after, created_before, idle_s)
-        return self._sender.pages(sessions.list_sessions(session_filter, page_size=page_size))
+        period = (created_after, created_before)
+        call = sessions.list_sessions(
+            pattern, metadata=metadata, created=period, idle_s=idle_s, page_size=page_size
+        )
+        return self._sender.pages(call)
 
     def subjects(self) -> AsyncIterator[Subject]:
         """The subjects whose keys encrypt sealed sessions, by name, read in pages while you iterate."""
@@ -309,9 +327,7 @@ class AsyncClient:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 

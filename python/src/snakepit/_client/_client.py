@@ -1,3 +1,4 @@
+# Generated from _aio_client.py by scripts/lib/sync_client.py. Do not edit.
 """The client: calls tools and manages sessions through any node."""
 
 from __future__ import annotations
@@ -5,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from types import TracebackType
 from typing import Any, Self, Unpack
 
 from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
@@ -28,12 +28,10 @@ from snakepit._values._codec import Codec
 from snakepit._values._document import Document
 from snakepit.errors import SessionNotFoundError
 
-__all__ = ["CallResult", "Client", "connect"]
-
 
 @short_traces
 class Client:
-    """A connection to a cluster through some of its nodes. Safe to share between threads.
+    """A connection to a cluster through some of its nodes.
 
     `endpoints` is a connection string, or a list, or a text with commas, of host:port or unix:path. A text
     that begins with a slash is the path of a file with one of these. Defaults are the environment variable
@@ -45,6 +43,8 @@ class Client:
     must not run twice. With `spread`, successive calls go to successive nodes. `consistency` applies to all
     reads: linearizable (the default), lease or stale. `allow_pickle` accepts pickled lists of numbers from
     old clients, but no other pickled data.
+
+    It is safe to share between threads.
     """
 
     def __init__(
@@ -289,8 +289,11 @@ class Client:
         Selects sessions whose whole id matches the glob `pattern`, that have all of `metadata`, were created
         in the given period and have not been used for `idle_s` seconds.
         """
-        session_filter = sessions.SessionFilter(pattern, metadata, created_after, created_before, idle_s)
-        return self._sender.pages(sessions.list_sessions(session_filter, page_size=page_size))
+        period = (created_after, created_before)
+        call = sessions.list_sessions(
+            pattern, metadata=metadata, created=period, idle_s=idle_s, page_size=page_size
+        )
+        return self._sender.pages(call)
 
     def subjects(self) -> Iterator[Subject]:
         """The subjects whose keys encrypt sealed sessions, by name, read in pages while you iterate."""
@@ -323,9 +326,7 @@ class Client:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from snakepit._client._scope import Call, Page, Scope, Steps, or_empty
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._values._codec import Codec
 from snakepit._values._variable import to_datetime
@@ -79,18 +80,12 @@ def exists(scope: Scope, program_id: str) -> Steps[bool]:
     return True
 
 
-def list_programs(scope: Scope, pattern: str = "", *, token: str = "") -> Call[Page[Program]]:
+def list_programs(scope: Scope, pattern: str = "") -> Call[Page[Program]]:
     """The programs whose whole id matches the pattern."""
-    request = pb.ListProgramsRequest(
-        session_id=scope.session_id, pattern=pattern, page_size=PAGE, page_token=token
+    request = pb.ListProgramsRequest(session_id=scope.session_id, pattern=pattern, page_size=PAGE)
+    return scope.pages(
+        _methods.LIST_PROGRAMS, request, lambda page: [_decode_program(p, scope.codec) for p in page.programs]
     )
-
-    def read(response: pb.ListProgramsResponse) -> Page[Program]:
-        items = [_decode_program(program, scope.codec) for program in response.programs]
-        token = response.next_page_token
-        return Page(items, list_programs(scope, pattern, token=token) if token else None)
-
-    return scope.call(_methods.LIST_PROGRAMS, request, read)
 
 
 def delete(scope: Scope, program_id: str) -> Call[bool]:
@@ -109,3 +104,6 @@ def _decode_program(program: pb.Program, codec: Codec) -> Program:
         updated_at=to_datetime(program.updated_at),
         expires_at=to_datetime(program.expires_at) if program.HasField("expires_at") else None,
     )
+
+
+keep_stored_path(__name__)

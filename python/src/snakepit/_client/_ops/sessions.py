@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -11,7 +10,8 @@ from typing import Final
 from snakepit._client._scope import Call, Page, Scope, Steps, or_empty, require_success
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._transport import _methods
+from snakepit._stored_paths import keep_stored_path
+from snakepit._transport import _methods, _wording
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Invalid
 
@@ -19,8 +19,6 @@ PAGE: Final = 1000
 # How long after its last use a session ends if its creator does not say it, and the node's default is not
 # longer. That is usually one hour, because programs of the bridge protocol expect it.
 TTL_S: Final = 30 * 24 * 3600
-# The longest time to live that the cluster allows, in its refusal of a longer one.
-_TTL_MAX: Final = re.compile(r"the ttl is \d+ ms, it must be \d+ to (\d+) ms")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +77,10 @@ def create(
     try:
         return bool((yield call))
     except Invalid as error:
-        limit = _TTL_MAX.match(error.message)
-        if ttl_s is not None or limit is None:
+        limits_s = _wording.ttl_limits_s(error.message)
+        if ttl_s is not None or limits_s is None:
             raise
-    request.config.ttl_seconds, request.ttl_is_minimum = int(limit[1]) // 1000, False
+    request.config.ttl_seconds, request.ttl_is_minimum = limits_s[1], False
     return bool((yield call))
 
 
@@ -107,37 +105,24 @@ def close(scope: Scope, *, force: bool) -> Call[bool]:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class SessionFilter:
-    """The sessions to list; all if empty."""
-
-    pattern: str = ""
-    metadata: Mapping[str, str] | None = None
-    created_after: datetime | None = None
-    created_before: datetime | None = None
-    idle_s: float = 0
-
-
 def list_sessions(
-    session_filter: SessionFilter, *, page_size: int = PAGE, token: str = ""
+    pattern: str,
+    *,
+    metadata: Mapping[str, str] | None = None,
+    created: tuple[datetime | None, datetime | None] = (None, None),
+    idle_s: float = 0,
+    page_size: int = PAGE,
 ) -> Call[Page[SessionInfo]]:
-    """The sessions that match the filter."""
+    """The sessions that match all given filters. `created` is the start and the end of a period."""
     request = cluster.ListSessionsRequest(
         page_size=page_size,
-        page_token=token,
-        pattern=session_filter.pattern,
-        metadata=or_empty(session_filter.metadata),
-        created_after_ms=_ms(session_filter.created_after),
-        created_before_ms=_ms(session_filter.created_before),
-        idle_ms_min=round(session_filter.idle_s * 1000),
+        pattern=pattern,
+        metadata=or_empty(metadata),
+        created_after_ms=_ms(created[0]),
+        created_before_ms=_ms(created[1]),
+        idle_ms_min=round(idle_s * 1000),
     )
-
-    def read(response: cluster.ListSessionsResponse) -> Page[SessionInfo]:
-        token = response.next_page_token
-        next_page = list_sessions(session_filter, page_size=page_size, token=token) if token else None
-        return Page([_info(session) for session in response.sessions], next_page)
-
-    return Scope().call(_methods.LIST_SESSIONS, request, read)
+    return Scope().pages(_methods.LIST_SESSIONS, request, lambda page: list(map(_info, page.sessions)))
 
 
 def _ms(time: datetime | None) -> int:
@@ -162,3 +147,6 @@ def _info(response: pb.GetSessionResponse) -> SessionInfo:
         enable_telemetry=response.config.enable_telemetry,
         subject=response.subject,
     )
+
+
+keep_stored_path(__name__)

@@ -8,6 +8,7 @@ from typing import Any, Final, TypedDict
 
 from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
@@ -44,14 +45,14 @@ class CallOptions:
     """Options of a call. One object can be used for many calls.
 
     `timeout_s` limits the call with all its retries; the default is that of the client, or else of the pool.
-    Only `pool` may run the tool. `idempotent` states whether the call may run again if its worker or node
-    dies, and overrides the tool's own setting. A repeated call with the same `idempotency_key` does not run
-    again, but returns the answer of the first call; streams do not support this. With your own `request_id`,
-    you can repeat the call after an error whose `maybe_done` is set. `correlation_id` is attached to all
-    events and requests of the call. `metadata` is sent with the call; docs/bridge.md lists the keys that
-    nodes know. `principal` is for whom this call is made, instead of the client's own principal. It is not
-    verified. With `wait=False`, the client does not repeat a call that is refused because no worker is free,
-    but raises Exhausted. The call still waits in the queue of its pool, if the pool has one.
+    Only `pool` may run the tool. With `idempotent=True`, the call may run again if its worker or node dies,
+    also if the tool is not marked so. A repeated call with the same `idempotency_key` does not run again, but
+    returns the answer of the first call; streams do not support this. `request_id` names the request in logs,
+    and does not make a repetition safe. `correlation_id` is attached to all events and requests of the call.
+    `metadata` is sent with the call; docs/bridge.md lists the keys that nodes know. `principal` is for whom
+    this call is made, instead of the client's own principal. It is not verified. With `wait=False`, the
+    client does not repeat a call that is refused because no worker is free, but raises Exhausted. The call
+    still waits in the queue of its pool, if the pool has one.
     """
 
     timeout_s: float | None = None
@@ -276,3 +277,6 @@ def _yielded(chunk: pb.ToolChunk) -> ToolChunk | None:
         value = _chunks.decode_chunk(chunk.data, metadata)
         return ToolChunk(value, chunk.number, chunk.call_id, metadata)
     return None
+
+
+keep_stored_path(__name__)

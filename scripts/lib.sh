@@ -30,6 +30,15 @@ use_build() {
     export SNAKEPIT_BIN=$target/${1/dev/debug}/snakepit
     export SNAKEPIT_PYTHON=$root/.venv/bin/python
 }
+# references: compare docs/cli.md and docs/settings.md with the code. With SNAKEPIT_RECORD=1, write them.
+# The crate of features lets Cargo reuse what scripts/test has built. The count shows that both tests still exist.
+references() {
+    local output
+    output=$(cargo test --locked --quiet --no-fail-fast --lib -p snakepit-cli -p snakepit-node -p snakepit-features \
+        -- --exact tests::references::commands references::settings) && [ "$(grep -c 'ok. 1 passed' <<<"$output")" = 2 ] && return
+    printf '%s\n' "$output" >&2
+    return 1
+}
 
 . scripts/lib/system.sh
 . scripts/lib/rocksdb.sh

@@ -242,6 +242,8 @@ mod tests {
         let parts = [
             "services",
             "replica",
+            "health",
+            "subject_keys",
             "messages/convert.rs",
             "messages/lists.rs",
         ];

@@ -69,14 +69,10 @@ impl Router {
     ) -> Result<ExecuteToolResponse, Failure> {
         let mut first_run = None;
         if !self.takes_values(call) {
-            let run = |node, call| {
-                self.run_at(
-                    node,
-                    ToolCall {
-                        read_index: 0,
-                        ..call
-                    },
-                )
+            let run = |node, mut call: ToolCall| {
+                // With a read index, the call would get values.
+                call.read_index = 0;
+                self.run_at(node, call)
             };
             let (mut response, attempts) = self.run_with_retries(call, None, run).await?;
             response.attempts = attempts;

@@ -1,5 +1,6 @@
 //! What each node offers and refuses: protocols, limits, settings and telemetry.
 
+mod error_headers;
 mod invalid_requests;
 mod monitoring;
 mod protocols;

@@ -15,7 +15,7 @@ from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._values import _chunks, _tool_values
 from snakepit.worker._entries import Entry
 from snakepit.worker._interface import Interface
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit_bridge import _legacy, _pickles, _wire, serialization
 from snakepit_bridge._remote_tools import CORRELATION_ID
 from snakepit_bridge._transport_stub import TransportStub
@@ -35,13 +35,15 @@ class BridgeInterface(Interface):
         self._legacy = _legacy.selected_format(source)
         self._registered: dict[str, None] = {}
 
-    def context(self, job: Job) -> SessionContext:
+    def context(self, invocation: Invocation) -> SessionContext:
         """The context of a call. Sends no request."""
-        call = job.call
-        job.correlation_id = job.correlation_id or call.call_id
+        call = invocation.call
+        invocation.correlation_id = invocation.correlation_id or call.call_id
         metadata = {CORRELATION_ID: call.call_id, **call.metadata}
-        context = SessionContext(TransportStub(job.transport), call.session_id, request_metadata=metadata)
-        context.bind(job.session)
+        context = SessionContext(
+            TransportStub(invocation.transport), call.session_id, request_metadata=metadata
+        )
+        context.bind(invocation.session)
         return context
 
     def arguments(self, call: Call, entry: Entry) -> dict[str, Any]:  # noqa: ARG002

@@ -64,8 +64,8 @@ def do(session: Transaction, steps: list[list[Any]]) -> list[Any]:
         elif verb == "touch":
             open(arguments[0], "w").close()
         elif verb == "as link":
-            job: Any = current.get()
-            if job.call.link > 1:
+            invocation: Any = current.get()
+            if invocation.call.link > 1:
                 do(session, arguments)
         elif verb == "call":
             call_nested(Adapter().session, arguments[0], "do", arguments[1:])
@@ -121,14 +121,16 @@ def write_unseen(session: Transaction, endpoint: str) -> int:
 @tool
 def report(session: Transaction, file: str, steps: list[list[Any]]) -> Any:
     """Each run writes what it has got into the file, also if it is in vain."""
-    job: Any = current.get()
+    invocation: Any = current.get()
     results = None
     try:
         results = step_and(session, steps)
     finally:
-        got = f"{job.call.values} {results}"
+        got = f"{invocation.call.values} {results}"
         with open(file, "a") as lines:
-            lines.write(json.dumps({"caller": session.caller, "link": job.call.link, "got": got}) + "\n")
+            lines.write(
+                json.dumps({"caller": session.caller, "link": invocation.call.link, "got": got}) + "\n"
+            )
     return results
 
 

@@ -41,25 +41,25 @@ print(sorted(one.get() for one in sums), len(callbacks._endpoints._frames._links
 """
 
 
-def _job() -> Any:
+def _invocation() -> Any:
     return current.get()
 
 
 def _fresh() -> tuple[Session, Any]:
     """The session with connections of its own, and their owner."""
-    callbacks = Callbacks(_job().callbacks._target, BYTES_MAX)
-    return callbacks.session(_job()), callbacks._endpoints
+    callbacks = Callbacks(_invocation().callbacks._target, BYTES_MAX)
+    return callbacks.session(_invocation()), callbacks._endpoints
 
 
 def _connect() -> socket.socket:
     stream = socket.socket(socket.AF_UNIX)
     stream.settimeout(WAIT_S)
-    stream.connect(_job().callbacks._endpoints._frames._path)
+    stream.connect(_invocation().callbacks._endpoints._frames._path)
     return stream
 
 
 def _frame(method: Any, request: Any) -> bytes:
-    head = f"{method.path}\n{_methods.CALL_TOKEN}:{_job().call.call_token}".encode()
+    head = f"{method.path}\n{_methods.CALL_TOKEN}:{_invocation().call.call_token}".encode()
     body = encode_message(request, BYTES_MAX)
     return struct.pack(">II", len(head), len(body)) + head + body
 
@@ -67,7 +67,7 @@ def _frame(method: Any, request: Any) -> bytes:
 @tool
 def count(session: Session) -> list[Any]:
     session["count"] = session.get("count", 0) + 1
-    endpoints = _job().callbacks._endpoints
+    endpoints = _invocation().callbacks._endpoints
     return [session["count"], bool(endpoints._frames._links)]
 
 
@@ -91,11 +91,11 @@ def errors(*, framed: bool) -> list[Any]:
     session.register("level", 1, constraints={"max": 3})
     session.register("hidden", 1, access={"read": {"principals": ["nobody"]}})
     session.register("long", "x" * 2000)
-    small: Endpoints = Callbacks(_job().callbacks._target, 1000)._endpoints
+    small: Endpoints = Callbacks(_invocation().callbacks._target, 1000)._endpoints
     if not framed:
         endpoints._frames = small._frames = None
     get = pb.GetVariableRequest(session_id=session.id, variable_identifier="long")
-    own = ((_methods.CALL_TOKEN, _job().call.call_token),)
+    own = ((_methods.CALL_TOKEN, _invocation().call.call_token),)
     requests: list[Callable[[], Any]] = [
         lambda: session["missing: ü\n%41"],
         lambda: session["hidden"],
@@ -144,8 +144,8 @@ def fork(session: Session) -> list[Any]:
 
 @tool
 def greenlets(session: Session) -> str:
-    command = [sys.executable, "-c", GREENLETS, _job().callbacks._target, session.id]
-    token = _job().call.call_token
+    command = [sys.executable, "-c", GREENLETS, _invocation().callbacks._target, session.id]
+    token = _invocation().call.call_token
     return subprocess.run(command, input=token, text=True, stdout=subprocess.PIPE, check=True).stdout
 
 

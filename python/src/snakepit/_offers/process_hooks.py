@@ -13,7 +13,7 @@ from typing import Any, Final
 from snakepit import telemetry as events
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._running import Stream, current
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit.worker._output import CallStream, WorkerStream
 from snakepit.worker._telemetry import Telemetry
 
@@ -46,7 +46,7 @@ class _Router:
         """Pass an event to the nodes that it concerns and that want it."""
         name = ".".join(event.event_parts)
         call = current.get()
-        call_telemetry = call.telemetry if isinstance(call, Job) else None
+        call_telemetry = call.telemetry if isinstance(call, Invocation) else None
         for telemetry in self._all if call_telemetry is None else (call_telemetry,):
             if telemetry.wants(name):
                 telemetry.take(event)

@@ -21,7 +21,7 @@ from snakepit._transport._methods import A, Method, Q
 
 if TYPE_CHECKING:
     from snakepit._offers.source import Source
-    from snakepit.worker._job import Job
+    from snakepit.worker._invocation import Invocation
 
 # The endpoint of all connections, which never open a socket.
 _TARGETS: Final = ("memory",)
@@ -39,7 +39,7 @@ class Node:
         self._callers: dict[str, str] = {}
         self._worker = Worker(source, self)
 
-    def answer(self, method: Method[Q, A], request: Q, job: Job | None = None) -> Any:
+    def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:
         """The response to a request of a client, or of a tool."""
         if isinstance(request, ListToolsRequest):
             specs = sorted(self._worker.specs, key=lambda spec: spec.name)
@@ -47,8 +47,8 @@ class Node:
                 tools=[ListToolsResponse.Tool(spec=spec, nodes=[NODE_ID]) for spec in specs]
             )
         cause = pb.ChangeCause(principal=self._caller(method), node=NODE_ID)
-        if job is not None:
-            call = job.call
+        if invocation is not None:
+            call = invocation.call
             cause = pb.ChangeCause(
                 principal=self._callers[call.call_id],
                 call_id=call.call_id,
@@ -73,18 +73,22 @@ class Node:
         """Clean up the adapter."""
         self._worker.close()
 
-    def transport(self, job: Job) -> Endpoints:
+    def transport(self, invocation: Invocation) -> Endpoints:
         """The connection of a tool."""
-        return MemoryEndpoints(self, job)
+        return MemoryEndpoints(self, invocation)
 
-    def session(self, job: Job) -> Session:
+    def session(self, invocation: Invocation) -> Session:
         """The caller's session."""
-        return Session(self.transport(job), job.call.session_id, caller=self._callers[job.call.call_id])
+        return Session(
+            self.transport(invocation),
+            invocation.call.session_id,
+            caller=self._callers[invocation.call.call_id],
+        )
 
-    def async_session(self, job: Job) -> AsyncSession:
+    def async_session(self, invocation: Invocation) -> AsyncSession:
         """The caller's session for asyncio."""
-        caller = self._callers[job.call.call_id]
-        return AsyncSession(AsyncMemoryEndpoints(self, job), job.call.session_id, caller=caller)
+        caller = self._callers[invocation.call.call_id]
+        return AsyncSession(AsyncMemoryEndpoints(self, invocation), invocation.call.session_id, caller=caller)
 
     def _accept(self, method: Method[Any, Any], request: pb.ExecuteToolRequest) -> str:
         if request.session_id:
@@ -98,16 +102,16 @@ class Node:
 
 
 class MemoryEndpoints(Endpoints):
-    """The connection of a client, or of the tool call `job`."""
+    """The connection of a client, or of the tool call `invocation`."""
 
-    def __init__(self, node: Node, job: Job | None = None) -> None:
+    def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
         super().__init__(_TARGETS)
         self._node = node
-        self._job = job
+        self._invocation = invocation
 
     def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. There are no time limits."""
-        response: A = self._node.answer(method, request, self._job)
+        response: A = self._node.answer(method, request, self._invocation)
         return response
 
     def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> Stream[A]:
@@ -120,7 +124,7 @@ class MemoryEndpoints(Endpoints):
 
     def close(self) -> None:
         """Clean up the adapter, if this is the connection of a client."""
-        if self._job is None and not self._closed:
+        if self._invocation is None and not self._closed:
             self._node.close()
         super().close()
 
@@ -128,18 +132,18 @@ class MemoryEndpoints(Endpoints):
 class AsyncMemoryEndpoints(AsyncEndpoints):
     """`MemoryEndpoints` for asyncio."""
 
-    def __init__(self, node: Node, job: Job | None = None) -> None:
+    def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
         super().__init__(_TARGETS)
         self._node = node
-        self._job = job
+        self._invocation = invocation
 
     async def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. Tools run on another thread, because they may use an event loop of their own."""
         response: A
         if method.runs_tool:
-            response = await asyncio.to_thread(self._node.answer, method, request, self._job)
+            response = await asyncio.to_thread(self._node.answer, method, request, self._invocation)
         else:
-            response = self._node.answer(method, request, self._job)
+            response = self._node.answer(method, request, self._invocation)
         return response
 
     def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> AsyncStream[A]:
@@ -152,7 +156,7 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
 
     async def close(self) -> None:
         """Clean up the adapter, if this is the connection of a client."""
-        if self._job is None and not self._closed:
+        if self._invocation is None and not self._closed:
             await asyncio.to_thread(self._node.close)
         await super().close()
 

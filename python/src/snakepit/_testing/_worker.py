@@ -20,7 +20,7 @@ from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
 from snakepit.worker import _outcome
-from snakepit.worker._job import CHUNK_CREDITS_DEFAULT, Job, SyncCredits
+from snakepit.worker._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
 from snakepit.worker._outcome import CANCELLED
 from snakepit.worker._runner import Runner
 from snakepit.worker._tool_loop import ToolLoop
@@ -47,9 +47,9 @@ class Worker:
         start, attempts = time.monotonic(), Attempts()
         while True:
             attempts.begin()
-            job = self._job(request, call_id)
+            invocation = self._invocation(request, call_id)
             try:
-                result = self._commit(job, self._run(job))
+                result = self._commit(invocation, self._run(invocation))
                 break
             except errors.Conflict as conflict:
                 time.sleep(attempts.pause_s(conflict))
@@ -60,25 +60,25 @@ class Worker:
             error=None if result.success else result.error,
             execution_time_ms=round((time.monotonic() - start) * 1000),
             worker_id=WORKER_ID,
-            call_id=job.call.call_id,
+            call_id=invocation.call.call_id,
         )
 
     def stream(self, request: pb.ExecuteToolRequest, call_id: str) -> ChunkStream:
         """Run a streaming tool on a thread of its own, so that its reader can stop it."""
-        job = self._job(request, call_id)
-        if not job.entry.supports_streaming:
+        invocation = self._invocation(request, call_id)
+        if not invocation.entry.supports_streaming:
             hint = "use call, or return a generator"
             raise errors.Invalid(f"tool {request.tool_name} does not stream; {hint}", hint=hint)
-        job.credits = SyncCredits(CHUNK_CREDITS_DEFAULT)
-        received = self._streams[job.sequence] = queue.SimpleQueue()
+        invocation.credits = SyncCredits(CHUNK_CREDITS_DEFAULT)
+        received = self._streams[invocation.sequence] = queue.SimpleQueue()
 
         def run() -> None:
-            result = self._run(job)
-            self._streams.pop(job.sequence)
+            result = self._run(invocation)
+            self._streams.pop(invocation.sequence)
             received.put(result)
 
         threading.Thread(target=run, name=f"snakepit-{request.tool_name}", daemon=True).start()
-        return ChunkStream(job, received)
+        return ChunkStream(invocation, received)
 
     def post(self, chunk: Chunk) -> None:
         """Receive a chunk from the runner, in place of the connection to the node."""
@@ -89,24 +89,24 @@ class Worker:
         self._runner.stop_here()
         self._loop.close()
 
-    def _run(self, job: Job) -> Result:
+    def _run(self, invocation: Invocation) -> Result:
         # The runner leaves the call in its context.
-        return contextvars.copy_context().run(self._runner.run, job)
+        return contextvars.copy_context().run(self._runner.run, invocation)
 
-    def _commit(self, job: Job, result: Result) -> Result:
+    def _commit(self, invocation: Invocation, result: Result) -> Result:
         """Write the changes of an atomic tool. The result is an error if they are refused."""
         if result.outdated:
-            raise errors.Conflict(f"the session has changed while the tool {job.call.tool} ran")
+            raise errors.Conflict(f"the session has changed while the tool {invocation.call.tool} ran")
         if result.commit:
             try:
-                self._node.answer(_methods.COMMIT, CommitRequest.FromString(result.commit), job)
+                self._node.answer(_methods.COMMIT, CommitRequest.FromString(result.commit), invocation)
             except errors.Conflict:
                 raise
             except errors.SnakepitError as error:
-                return _outcome.exception_result(job.sequence, error, 0)
+                return _outcome.exception_result(invocation.sequence, error, 0)
         return result
 
-    def _job(self, request: pb.ExecuteToolRequest, call_id: str) -> Job:
+    def _invocation(self, request: pb.ExecuteToolRequest, call_id: str) -> Invocation:
         specs = (spec for spec in self.specs if spec.name == request.tool_name)
         declared = {parameter.name for spec in specs for parameter in spec.parameters}
         optional = {name: value for name, value in request.parameters_if_declared.items() if name in declared}
@@ -121,14 +121,14 @@ class Worker:
             stream=request.stream,
             atomic=bool(request.session_id),
         )
-        return Job(call, self._host.find(request.tool_name), time.monotonic())
+        return Invocation(call, self._host.find(request.tool_name), time.monotonic())
 
 
 class ChunkStream:
     """The chunks of a running tool, in place of a stream of gRPC."""
 
-    def __init__(self, job: Job, received: queue.SimpleQueue[Chunk | Result]) -> None:
-        self._job = job
+    def __init__(self, invocation: Invocation, received: queue.SimpleQueue[Chunk | Result]) -> None:
+        self._invocation = invocation
         self._received = received
         self._number = itertools.count()
         self._ended = False
@@ -141,24 +141,27 @@ class ChunkStream:
             raise StopIteration
         item = self._received.get()
         if isinstance(item, Chunk):
-            assert isinstance(self._job.credits, SyncCredits)  # noqa: S101
-            self._job.credits.add(1)
+            assert isinstance(self._invocation.credits, SyncCredits)  # noqa: S101
+            self._invocation.credits.add(1)
             return pb.ToolChunk(
                 chunk_id=item.chunk_id,
                 data=item.data,
                 is_final=item.is_final,
                 metadata=item.metadata,
                 number=next(self._number),
-                call_id=self._job.call.call_id,
+                call_id=self._invocation.call.call_id,
             )
         self._ended = True
-        if item.success or self._job.stop_reason is not None:
+        if item.success or self._invocation.stop_reason is not None:
             raise StopIteration
         raise _tool_errors.read(item.error)
 
     def cancel(self) -> None:
         """Stop the tool. It ends at its next value."""
         self._ended = True
-        self._job.stop_reason = self._job.stop_reason or (CANCELLED, "the reader closed the stream")
-        if self._job.credits is not None:
-            self._job.credits.stop()
+        self._invocation.stop_reason = self._invocation.stop_reason or (
+            CANCELLED,
+            "the reader closed the stream",
+        )
+        if self._invocation.credits is not None:
+            self._invocation.credits.stop()

@@ -7,7 +7,7 @@ A node starts ``python -m snakepit.worker``, directly or through a zygote. `_pro
 The path of a call:
 
 1. `_connection` reads it from the node.
-2. `_dispatcher` accepts it as a `Job`, and decides when and where it runs.
+2. `_dispatcher` accepts it as a `Invocation`, and decides when and where it runs.
 3. `_slots` runs it on a thread, or `_async_slots` on the event loop of async tools.
 4. `_runner` calls the tool. `_interface` decodes its arguments and encodes its result.
 5. `_outbox` collects results, and `_connection` writes them to the node.

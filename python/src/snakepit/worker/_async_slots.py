@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.worker import _outcome
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit.worker._outbox import BATCH_MAX, Outbox
 from snakepit.worker._shared_slots import SharedSlots
 from snakepit.worker._tool_loop import ToolLoop
@@ -19,9 +19,9 @@ _RESULT_DELAY_S: Final = 0.001
 
 
 class AsyncSlots:
-    """Runs jobs in order. Jobs can be added from any thread; all other methods belong to the tools' loop.
+    """Runs calls in order. Calls can be added from any thread; all other methods belong to the tools' loop.
 
-    `claim` returns whether a job must still run.
+    `claim` returns whether a call must still run.
     """
 
     def __init__(
@@ -30,8 +30,8 @@ class AsyncSlots:
         outbox: Outbox,
         *,
         slots: int,
-        claim: Callable[[Job], bool],
-        run: Callable[[Job], Coroutine[Any, Any, Result]],
+        claim: Callable[[Invocation], bool],
+        run: Callable[[Invocation], Coroutine[Any, Any, Result]],
         shared_slots: SharedSlots | None = None,
     ) -> None:
         self._shared_slots = shared_slots
@@ -40,54 +40,54 @@ class AsyncSlots:
         self._slots = slots
         self._claim = claim
         self._run = run
-        self._waiting: deque[Job] = deque()
+        self._waiting: deque[Invocation] = deque()
         self._running = 0
         self._unsent = 0
         self._wake_timer: asyncio.TimerHandle | None = None
 
-    def put(self, job: Job) -> None:
-        """Run a job when a slot is free. Can be called from any thread."""
-        self._tools.post(self._add, job)
+    def put(self, invocation: Invocation) -> None:
+        """Run a call when a slot is free. Can be called from any thread."""
+        self._tools.post(self._add, invocation)
 
-    def cancel(self, job: Job) -> None:
-        """Cancel a running job. Its `stop_reason` must be set before. Can be called from any thread."""
-        self._tools.post(_cancel, job)
+    def cancel(self, invocation: Invocation) -> None:
+        """Cancel a running call. Its `stop_reason` must be set before. Can be called from any thread."""
+        self._tools.post(_cancel, invocation)
 
-    def _add(self, job: Job) -> None:
-        self._waiting.append(job)
+    def _add(self, invocation: Invocation) -> None:
+        self._waiting.append(invocation)
         self._start_waiting()
 
     def _start_waiting(self) -> None:
         while self._waiting and self._running < self._slots:
-            job = self._waiting.popleft()
+            invocation = self._waiting.popleft()
             if self._shared_slots is not None and not self._shared_slots.try_acquire():
                 self._running += 1
                 asyncio.get_running_loop().create_task(
-                    self._wait(job, self._shared_slots), name=job.call.tool
+                    self._wait(invocation, self._shared_slots), name=invocation.call.tool
                 )
-            elif self._claim(job):
+            elif self._claim(invocation):
                 self._running += 1
-                asyncio.get_running_loop().create_task(self._serve(job), name=job.call.tool)
+                asyncio.get_running_loop().create_task(self._serve(invocation), name=invocation.call.tool)
             elif self._shared_slots is not None:
                 self._shared_slots.release()
 
-    async def _wait(self, job: Job, shared_slots: SharedSlots) -> None:
-        """Wait for a shared slot. A waiting job can be cancelled, because it is claimed only afterwards."""
+    async def _wait(self, invocation: Invocation, shared_slots: SharedSlots) -> None:
+        """Wait for a shared slot. A waiting call can be cancelled, because it is claimed only afterwards."""
         await shared_slots.acquire_async()
-        if self._claim(job):
-            await self._serve(job)
+        if self._claim(invocation):
+            await self._serve(invocation)
             return
         shared_slots.release()
         self._running -= 1
         self._start_waiting()
 
-    async def _serve(self, job: Job) -> None:
-        if job.stop_reason is not None:
-            result = _outcome.stopped_result(job.sequence, *job.stop_reason)
+    async def _serve(self, invocation: Invocation) -> None:
+        if invocation.stop_reason is not None:
+            result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason)
         else:
-            # From now on, a cancelled job still returns a result.
-            job.task = asyncio.current_task()
-            result = await self._run(job)
+            # From now on, a cancelled call still returns a result.
+            invocation.task = asyncio.current_task()
+            result = await self._run(invocation)
         if self._shared_slots is not None:
             self._shared_slots.release()
         self._running -= 1
@@ -110,7 +110,7 @@ class AsyncSlots:
         self._outbox.wake()
 
 
-def _cancel(job: Job) -> None:
-    # A job without a task has not started, and will check `stop_reason` when it does.
-    if job.task is not None:
-        job.task.cancel()
+def _cancel(invocation: Invocation) -> None:
+    # A call without a task has not started, and will check `stop_reason` when it does.
+    if invocation.task is not None:
+        invocation.task.cancel()

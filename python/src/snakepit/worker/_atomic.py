@@ -7,25 +7,27 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.errors import Exhausted, Refused
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit.worker._outcome import FRAME_BYTES, exception_result
 
 
-def begin(job: Job) -> Transaction | AsyncTransaction:
+def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
     """Begin the transaction of a call. Raises Refused if its node would not write the changes."""
-    if job.call.session_id and not job.call.atomic:
+    if invocation.call.session_id and not invocation.call.atomic:
         raise Refused(
-            f"the tool {job.call.tool} did not run, because this cluster cannot run atomic tools yet",
+            f"the tool {invocation.call.tool} did not run, because this cluster cannot run atomic tools yet",
             hint="upgrade all nodes",
         )
     transaction: Transaction | AsyncTransaction
-    if job.entry.session_type is AsyncTransaction:
-        async_session = job.callbacks.async_session(job)
-        transaction = AsyncTransaction._of(async_session._sender, Draft(async_session._scope, None, job.sent))
+    if invocation.entry.session_type is AsyncTransaction:
+        async_session = invocation.callbacks.async_session(invocation)
+        transaction = AsyncTransaction._of(
+            async_session._sender, Draft(async_session._scope, None, invocation.sent)
+        )
     else:
-        session = job.callbacks.session(job)
-        transaction = Transaction._of(session._sender, Draft(session._scope, None, job.sent))
-    job.draft = transaction.draft
+        session = invocation.callbacks.session(invocation)
+        transaction = Transaction._of(session._sender, Draft(session._scope, None, invocation.sent))
+    invocation.draft = transaction.draft
     return transaction
 
 

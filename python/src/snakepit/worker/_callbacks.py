@@ -47,11 +47,13 @@ class Callbacks:
         self._endpoints = Endpoints((target,), tls, message_bytes_max=message_bytes_max, frames=frames)
         self._async_endpoints: AsyncEndpoints | None = None
 
-    def session(self, job: Caller) -> Session:
+    def session(self, invocation: Caller) -> Session:
         """The caller's session. Sends no request."""
-        return Session(self.transport(job), job.call.session_id, caller=job.call.principal)
+        return Session(
+            self.transport(invocation), invocation.call.session_id, caller=invocation.call.principal
+        )
 
-    def async_session(self, job: Caller) -> AsyncSession:
+    def async_session(self, invocation: Caller) -> AsyncSession:
         """The caller's session for asyncio. Sends no request."""
         # Few tools need this, and the imports take time.
         from snakepit._client._aio_session import AsyncSession
@@ -61,8 +63,8 @@ class Callbacks:
             self._async_endpoints = AsyncEndpoints(
                 (self._target,), self._tls, message_bytes_max=self._bytes_max
             )
-        transport = _AsyncCallTransport(self._async_endpoints, job)
-        return AsyncSession(transport, job.call.session_id, caller=job.call.principal)
+        transport = _AsyncCallTransport(self._async_endpoints, invocation)
+        return AsyncSession(transport, invocation.call.session_id, caller=invocation.call.principal)
 
     def close(self) -> None:
         """Close the channels. Pending requests fail."""
@@ -70,60 +72,63 @@ class Callbacks:
         # Only the event loop that opened them can close these channels. Without users, gRPC closes them.
         self._async_endpoints = None
 
-    def transport(self, job: Caller) -> Transport:
-        """The transport for requests of this job, with its token and deadline."""
-        return _CallTransport(self._endpoints, job)
+    def transport(self, invocation: Caller) -> Transport:
+        """The transport for requests of this call, with its token and deadline."""
+        return _CallTransport(self._endpoints, invocation)
 
 
 class _CallTransport:
     """Sends the requests of one call. The call's deadline limits them, and streams as a whole."""
 
-    __slots__ = ("_endpoints", "_job", "_metadata")
+    __slots__ = ("_endpoints", "_invocation", "_metadata")
 
-    def __init__(self, endpoints: Endpoints, job: Caller) -> None:
+    def __init__(self, endpoints: Endpoints, invocation: Caller) -> None:
         self._endpoints = endpoints
-        self._job = job
+        self._invocation = invocation
         # Empty until the first request, which most calls never send.
         self._metadata: Metadata = ()
 
     def unary(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> A:
         """Send a request."""
-        limit_s = _remaining_s(self._job, timeout_s)
-        metadata = self._metadata = self._metadata or _metadata(self._job)
+        limit_s = _remaining_s(self._invocation, timeout_s)
+        metadata = self._metadata = self._metadata or _metadata(self._invocation)
         return self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata)
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Iterator[A]:
         """Send a request and return its responses."""
-        limit_s, metadata = _remaining_s(self._job, timeout_s), _metadata(self._job)
+        limit_s, metadata = _remaining_s(self._invocation, timeout_s), _metadata(self._invocation)
         return self._endpoints.stream(method, request, timeout_s=limit_s, metadata=metadata)
 
 
 class _AsyncCallTransport:
     """`_CallTransport` for asyncio."""
 
-    __slots__ = ("_endpoints", "_job")
+    __slots__ = ("_endpoints", "_invocation")
 
-    def __init__(self, endpoints: AsyncEndpoints, job: Caller) -> None:
+    def __init__(self, endpoints: AsyncEndpoints, invocation: Caller) -> None:
         self._endpoints = endpoints
-        self._job = job
+        self._invocation = invocation
 
     async def unary(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> A:
         """Send a request."""
-        limit_s, metadata = _remaining_s(self._job, timeout_s), _metadata(self._job)
+        limit_s, metadata = _remaining_s(self._invocation, timeout_s), _metadata(self._invocation)
         return await self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata)
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> AsyncIterator[A]:
         """Send a request and return its responses."""
-        limit_s, metadata = _remaining_s(self._job, timeout_s), _metadata(self._job)
+        limit_s, metadata = _remaining_s(self._invocation, timeout_s), _metadata(self._invocation)
         return self._endpoints.stream(method, request, timeout_s=limit_s, metadata=metadata)
 
 
-def _metadata(job: Caller) -> Metadata:
-    token = job.call.call_token
+def _metadata(invocation: Caller) -> Metadata:
+    token = invocation.call.call_token
     metadata: Metadata = ((CALL_TOKEN, token),) if token else ()
-    if _is_header(job.correlation_id, _CORRELATION_CHARS_MAX):
-        metadata = (*metadata, (CORRELATION_HEADER, job.correlation_id))
-    parent, state = job.call.metadata.get(_TRACE_PARENT, ""), job.call.metadata.get(_TRACE_STATE, "")
+    if _is_header(invocation.correlation_id, _CORRELATION_CHARS_MAX):
+        metadata = (*metadata, (CORRELATION_HEADER, invocation.correlation_id))
+    parent, state = (
+        invocation.call.metadata.get(_TRACE_PARENT, ""),
+        invocation.call.metadata.get(_TRACE_STATE, ""),
+    )
     if _TRACE_PARENT_FORM.fullmatch(parent):
         metadata = (*metadata, (_TRACE_PARENT, parent))
         if _is_header(state, _TRACE_STATE_CHARS_MAX):
@@ -131,11 +136,11 @@ def _metadata(job: Caller) -> Metadata:
     return metadata
 
 
-def _remaining_s(job: Caller, timeout_s: float | None) -> float:
+def _remaining_s(invocation: Caller, timeout_s: float | None) -> float:
     limit_s = TIMEOUT_S if timeout_s is None else timeout_s
-    if job.deadline is None:
+    if invocation.deadline is None:
         return limit_s
-    return max(0.001, min(limit_s, job.deadline - time.monotonic()))
+    return max(0.001, min(limit_s, invocation.deadline - time.monotonic()))
 
 
 def _is_header(value: str, chars_max: int) -> bool:

@@ -17,7 +17,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import Call, Result
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 
 _CHAINS_MAX: Final = 32
 _LINKS_MAX: Final = 32
@@ -82,18 +82,18 @@ class Chains:
             return None
         return chain if chain.state == values.state.SerializeToString() else None
 
-    def give_back(self, chain: Chain, job: Job, result: Result) -> None:
+    def give_back(self, chain: Chain, invocation: Invocation, result: Result) -> None:
         """Keep the chain for the next link, unless this one has broken it."""
-        sent, draft = job.sent, job.draft
+        sent, draft = invocation.sent, invocation.draft
         chain.links += 1
-        if sent is None or sent.has_requested or result.outdated or job.stop_reason is not None:
+        if sent is None or sent.has_requested or result.outdated or invocation.stop_reason is not None:
             return
         if chain.links >= _LINKS_MAX:
             return
         if result.success and draft is not None and not chain.add(sent, draft.changes()):
             return
         with self._lock:
-            self._chains[job.call.chain] = chain
+            self._chains[invocation.call.chain] = chain
             # The node does not say which link is the last one.
             if len(self._chains) > _CHAINS_MAX:
                 del self._chains[next(iter(self._chains))]

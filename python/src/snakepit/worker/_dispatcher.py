@@ -17,13 +17,13 @@ from snakepit.worker._async_slots import AsyncSlots
 from snakepit.worker._frames import FrameStream
 from snakepit.worker._host import Host
 from snakepit.worker._inline_reader import InlineReader
-from snakepit.worker._job import (
+from snakepit.worker._invocation import (
     CHUNK_CREDITS_DEFAULT,
     ON_LOOP,
     ON_SENSITIVE_THREAD,
     ON_SLOTS,
     AsyncCredits,
-    Job,
+    Invocation,
     SyncCredits,
 )
 from snakepit.worker._main_thread import MainThread, Waiting
@@ -44,7 +44,7 @@ _CHECK_INTERVAL_S: Final = 0.005
 class Dispatcher:
     """Manages the calls of the node until they are answered. All methods belong to the connection's loop.
 
-    Sync tools run on `slots` threads that take jobs from one queue, so that a thread can go from call to call
+    Sync tools run on `slots` threads that share one queue, so that a thread can go from call to call
     without this loop. The loop of async tools does the same while nothing else runs. With `main`, a single
     slot is the process's main thread; with several slots, that thread runs the thread-sensitive tools. While
     calls of several kinds run or are next, this loop assigns the slots one by one. With `asyncio`, the slots
@@ -89,13 +89,13 @@ class Dispatcher:
         self._on_sensitive_thread = 0
         # Protects these tables, because the slot's thread can also change them while it reads the stream.
         self._lock = threading.RLock()
-        self._jobs: dict[int, Job] = {}
-        # Jobs that have not started. Whoever removes a job owns it: the thread that starts it, or a
+        self._invocations: dict[int, Invocation] = {}
+        # Calls that have not started. Whoever removes a call owns it: the thread that starts it, or a
         # cancellation.
-        self._unstarted: dict[int, Job] = {}
-        self._waiting: deque[Job] = deque()
+        self._unstarted: dict[int, Invocation] = {}
+        self._waiting: deque[Invocation] = deque()
         # By chain: its links that are not finished. Only the first one can start.
-        self._links: dict[int, deque[Job]] = {}
+        self._links: dict[int, deque[Invocation]] = {}
         self._sync: Slots
         self._sensitive: Slots | None = None
         self._async: AsyncSlots
@@ -151,7 +151,7 @@ class Dispatcher:
     @property
     def running(self) -> int:
         """The number of calls that are running."""
-        return len(self._jobs) - len(self._unstarted)
+        return len(self._invocations) - len(self._unstarted)
 
     def accept(self, calls: Iterable[Call]) -> None:
         """Accept calls from the node. Calls that cannot run are answered with an error."""
@@ -163,45 +163,45 @@ class Dispatcher:
     def _accept(self, calls: Iterable[Call]) -> None:
         now = time.monotonic()
         for call in calls:
-            job = self._admit(call, now)
-            if job is None:
+            invocation = self._admit(call, now)
+            if invocation is None:
                 continue
-            self._unstarted[job.sequence] = job
+            self._unstarted[invocation.sequence] = invocation
             if self._slots > 1 and call.chain:
                 links = self._links.setdefault(call.chain, deque())
-                links.append(job)
+                links.append(invocation)
                 if len(links) > 1:
                     continue
-            self._enqueue(job)
+            self._enqueue(invocation)
         self._start_waiting()
 
-    def _enqueue(self, job: Job) -> None:
-        if self._separate_sync_thread and not job.entry.is_async:
-            self._put_on_slots(job)
+    def _enqueue(self, invocation: Invocation) -> None:
+        if self._separate_sync_thread and not invocation.entry.is_async:
+            self._put_on_slots(invocation)
         else:
-            self._waiting.append(job)
+            self._waiting.append(invocation)
 
-    def _finish_link(self, job: Job) -> None:
+    def _finish_link(self, invocation: Invocation) -> None:
         """Let the next link start, unless this one was cancelled while it waited for others."""
-        links = self._links[job.call.chain]
-        was_first = links[0] is job
-        links.remove(job)
+        links = self._links[invocation.call.chain]
+        was_first = links[0] is invocation
+        links.remove(invocation)
         if not links:
-            del self._links[job.call.chain]
+            del self._links[invocation.call.chain]
         elif was_first:
             self._enqueue(links[0])
             self._schedule_sweep()
 
-    def _admit(self, call: Call, now: float) -> Job | None:
-        """Create a job for a call; None if the call was answered with an error or must not be answered."""
+    def _admit(self, call: Call, now: float) -> Invocation | None:
+        """Create the state of a call; None if the call was answered with an error or must not be answered."""
         if self._draining:
             # Calls without an answer at the goodbye have never started.
             return None
-        if len(self._jobs) >= self._credits:
+        if len(self._invocations) >= self._credits:
             message = f"the node sent more than the {self._credits} calls it has credits for"
             self._outbox.post(_outcome.error_result(call.sequence, "Exhausted", message))
             return None
-        if call.sequence in self._jobs:
+        if call.sequence in self._invocations:
             logger.error("the node reused sequence %d of a running call; dropped the new call", call.sequence)
             return None
         try:
@@ -209,15 +209,15 @@ class Dispatcher:
         except NotFound as error:
             self._outbox.post(_outcome.error_result(call.sequence, "ToolNotFound", f"{error}; {error.hint}"))
             return None
-        job = Job(call, entry, now)
-        self._jobs[job.sequence] = job
+        invocation = Invocation(call, entry, now)
+        self._invocations[invocation.sequence] = invocation
         if call.stream:
-            job.credits = (
+            invocation.credits = (
                 AsyncCredits(self._chunk_credits, self._tools)
                 if entry.is_async
                 else SyncCredits(self._chunk_credits)
             )
-        return job
+        return invocation
 
     def cancel(self, sequences: Iterable[int], reason: str, *, unless_begun: bool = False) -> None:
         """Cancel calls that have not started, async calls and streams. Other sync tools continue to run.
@@ -230,37 +230,37 @@ class Dispatcher:
 
     def add_chunk_credits(self, sequence: int, credits: int) -> None:
         """Allow more chunks of a stream, because the node has received some."""
-        job = self._jobs.get(sequence)
-        if job is not None and job.credits is not None:
-            job.credits.add(credits)
+        invocation = self._invocations.get(sequence)
+        if invocation is not None and invocation.credits is not None:
+            invocation.credits.add(credits)
 
     def finished(self, sequence: int) -> None:
         """Free the slot of a call whose result is about to be sent."""
         with self._lock:
-            job = self._jobs.pop(sequence, None)
-            if job is None:
+            invocation = self._invocations.pop(sequence, None)
+            if invocation is None:
                 return
-            if job.timer is not None:
-                job.timer.cancel()
-            if job.executor == ON_SLOTS:
+            if invocation.timer is not None:
+                invocation.timer.cancel()
+            if invocation.executor == ON_SLOTS:
                 self._on_slots -= 1
-            elif job.executor == ON_LOOP:
+            elif invocation.executor == ON_LOOP:
                 self._on_loop -= 1
-            elif job.executor == ON_SENSITIVE_THREAD:
+            elif invocation.executor == ON_SENSITIVE_THREAD:
                 self._on_sensitive_thread -= 1
-            if self._links and job.call.chain:
-                self._finish_link(job)
+            if self._links and invocation.call.chain:
+                self._finish_link(invocation)
             if self._waiting:
                 self._start_waiting()
                 self._schedule_sweep()
-            if self._draining and not self._jobs:
+            if self._draining and not self._invocations:
                 self._say_goodbye()
             if self._inline_reader is not None and self._inline_reader.requested:
                 self._start_inline_reader(self._inline_reader)
 
     def unanswered(self) -> list[int]:
         """The sequence numbers of calls that are not answered."""
-        return list(self._jobs)
+        return list(self._invocations)
 
     def discard(self, sequences: Iterable[int]) -> None:
         """Stop calls whose results can no longer be sent."""
@@ -287,7 +287,7 @@ class Dispatcher:
             self._stop_inline_reader()
         if deadline_ms and self._on_overdue is not None:
             self._overdue_timer = asyncio.get_running_loop().call_later(deadline_ms / 1000, self._on_overdue)
-        if not self._jobs:
+        if not self._invocations:
             self._say_goodbye()
 
     def _say_goodbye(self) -> None:
@@ -297,64 +297,73 @@ class Dispatcher:
     def _start_waiting(self) -> None:
         """Start waiting calls in order while slots are free."""
         while self._waiting:
-            job = self._waiting[0]
+            invocation = self._waiting[0]
             # The node may have taken the call back and sent it again.
-            if self._unstarted.get(job.sequence) is not job:
+            if self._unstarted.get(invocation.sequence) is not invocation:
                 self._waiting.popleft()
                 continue
-            sensitive = self._threads > 1 and (self._all_sensitive or job.thread_sensitive)
-            if not self._may_start(job, sensitive=sensitive):
+            sensitive = self._threads > 1 and (self._all_sensitive or invocation.thread_sensitive)
+            if not self._may_start(invocation, sensitive=sensitive):
                 break
             self._waiting.popleft()
-            if job.entry.is_async:
-                self._put_on_loop(job)
+            if invocation.entry.is_async:
+                self._put_on_loop(invocation)
             elif sensitive:
-                job.executor = ON_SENSITIVE_THREAD
+                invocation.executor = ON_SENSITIVE_THREAD
                 self._on_sensitive_thread += 1
-                self._sensitive_slot().put(job)
+                self._sensitive_slot().put(invocation)
             else:
-                self._put_on_slots(job)
+                self._put_on_slots(invocation)
 
-    def _may_start(self, job: Job, *, sensitive: bool) -> bool:
-        """Whether a slot is free, or the executor of the job limits the number of calls itself."""
-        if not job.entry.is_async and not sensitive and not self._on_sensitive_thread and not self._on_loop:
+    def _may_start(self, invocation: Invocation, *, sensitive: bool) -> bool:
+        """Whether a slot is free, or the executor of the call limits the number of calls itself."""
+        if (
+            not invocation.entry.is_async
+            and not sensitive
+            and not self._on_sensitive_thread
+            and not self._on_loop
+        ):
             return True
         sync_calls = 0 if self._separate_sync_thread else self._on_slots + self._on_sensitive_thread
-        return sync_calls + self._on_loop < self._slots or (job.entry.is_async and not sync_calls)
+        return sync_calls + self._on_loop < self._slots or (invocation.entry.is_async and not sync_calls)
 
-    def _claim(self, job: Job) -> bool:
-        """Take a job that is about to start. Returns False if it was cancelled. For any thread."""
-        is_current = self._unstarted.get(job.sequence) is job
-        return is_current and self._unstarted.pop(job.sequence, None) is not None
+    def _claim(self, invocation: Invocation) -> bool:
+        """Take a call that is about to start. Returns False if it was cancelled. For any thread."""
+        is_current = self._unstarted.get(invocation.sequence) is invocation
+        return is_current and self._unstarted.pop(invocation.sequence, None) is not None
 
-    def _put_on_slots(self, job: Job) -> None:
-        job.executor = ON_SLOTS
+    def _put_on_slots(self, invocation: Invocation) -> None:
+        invocation.executor = ON_SLOTS
         self._on_slots += 1
-        self._sync.put(job)
+        self._sync.put(invocation)
 
-    def _put_on_loop(self, job: Job) -> None:
-        job.executor = ON_LOOP
+    def _put_on_loop(self, invocation: Invocation) -> None:
+        invocation.executor = ON_LOOP
         self._on_loop += 1
-        if job.deadline is not None:
-            remaining_s = job.deadline - time.monotonic()
-            job.timer = asyncio.get_running_loop().call_later(
-                max(0.0, remaining_s), self._stop, job.sequence, DEADLINE, _deadline_message(job)
+        if invocation.deadline is not None:
+            remaining_s = invocation.deadline - time.monotonic()
+            invocation.timer = asyncio.get_running_loop().call_later(
+                max(0.0, remaining_s),
+                self._stop,
+                invocation.sequence,
+                DEADLINE,
+                _deadline_message(invocation),
             )
-        self._async.put(job)
+        self._async.put(invocation)
 
     def _stop(self, sequence: int, kind: str, reason: str) -> None:
-        job = self._jobs.get(sequence)
-        if job is None or self._stop_unstarted(sequence, kind, reason):
+        invocation = self._invocations.get(sequence)
+        if invocation is None or self._stop_unstarted(sequence, kind, reason):
             return
-        if job.stop_reason is not None:
+        if invocation.stop_reason is not None:
             # Another cancellation would interrupt the cleanup of an async tool.
             return
-        if job.entry.is_async:
-            job.stop_reason = (kind, reason)
-            self._async.cancel(job)
-        elif job.credits is not None:
-            job.stop_reason = (kind, reason)
-            job.credits.stop()
+        if invocation.entry.is_async:
+            invocation.stop_reason = (kind, reason)
+            self._async.cancel(invocation)
+        elif invocation.credits is not None:
+            invocation.stop_reason = (kind, reason)
+            invocation.credits.stop()
 
     def _stop_unstarted(self, sequence: int, kind: str, reason: str) -> bool:
         """Answer a call that has not started, which then never runs. Returns False if it has started."""
@@ -375,14 +384,14 @@ class Dispatcher:
             )
         return self._sensitive
 
-    def _run(self, job: Job) -> Result:
-        if job.deadline is not None and time.monotonic() >= job.deadline:
-            return _outcome.stopped_result(job.sequence, DEADLINE, _deadline_message(job))
-        return self._runner.run(job)
+    def _run(self, invocation: Invocation) -> Result:
+        if invocation.deadline is not None and time.monotonic() >= invocation.deadline:
+            return _outcome.stopped_result(invocation.sequence, DEADLINE, _deadline_message(invocation))
+        return self._runner.run(invocation)
 
     def _schedule_sweep(self) -> None:
         """Start the sweep, or reset its interval. It wakes this loop, and few slow calls hold a result."""
-        if len(self._jobs) < 2 and not self._on_loop:
+        if len(self._invocations) < 2 and not self._on_loop:
             return
         self._sweep_s = _SWEEP_MAX_S if self._sync.is_slow and not self._on_loop else _SWEEP_MIN_S
         if self._sweep_timer is None:
@@ -394,7 +403,7 @@ class Dispatcher:
         if self._inline_reader is not None and self._inline_reader.active:
             return
         self._outbox.collect()
-        if self._jobs:
+        if self._invocations:
             self._sweep_s = min(_SWEEP_MAX_S, self._sweep_s * 2)
             self._sweep_timer = asyncio.get_running_loop().call_later(self._sweep_s, self._sweep)
 
@@ -419,12 +428,12 @@ class Dispatcher:
             self._check_timer = None
         with self._lock:
             # A call that the thread accepts later restarts the checks.
-            has_progress = self._inline_reader.check(busy=bool(self._jobs))
+            has_progress = self._inline_reader.check(busy=bool(self._invocations))
         if has_progress:
             self._check_timer = asyncio.get_running_loop().call_later(
                 _CHECK_INTERVAL_S, self._check_inline_reader
             )
-        elif self._jobs and not self._inline_reader.active:
+        elif self._invocations and not self._inline_reader.active:
             self._outbox.collect()
             self._schedule_sweep()
 
@@ -440,20 +449,22 @@ class Dispatcher:
         """Whether `finished` needs no loop, and no result must follow other messages."""
         if self._waiting or self._on_loop or self._draining:
             return False
-        return not any(job.call.stream or job.call.chain for job in self._jobs.values())
+        return not any(
+            invocation.call.stream or invocation.call.chain for invocation in self._invocations.values()
+        )
 
-    def _accept_on_thread(self, message: ToWorker, idle: bool) -> Job | None:
+    def _accept_on_thread(self, message: ToWorker, idle: bool) -> Invocation | None:
         """Accept calls on the thread that reads the stream. An idle thread gets a single call at once."""
         calls = message.calls.calls
         if not idle or len(calls) != 1:
             self._accept(calls)
             return None
-        job = self._admit(calls[0], time.monotonic())
-        if job is not None:
-            job.executor = ON_SLOTS
+        invocation = self._admit(calls[0], time.monotonic())
+        if invocation is not None:
+            invocation.executor = ON_SLOTS
             self._on_slots += 1
-        return job
+        return invocation
 
 
-def _deadline_message(job: Job) -> str:
-    return f"the call's deadline of {job.timeout_ms} ms has passed"
+def _deadline_message(invocation: Invocation) -> str:
+    return f"the call's deadline of {invocation.timeout_ms} ms has passed"

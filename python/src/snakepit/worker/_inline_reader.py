@@ -10,7 +10,7 @@ from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Call, ToWorker
 from snakepit.worker._frames import FrameStream
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit.worker._outbox import Outbox
 
 # Tools that usually take longer do not run while the event loop is not reading the stream.
@@ -27,7 +27,7 @@ class InlineReader:
     receives cancellations and drains. Tools always run on the same thread.
 
     `lock` protects the dispatcher's tables, which the current reader changes. `accept` adds calls to them,
-    while the lock is held. For a single call it can return a job, which the thread then runs immediately.
+    while the lock is held. For a single call it can return a call, which the thread then runs immediately.
     `can_run_inline` returns whether a call can run without the loop. The thread waits for the stream within
     `waiting`. While the loop reads, the thread still writes a single result, if `can_finish` allows it.
     """
@@ -38,7 +38,7 @@ class InlineReader:
         outbox: Outbox,
         *,
         can_run_inline: Callable[[Call], bool],
-        accept: Callable[[ToWorker, bool], Job | None],
+        accept: Callable[[ToWorker, bool], Invocation | None],
         can_finish: Callable[[], bool],
         start_checks: Callable[[], None],
         waiting: Callable[[], AbstractContextManager[None]],
@@ -109,31 +109,31 @@ class InlineReader:
 
     # --- on the thread ---
 
-    def read(self, typical_ns: Mapping[str, int]) -> Job | bool:
+    def read(self, typical_ns: Mapping[str, int]) -> Invocation | bool:
         """Wait for calls and accept them. Returns False if the loop reads the stream.
 
-        If it returns a job, the thread must run it immediately.
+        If it returns a call, the thread must run it immediately.
         """
         stream = self._stream if self._active else None
         if stream is None:
             return False
         with self._waiting():
             stream.wait()
-        job: Job | None = None
+        invocation: Invocation | None = None
         with self._lock:
             if not self._active:
                 return False
             stream.receive()
             messages = stream.messages
             while messages and self._can_handle(messages[0], typical_ns):
-                job = self._accept(messages.popleft(), job is None) or job
+                invocation = self._accept(messages.popleft(), invocation is None) or invocation
             if messages or stream.ended:
                 self._active = False
                 self._loop.call_soon_threadsafe(stream.resume_reading)
             elif not self._checks_running:
                 self._checks_running = True
                 self._loop.call_soon_threadsafe(self._start_checks)
-        return job or True
+        return invocation or True
 
     def write(self) -> bool:
         """Send the waiting results. Returns False if the loop must send them."""

@@ -22,7 +22,7 @@ from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._entries import Entry
 from snakepit.worker._host import Host
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 
 GROUP: Final = "snakepit.interface"
 
@@ -46,7 +46,7 @@ class Interface:
     def __init__(self, source: object) -> None:
         """`source` is the adapter's class or module."""
 
-    def context(self, job: Job) -> Any:
+    def context(self, invocation: Invocation) -> Any:
         """The context object of a call, if its adapter expects one. Sends no request."""
 
     def prepare(self, instance: Any, context: Any) -> Callable[[], Any] | None:

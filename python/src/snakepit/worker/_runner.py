@@ -22,7 +22,7 @@ from snakepit.worker._constructor import Creations
 from snakepit.worker._entries import Entry
 from snakepit.worker._host import Host
 from snakepit.worker._interface import interface_of
-from snakepit.worker._job import AsyncCredits, Job, SyncCredits
+from snakepit.worker._invocation import AsyncCredits, Invocation, SyncCredits
 from snakepit.worker._main_thread import MainThread
 from snakepit.worker._outbox import Outbox
 from snakepit.worker._telemetry import Telemetry
@@ -36,7 +36,7 @@ _END: Final = object()
 
 
 class Runner:
-    """Runs all jobs of one worker. `run` is for threads, `run_async` for the tools' loop."""
+    """Runs all calls of one worker. `run` is for threads, `run_async` for the tools' loop."""
 
     def __init__(
         self,
@@ -107,26 +107,26 @@ class Runner:
 
     # --- on a thread ---
 
-    def run(self, job: Job) -> Result:
+    def run(self, invocation: Invocation) -> Result:
         """Run a sync tool on this thread, in a context of its own, and send its chunks. Never raises."""
         start_ns = time.perf_counter_ns()
         chain = None
-        if job.call.chain and (chain := self._chains.take(job.call)) is None:
-            return _returned_link(job)
-        self._begin(job, chain)
+        if invocation.call.chain and (chain := self._chains.take(invocation.call)) is None:
+            return _returned_link(invocation)
+        self._begin(invocation, chain)
         try:
-            value = self._run_with_instance(job, self._interface.context(job))
-            if job.stop_reason is not None:
-                result = _outcome.stopped_result(job.sequence, *job.stop_reason, start_ns)
+            value = self._run_with_instance(invocation, self._interface.context(invocation))
+            if invocation.stop_reason is not None:
+                result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
             else:
-                result = self._value_result(job, value, start_ns)
+                result = self._value_result(invocation, value, start_ns)
             _children.end_if_child()
         except BaseException as error:
             _children.end_if_child(error)
-            result = _outcome.exception_result(job.sequence, error, start_ns)
-        return self._end(job, chain, result, start_ns)
+            result = _outcome.exception_result(invocation.sequence, error, start_ns)
+        return self._end(invocation, chain, result, start_ns)
 
-    def _run_with_instance(self, job: Job, context: Any) -> Any:
+    def _run_with_instance(self, invocation: Invocation, context: Any) -> Any:
         is_new = self._worker_instance is None
         start_ns = ready_ns = time.perf_counter_ns()
         instance = self._host.new_instance() if is_new else self._worker_instance
@@ -135,41 +135,41 @@ class Runner:
             if is_new:
                 self._run_hook(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
-            return self._resolve(job, self._call(job, instance, context))
+            return self._resolve(invocation, self._call(invocation, instance, context))
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
                 self._run_hook(getattr(instance, "cleanup", None))
 
-    def _resolve(self, job: Job, value: Any) -> Any:
+    def _resolve(self, invocation: Invocation, value: Any) -> Any:
         """The final value of a call. Awaits awaitables, and sends the items of generators."""
-        if type(value) in _PLAIN_TYPES and not job.call.stream:
+        if type(value) in _PLAIN_TYPES and not invocation.call.stream:
             return value
         if inspect.isawaitable(value):
             value = self._tools.run(_await(value))
         if isinstance(value, AsyncIterator):
-            return self._tools.run(self._stream_async(job, value))
+            return self._tools.run(self._stream_async(invocation, value))
         if isinstance(value, Iterator):
-            return self._stream(job, value)
-        if job.call.stream:
-            return self._stream(job, iter((value,)))
+            return self._stream(invocation, value)
+        if invocation.call.stream:
+            return self._stream(invocation, iter((value,)))
         return value
 
-    def _stream(self, job: Job, items: Iterator[Any]) -> Any:
+    def _stream(self, invocation: Invocation, items: Iterator[Any]) -> Any:
         """Send a generator's items as the node has room. The result is the generator's return value."""
-        if not job.call.stream:
+        if not invocation.call.stream:
             _close(items)
-            return self._interface.unexpected_stream(_explain_stream(job.entry))
-        credits = job.credits
+            return self._interface.unexpected_stream(_explain_stream(invocation.entry))
+        credits = invocation.credits
         assert isinstance(credits, SyncCredits)  # noqa: S101
         number = 0
         try:
-            while job.stop_reason is None:
+            while invocation.stop_reason is None:
                 try:
                     item = next(items)
                 except StopIteration as end:
                     return end.value
-                chunk = self._chunk(job.call, number, item)
+                chunk = self._chunk(invocation.call, number, item)
                 if not credits.take():
                     break
                 self._outbox.post(chunk)
@@ -187,29 +187,29 @@ class Runner:
 
     # --- on the tools' loop ---
 
-    async def run_async(self, job: Job) -> Result:
+    async def run_async(self, invocation: Invocation) -> Result:
         """Run an async tool on this loop. Raises only cancellations that the node did not request."""
         start_ns = time.perf_counter_ns()
         chain = None
-        if job.call.chain and (chain := self._chains.take(job.call)) is None:
-            return _returned_link(job)
-        self._begin(job, chain)
+        if invocation.call.chain and (chain := self._chains.take(invocation.call)) is None:
+            return _returned_link(invocation)
+        self._begin(invocation, chain)
         try:
-            value = await self._run_with_instance_async(job, self._interface.context(job))
-            result = self._value_result(job, value, start_ns)
+            value = await self._run_with_instance_async(invocation, self._interface.context(invocation))
+            result = self._value_result(invocation, value, start_ns)
         except asyncio.CancelledError as error:
             _children.end_if_child(error)
-            if job.stop_reason is None:
-                result = _outcome.exception_result(job.sequence, error, start_ns)
+            if invocation.stop_reason is None:
+                result = _outcome.exception_result(invocation.sequence, error, start_ns)
             else:
-                result = _outcome.stopped_result(job.sequence, *job.stop_reason, start_ns)
+                result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
         except BaseException as error:
             _children.end_if_child(error)
-            result = _outcome.exception_result(job.sequence, error, start_ns)
+            result = _outcome.exception_result(invocation.sequence, error, start_ns)
         _children.end_if_child()
-        return self._end(job, chain, result, start_ns)
+        return self._end(invocation, chain, result, start_ns)
 
-    async def _run_with_instance_async(self, job: Job, context: Any) -> Any:
+    async def _run_with_instance_async(self, invocation: Invocation, context: Any) -> Any:
         is_new = self._worker_instance is None
         start_ns = ready_ns = time.perf_counter_ns()
         instance = self._host.new_instance() if is_new else self._worker_instance
@@ -218,40 +218,40 @@ class Runner:
             if is_new:
                 await self._run_hook_async(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
-            return await self._resolve_async(job, self._call(job, instance, context))
+            return await self._resolve_async(invocation, self._call(invocation, instance, context))
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
                 await self._run_hook_async(getattr(instance, "cleanup", None))
 
-    async def _resolve_async(self, job: Job, value: Any) -> Any:
+    async def _resolve_async(self, invocation: Invocation, value: Any) -> Any:
         if inspect.isawaitable(value):
             value = await value
         if isinstance(value, AsyncIterator):
-            return await self._stream_async(job, value)
+            return await self._stream_async(invocation, value)
         if isinstance(value, Iterator):
-            return await self._stream_async(job, _iterate_in_thread(value, self._to_thread))
-        if job.call.stream:
-            return await self._stream_async(job, _iterate_in_thread(iter((value,)), self._to_thread))
+            return await self._stream_async(invocation, _iterate_in_thread(value, self._to_thread))
+        if invocation.call.stream:
+            return await self._stream_async(invocation, _iterate_in_thread(iter((value,)), self._to_thread))
         return value
 
-    async def _stream_async(self, job: Job, items: AsyncIterator[Any]) -> Any:
-        if not job.call.stream:
+    async def _stream_async(self, invocation: Invocation, items: AsyncIterator[Any]) -> Any:
+        if not invocation.call.stream:
             await _aclose(items)
-            return self._interface.unexpected_stream(_explain_stream(job.entry))
+            return self._interface.unexpected_stream(_explain_stream(invocation.entry))
         number = 0
         try:
             async for item in items:
-                if job.stop_reason is not None and job.entry.is_async:
+                if invocation.stop_reason is not None and invocation.entry.is_async:
                     # A generator that never awaits gives its cancellation no chance to arrive. It must arrive
                     # now, and not during the generator's cleanup.
                     await asyncio.sleep(0)
                     raise asyncio.CancelledError
-                chunk = self._chunk(job.call, number, item)
+                chunk = self._chunk(invocation.call, number, item)
                 # If a sync function returned an async generator, it waits for credits on a thread.
-                if isinstance(job.credits, AsyncCredits):
-                    await job.credits.take()
-                elif job.credits is not None and not await asyncio.to_thread(job.credits.take):
+                if isinstance(invocation.credits, AsyncCredits):
+                    await invocation.credits.take()
+                elif invocation.credits is not None and not await asyncio.to_thread(invocation.credits.take):
                     break
                 self._outbox.post(chunk)
                 number += 1
@@ -267,44 +267,44 @@ class Runner:
 
     # --- threads and the loop ---
 
-    def _begin(self, job: Job, chain: Chain | None) -> None:
-        if job.entry.is_atomic and job.call.atomic:
-            job.sent = Sent(job.call, {} if chain is None else chain.changes)
-        job.callbacks = self._callbacks
-        job.telemetry = self._telemetry
+    def _begin(self, invocation: Invocation, chain: Chain | None) -> None:
+        if invocation.entry.is_atomic and invocation.call.atomic:
+            invocation.sent = Sent(invocation.call, {} if chain is None else chain.changes)
+        invocation.callbacks = self._callbacks
+        invocation.telemetry = self._telemetry
         if self._telemetry.on:
-            self._telemetry.call_started(job)
+            self._telemetry.call_started(invocation)
         # Every call has its own context, so the variable need not be reset.
-        current.set(job)
+        current.set(invocation)
 
-    def _value_result(self, job: Job, value: Any, start_ns: int) -> Result:
+    def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
         encode = self._interface.encode
-        result = _outcome.value_result(job.sequence, value, start_ns, self._bytes_max, encode)
-        if job.draft is not None:
-            _atomic.add_changes(result, job.draft, self._bytes_max)
+        result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
+        if invocation.draft is not None:
+            _atomic.add_changes(result, invocation.draft, self._bytes_max)
         return result
 
-    def _end(self, job: Job, chain: Chain | None, result: Result, start_ns: int) -> Result:
-        if job.draft is not None:
-            if job.sent is not None:
-                result = _atomic.add_reads(result, job.draft, job.sent, self._bytes_max)
-            result.outdated = job.draft.is_outdated
+    def _end(self, invocation: Invocation, chain: Chain | None, result: Result, start_ns: int) -> Result:
+        if invocation.draft is not None:
+            if invocation.sent is not None:
+                result = _atomic.add_reads(result, invocation.draft, invocation.sent, self._bytes_max)
+            result.outdated = invocation.draft.is_outdated
         if chain is not None:
-            self._chains.give_back(chain, job, result)
-        job.sent = None
-        if job.output is not None:
-            job.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
+            self._chains.give_back(chain, invocation, result)
+        invocation.sent = None
+        if invocation.output is not None:
+            invocation.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:
-            self._telemetry.call_ended(job, result, start_ns)
+            self._telemetry.call_ended(invocation, result, start_ns)
         return result
 
-    def _call(self, job: Job, instance: Any, context: Any) -> Any:
-        entry, call = job.entry, job.call
+    def _call(self, invocation: Invocation, instance: Any, context: Any) -> Any:
+        entry, call = invocation.entry, invocation.call
         arguments = self._interface.arguments(call, entry)
         if entry.dispatches:
             return instance.execute_tool(tool_name=call.tool, arguments=arguments, context=context)
         if entry.session_parameter is not None:
-            arguments[entry.session_parameter] = _session_of(job)
+            arguments[entry.session_parameter] = _session_of(invocation)
         # Use the instance, so that static and class methods are bound correctly.
         function = getattr(instance, entry.attribute) if self._host.is_class else entry.function
         if entry.places:
@@ -324,17 +324,17 @@ class Runner:
         )
 
 
-def _returned_link(job: Job) -> Result:
-    return _outcome.stopped_result(job.sequence, _outcome.CANCELLED, "the chain of the call is broken")
+def _returned_link(invocation: Invocation) -> Result:
+    return _outcome.stopped_result(invocation.sequence, _outcome.CANCELLED, "the chain of the call is broken")
 
 
-def _session_of(job: Job) -> Any:
+def _session_of(invocation: Invocation) -> Any:
     """What the tool gets as its parameter for the session."""
-    if job.entry.accepts_no_session and not job.call.session_id:
+    if invocation.entry.accepts_no_session and not invocation.call.session_id:
         return None
-    if job.entry.is_atomic:
-        return _atomic.begin(job)
-    return job.session if job.entry.session_type is Session else job.async_session
+    if invocation.entry.is_atomic:
+        return _atomic.begin(invocation)
+    return invocation.session if invocation.entry.session_type is Session else invocation.async_session
 
 
 def _explain_stream(entry: Entry) -> str:

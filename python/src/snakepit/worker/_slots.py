@@ -1,4 +1,4 @@
-"""Runs sync tools on threads, which take jobs from one queue without using an event loop."""
+"""Runs sync tools on threads, which take calls from one queue without using an event loop."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.worker import _failure, _life
 from snakepit.worker._call_context import CallContexts
 from snakepit.worker._inline_reader import InlineReader
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 from snakepit.worker._main_thread import MainThread, restore_current_loop
 from snakepit.worker._outbox import BATCH_MAX, Outbox
 from snakepit.worker._shared_slots import SharedSlots
@@ -37,9 +37,9 @@ _NOTHING: Final = _Nothing.NOTHING
 
 
 class Slots:
-    """Threads that run jobs. `put` and `close` can be called from any thread.
+    """Threads that run calls. `put` and `close` can be called from any thread.
 
-    Waking the event loop costs more than a quick call. So if the next job in the queue is of a tool that is
+    Waking the event loop costs more than a quick call. So if the next call in the queue is of a tool that is
     known to be quick, results are sent together. If the tool takes longer than expected, the dispatcher's
     sweep sends them. With an `inline_reader`, the only thread reads calls and writes results itself, without
     the loop. With `main`, the only thread is the process's main thread.
@@ -50,8 +50,8 @@ class Slots:
         names: Sequence[str],
         outbox: Outbox,
         *,
-        claim: Callable[[Job], bool],
-        run: Callable[[Job], Result],
+        claim: Callable[[Invocation], bool],
+        run: Callable[[Invocation], Result],
         shared_slots: SharedSlots | None = None,
         inline_reader: InlineReader | None = None,
         main: MainThread | None = None,
@@ -66,21 +66,21 @@ class Slots:
         # Whether the last call was far from quick.
         self.is_slow = False
         # None ends the thread that takes it. An InlineReader tells it to read the stream.
-        self._queue: SimpleQueue[Job | InlineReader | None] = SimpleQueue()
+        self._queue: SimpleQueue[Invocation | InlineReader | None] = SimpleQueue()
         if main is not None:
             main.submit(self._serve_or_exit)
             return
         for name in names:
             threading.Thread(target=self._serve, name=name, daemon=True).start()
 
-    def put(self, job: Job | InlineReader) -> None:
-        """Run a job when a thread is free."""
-        self._queue.put(job)
+    def put(self, invocation: Invocation | InlineReader) -> None:
+        """Run a call when a thread is free."""
+        self._queue.put(invocation)
         if self._main is not None:
             self._main.wake()
 
     def close(self) -> None:
-        """End each thread after the jobs that are already in the queue."""
+        """End each thread after the calls that are already in the queue."""
         for _ in range(self._count):
             self._queue.put(None)
         if self._main is not None:
@@ -95,33 +95,33 @@ class Slots:
             _life.exit_now(_life.EXIT_BROKEN)
 
     def _serve(self) -> None:
-        """Run jobs until the end is requested."""
+        """Run calls until the end is requested."""
         contexts = CallContexts()
         typical_ns_by_tool: dict[str, int] = {}
         inline_reader = self._inline_reader
         unsent = unsent_since_ns = quick_calls = 0
         while True:
-            job, is_claimed = self._poll(), False
-            if job is _NOTHING:
+            invocation, is_claimed = self._poll(), False
+            if invocation is _NOTHING:
                 if unsent:
                     self._flush()
                     unsent = 0
-                job, is_claimed = self._wait(typical_ns_by_tool)
-            if job is None:
+                invocation, is_claimed = self._wait(typical_ns_by_tool)
+            if invocation is None:
                 self._outbox.wake()
                 return
-            if isinstance(job, InlineReader):
+            if isinstance(invocation, InlineReader):
                 continue
             if self._shared_slots is not None and not self._shared_slots.try_acquire():
                 self._outbox.wake()
                 unsent = 0
                 self._shared_slots.acquire()
-            if not is_claimed and not self._claim(job):
+            if not is_claimed and not self._claim(invocation):
                 self._release_slot()
                 continue
             if self._main is not None:
                 restore_current_loop()
-            tool = job.call.tool
+            tool = invocation.call.tool
             typical_ns = typical_ns_by_tool.get(tool, _SLOW_NS)
             start_ns = time.perf_counter_ns()
             if unsent and (
@@ -129,7 +129,7 @@ class Slots:
             ):
                 self._flush()
                 unsent, start_ns = 0, time.perf_counter_ns()
-            self._outbox.enqueue(contexts.run(self._run, job))
+            self._outbox.enqueue(contexts.run(self._run, invocation))
             duration_ns = time.perf_counter_ns() - start_ns
             self._release_slot()
             if not unsent:
@@ -143,12 +143,12 @@ class Slots:
                 typical_ns_by_tool.clear()
             if inline_reader is not None:
                 inline_reader.calls_run += 1
-                quick_calls = quick_calls + 1 if duration_ns <= QUICK_NS and not job.call.stream else 0
+                quick_calls = quick_calls + 1 if duration_ns <= QUICK_NS and not invocation.call.stream else 0
                 # While the thread waits for the stream, it cannot run an event loop.
                 busy = self._main is not None and self._main.has_async_work
                 inline_reader.requested = quick_calls >= _QUICK_CALLS_MIN and not busy
 
-    def _poll(self) -> Job | InlineReader | _Nothing | None:
+    def _poll(self) -> Invocation | InlineReader | _Nothing | None:
         """The next item of the queue, without waiting.
 
         The caller must not wait within `except Empty`, because async tools may run in the meantime.
@@ -158,7 +158,7 @@ class Slots:
         except Empty:
             return _NOTHING
 
-    def _wait(self, typical_ns_by_tool: Mapping[str, int]) -> tuple[Job | InlineReader | None, bool]:
+    def _wait(self, typical_ns_by_tool: Mapping[str, int]) -> tuple[Invocation | InlineReader | None, bool]:
         """Wait for an item of the queue or of the stream. Also returns whether it is already claimed."""
         if self._inline_reader is not None:
             result = self._inline_reader.read(typical_ns_by_tool)

@@ -12,7 +12,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import FromWorker, Result
 from snakepit._proto.worker_v1_pb2 import Telemetry as Message
 from snakepit._values import _telemetry_events
-from snakepit.worker._job import Job
+from snakepit.worker._invocation import Invocation
 
 WAITING_MAX: Final = 1024
 _BATCH_MAX: Final = 128
@@ -72,17 +72,17 @@ class Telemetry:
 
     # --- events of the runtime ---
 
-    def call_started(self, job: Job) -> None:
+    def call_started(self, invocation: Invocation) -> None:
         """Report the start of a call."""
-        self._send(job, "start", {"system_time": time.time_ns()}, {})
+        self._send(invocation, "start", {"system_time": time.time_ns()}, {})
 
-    def call_ended(self, job: Job, result: Result, start_ns: int) -> None:
+    def call_ended(self, invocation: Invocation, result: Result, start_ns: int) -> None:
         """Report the end of a call, with a value or an error."""
         measurements = {"duration": time.perf_counter_ns() - start_ns}
         if result.success:
-            self._send(job, "stop", measurements, {})
+            self._send(invocation, "stop", measurements, {})
         else:
-            self._send(job, "exception", measurements, {"error_type": result.error.type})
+            self._send(invocation, "exception", measurements, {"error_type": result.error.type})
 
     def memory(self, rss_bytes: int) -> None:
         """Report the memory of the process, with each heartbeat."""
@@ -90,14 +90,18 @@ class Telemetry:
             self.take(_telemetry_events.event(_MEMORY, {"rss_bytes": rss_bytes}, None, ""))
 
     def _send(
-        self, job: Job, suffix: str, measurements: dict[str, int], extra_metadata: dict[str, str]
+        self,
+        invocation: Invocation,
+        suffix: str,
+        measurements: dict[str, int],
+        extra_metadata: dict[str, str],
     ) -> None:
         name = f"{_EXECUTION}.{suffix}"
         if self.wants(name):
-            metadata = {"tool": job.call.tool, "call_id": job.call.call_id, **extra_metadata}
-            if job.call.session_id:
-                metadata["session_id"] = job.call.session_id
-            self.take(_telemetry_events.event(name, measurements, metadata, job.correlation_id))
+            metadata = {"tool": invocation.call.tool, "call_id": invocation.call.call_id, **extra_metadata}
+            if invocation.call.session_id:
+                metadata["session_id"] = invocation.call.session_id
+            self.take(_telemetry_events.event(name, measurements, metadata, invocation.correlation_id))
 
 
 def _nothing() -> None:

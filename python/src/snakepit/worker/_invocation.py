@@ -30,17 +30,17 @@ TIMEOUT_MS: Final = "timeout_ms"
 THREAD_SENSITIVE: Final = "thread_sensitive"
 CORRELATION_ID: Final = "correlation_id"
 _DIGITS_MAX: Final = 15
-# Where a job was sent: nowhere yet, to the slots' threads, to the loop of async tools, or to the thread of
+# Where a call was sent: nowhere yet, to the slots' threads, to the loop of async tools, or to the thread of
 # sensitive tools.
 WAITING, ON_SLOTS, ON_LOOP, ON_SENSITIVE_THREAD = range(4)
 
 
-class Job:
+class Invocation:
     """One call: the request, the tool that serves it, and the handles to stop it.
 
     `now` and `deadline` are times of the monotonic clock; without a deadline it is None. `stop_reason`
-    contains the type and message of the error if the job was stopped. The runner adds `callbacks` and
-    `telemetry`. After that, the job is the running call for code inside the tool.
+    contains the type and message of the error if the call was stopped. The runner adds `callbacks` and
+    `telemetry`. After that, the call is the running call for code inside the tool.
     """
 
     __slots__ = (
@@ -147,20 +147,20 @@ _OUTPUT_LOCK: Final = threading.Lock()
 class _BesideTransaction:
     """A sync or async transport for the requests of an atomic tool that are not those of its transaction."""
 
-    __slots__ = ("_job", "_transport")
+    __slots__ = ("_invocation", "_transport")
 
-    def __init__(self, transport: Any, job: Job) -> None:
+    def __init__(self, transport: Any, invocation: Invocation) -> None:
         self._transport = transport
-        self._job = job
+        self._invocation = invocation
 
     def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request."""
-        self._job.before_request()
+        self._invocation.before_request()
         return self._transport.unary(method, request, **options)
 
     def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request and return its responses."""
-        self._job.before_request()
+        self._invocation.before_request()
         return self._transport.stream(method, request, **options)
 
 

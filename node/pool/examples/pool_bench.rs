@@ -198,7 +198,7 @@ async fn fake_worker(socket: &str) -> Result<(), AnyError> {
                 };
                 let results = worker_proto::Results {
                     results: calls.calls.into_iter().map(result).collect(),
-                    chunks: Vec::new(),
+                    ..Default::default()
                 };
                 send(&mut socket, FromWorkerMessage::Results(results)).await?;
             }

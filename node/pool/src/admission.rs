@@ -6,8 +6,12 @@ use std::time::{Duration, Instant};
 use crate::call::ToolCall;
 use crate::error::CallError;
 use crate::events;
+use crate::job::JobAttempt;
 use crate::pool::{Admitted, Pool};
 use crate::state::{CallKey, CancelResult, ResultSender, Ticket};
+
+/// Time between two checks whether an attempt of a job waits in a pool that has no worker for it.
+const STRANDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Pool {
     /// Admit a call. The pool answers it exactly once through `reply`, unless the call is cancelled.
@@ -23,6 +27,7 @@ impl Pool {
             true => (call.tool().to_owned(), call.correlation_id.clone()),
             false => Default::default(),
         };
+        let job = call.job.clone();
         let ticket = Ticket::new(call, reply, settings.affinity, deadline, now);
         let limit = settings.call_bytes_max();
         if ticket.bytes > limit {
@@ -52,11 +57,15 @@ impl Pool {
             key,
             deadline,
             queue_deadline: may_time_out.then_some(queue_deadline),
+            job,
         })
     }
 
     /// Wait until a call has waited too long for a worker, or until its deadline. Then end it, and return the error.
     pub(crate) async fn enforce_timeouts(self: &Arc<Self>, call: &Admitted) -> CallError {
+        if let Some(job) = &call.job {
+            return Box::pin(self.enforce_time_limit(call.key, job)).await;
+        }
         if let Some(queue_deadline) = call.queue_deadline {
             tokio::time::sleep_until(queue_deadline.into()).await;
             if let Some(error) = self.queue_timeout(call.key) {
@@ -65,6 +74,27 @@ impl Pool {
         }
         tokio::time::sleep_until(call.deadline.into()).await;
         self.expire(call.key)
+    }
+
+    /// Like [`Self::enforce_timeouts`], for an attempt of a job. It waits for a worker as long as the pool has one.
+    async fn enforce_time_limit(self: &Arc<Self>, key: CallKey, job: &JobAttempt) -> CallError {
+        loop {
+            let now = Instant::now();
+            let deadline = job.deadline().unwrap_or(now + job.time_limit);
+            if deadline <= now {
+                return self.expire(key);
+            }
+            tokio::time::sleep_until(deadline.min(now + STRANDED_CHECK_INTERVAL).into()).await;
+            let stranded = self.state().remove_stranded_job(key);
+            if let Some(ticket) = stranded {
+                let error = self.wait_error(ticket.admitted.elapsed(), false);
+                self.update(|state| {
+                    state.refuse(ticket, error.clone());
+                    state.dispatch_waiting(Instant::now());
+                });
+                return error;
+            }
+        }
     }
 
     /// Remove a call from the queue and fail it. None if the call is no longer in the queue.

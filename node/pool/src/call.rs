@@ -9,6 +9,7 @@ use snakepit_proto::bridge::{ExecuteToolRequest, Variable};
 use snakepit_proto::worker;
 
 use crate::assignment::Assignment;
+use crate::job::JobAttempt;
 use crate::reads::Reads;
 
 /// A tool call, from the node that accepts it to the pool that runs it.
@@ -59,6 +60,10 @@ pub struct ToolCall {
     /// Its place in a chain. If the worker cannot run it there, the call fails with
     /// [`CallError::NoneFree`](crate::CallError::NoneFree).
     pub link: Option<ChainLink>,
+    /// Whether the node that accepted the call can commit the jobs that its tool submits.
+    pub may_submit: bool,
+    /// Set if the call is an attempt of a job. It then has no `deadline` of its own.
+    pub job: Option<Arc<JobAttempt>>,
 }
 
 /// Provides variables of a call's session.
@@ -96,6 +101,7 @@ impl ToolCall {
     /// Whether the deadline is later than the end of a pause.
     pub fn has_time_for(&self, pause: Duration) -> bool {
         self.deadline
+            .or_else(|| self.job.as_ref()?.deadline())
             .is_none_or(|deadline| deadline > Instant::now() + pause)
     }
 }

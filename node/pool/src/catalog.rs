@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::bridge::{Durable, ToolSpec};
 use snakepit_proto::peer::PoolCapacity;
 use snakepit_proto::tools::ANY_TOOL;
 
@@ -27,6 +27,11 @@ impl Provider<'_> {
     /// Only the pools with the highest priority get the calls of a tool.
     pub fn priority(&self) -> (bool, bool) {
         (self.spec.is_some(), !self.offer)
+    }
+
+    /// The rules for the jobs of the tool, if it is durable.
+    pub fn durable(&self) -> Option<Durable> {
+        self.spec?.durable
     }
 
     /// The value of a key in the tool's metadata.

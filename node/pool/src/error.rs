@@ -190,6 +190,15 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// The error for a tool that is not among these, which are sorted.
+    pub fn no_such_tool(tool: &str, known: impl Iterator<Item = String>) -> Self {
+        Self::NoSuchTool {
+            tool: shorten(tool),
+            tools: known.map(|name| shorten(&name)).collect(),
+            broken_pools: Vec::new(),
+        }
+    }
+
     /// The kind, which determines the gRPC status.
     pub fn kind(&self) -> CallErrorKind {
         match self {

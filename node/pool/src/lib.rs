@@ -6,6 +6,7 @@
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `pool::shared` | what all pools of a node use |
 //! | `call`, `values`, `error` | input, result and errors of a call |
+//! | `job` | calls that are attempts of jobs, and the slots that they may use |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
 //! | `process` | worker processes: start, output, end and cleanup |
@@ -33,6 +34,7 @@ mod child;
 mod chunks;
 mod error;
 pub mod events;
+mod job;
 pub mod labels;
 mod metrics;
 mod pool;
@@ -61,6 +63,7 @@ pub use call::{
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
+pub use job::{JobAttempt, JobRoom};
 pub use pools::Pools;
 pub use reads::Reads;
 pub use settings::{

@@ -20,7 +20,9 @@ impl KillReason {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Asked | Self::TooManyChunks => "killed by its node",
-            Self::Silent => "killed by its node, because it sent no heartbeat",
+            Self::Silent => {
+                "killed by its node, because it sent no heartbeat (heartbeat_misses_max)"
+            }
             Self::Stuck => "killed by its node, because a cancelled call did not end",
             Self::Slow => "killed by its node, because it did not finish in time",
         }

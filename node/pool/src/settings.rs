@@ -250,6 +250,8 @@ pool_settings! {
         recycle_calls: u64 = 0;
         /// Memory of the worker's process at which it is replaced; 0: never.
         recycle_rss_bytes: u64 = 0, 0..=1 << 50;
+        /// Number of slots on each node that jobs leave to ordinary calls. Jobs may always use one.
+        slots_for_calls: u32 = 1, 0..=1_000_000;
         /// Maximum number of waiting calls.
         queue_max: usize = 1_000, 0..=1_000_000;
         /// How long a call may wait for a worker.

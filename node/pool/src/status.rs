@@ -61,6 +61,30 @@ impl Pools {
         self.find_in_any(has_call).is_some()
     }
 
+    /// The calls of a tool that wait or run here, the oldest one first. An empty `tool` selects all.
+    pub fn running_calls(&self, tool: &str) -> Vec<cluster::RunningCall> {
+        let (now, mut calls) = (Instant::now(), Vec::new());
+        for pool in self.all().iter() {
+            for (worker_id, ticket) in pool.state().calls() {
+                let call = &ticket.call;
+                if tool.is_empty() || call.tool() == tool {
+                    calls.push(cluster::RunningCall {
+                        call_id: call.call_id.clone(),
+                        tool: call.tool().to_owned(),
+                        session_id: call.session_id().to_owned(),
+                        principal: call.principal.name.clone(),
+                        node_id: pool.shared.node_id,
+                        pool: pool.name.clone(),
+                        worker_id: worker_id.to_owned(),
+                        age_ms: ms(now.saturating_duration_since(ticket.admitted)),
+                    });
+                }
+            }
+        }
+        calls.sort_by_key(|call| std::cmp::Reverse(call.age_ms));
+        calls
+    }
+
     /// Count a retry of a lost call.
     pub fn count_retry(&self, pool: &str) {
         if let Some(pool) = self.find(pool) {

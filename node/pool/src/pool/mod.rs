@@ -15,6 +15,7 @@ use self::shared::Shared;
 use crate::child::{Child, ChildStatus};
 use crate::error::CallError;
 use crate::events;
+use crate::job::JobAttempt;
 use crate::metrics::Meters;
 use crate::problem::Problem;
 use crate::process::zygote::Zygote;
@@ -58,6 +59,8 @@ pub(crate) struct Admitted {
     pub(crate) deadline: Instant,
     /// When the call must have left the queue. None if a worker has it already, or if the deadline is earlier.
     pub(crate) queue_deadline: Option<Instant>,
+    /// An attempt of a job has its own deadline.
+    pub(crate) job: Option<Arc<JobAttempt>>,
 }
 
 impl Pool {

@@ -22,9 +22,12 @@ impl State {
         if self.draining {
             return Err(CallError::Draining);
         }
+        if ticket.call.job.is_some() {
+            return self.admit_job(key, ticket, now);
+        }
         let worker = if !ticket.bound_to().is_empty() {
             self.bound_worker(&ticket)?
-        } else if self.has_waiting("") && !self.workers_differ {
+        } else if (self.has_waiting("") || self.is_job_next()) && !self.workers_differ {
             None
         } else {
             self.choose_worker(&ticket, now)
@@ -87,6 +90,10 @@ impl State {
     }
 
     pub(super) fn enqueue(&mut self, key: CallKey, ticket: Ticket) {
+        if ticket.call.job.is_some() {
+            self.waiting_jobs.insert(key, ticket);
+            return;
+        }
         let worker_id = ticket.bound_to().to_owned();
         let calls = self.waiting.entry(worker_id).or_default();
         calls.insert(key, ticket);
@@ -96,6 +103,7 @@ impl State {
         let tool = self.tools.get(ticket.call.tool());
         ticket.is_resendable()
             && !ticket.is_stream()
+            && ticket.call.job.as_ref().is_none_or(|job| job.is_repeatable)
             && tool.is_some_and(|tool| tool.average_us < QUICK_US_MAX)
     }
 
@@ -119,7 +127,7 @@ impl State {
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
     /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
     /// those that accept the size of the call count, and only those with its tool, if there are any.
-    fn choose_worker(&self, ticket: &Ticket, now: Instant) -> Option<usize> {
+    pub(super) fn choose_worker(&self, ticket: &Ticket, now: Instant) -> Option<usize> {
         if let Some(index) = self.worker_of_chain(ticket) {
             return Some(index);
         }
@@ -128,10 +136,13 @@ impl State {
             self.workers_differ && self.workers.iter().any(|worker| worker.offers(tool));
         let is_good = |worker: &Worker| worker.accepts_calls() && !worker.tainted(now);
         let avoid_tainted = self.workers.iter().any(is_good);
+        // Such a job can only wait behind others, at a worker whose slots they all have.
+        let has_no_slot = ticket.call.job.is_some() && !self.has_slot_for_job();
         let candidates = || {
             let workers = self.workers.iter().enumerate();
             workers.filter(|(_, worker)| {
                 (!must_offer || worker.offers(tool))
+                    && (!has_no_slot || worker.jobs >= worker.slots)
                     && worker.accepts_size(ticket.bytes)
                     && !(avoid_tainted && worker.tainted(now))
             })
@@ -158,11 +169,11 @@ impl State {
     }
 
     /// Whether any worker accepts a call of this size.
-    fn accepts_size(&self, bytes: usize) -> bool {
+    pub(super) fn accepts_size(&self, bytes: usize) -> bool {
         self.workers.iter().any(|worker| worker.accepts_size(bytes))
     }
 
-    fn assign(&mut self, index: usize, key: CallKey, ticket: Ticket, now: Instant) {
+    pub(super) fn assign(&mut self, index: usize, key: CallKey, mut ticket: Ticket, now: Instant) {
         let quick = self.is_quick(&ticket);
         let queue_time = now.saturating_duration_since(ticket.admitted);
         self.effects.queue_times.push(queue_time);
@@ -170,6 +181,10 @@ impl State {
         if let Some(link) = ticket.call.link.filter(|link| link.number == 1) {
             self.chains.push_front((link.chain, worker.key()));
             self.chains.truncate(CHAINS_MAX);
+        }
+        if let Some(job) = &ticket.call.job {
+            ticket.deadline = job.begin(now);
+            worker.jobs += 1;
         }
         if let Some(assignment) = &ticket.call.assignment {
             assignment.set(Assigned {
@@ -212,7 +227,7 @@ impl State {
 
     /// Assign waiting calls to free workers, in order. Calls that are bound to a worker come first.
     pub(crate) fn dispatch_waiting(&mut self, now: Instant) {
-        if self.queued() == 0 {
+        if self.queued() == 0 && self.waiting_jobs.is_empty() {
             return;
         }
         for index in 0..self.workers.len() {
@@ -225,7 +240,12 @@ impl State {
         }
         let mut calls = self.waiting.remove("").unwrap_or_default();
         let mut next_key = 0;
-        while let Some((&key, ticket)) = calls.range(next_key..).next() {
+        loop {
+            let next = calls.range(next_key..).next();
+            let may_go_on = self.dispatch_jobs(next.map_or(CallKey::MAX, |(key, _)| *key), now);
+            let Some((&key, ticket)) = next.filter(|_| may_go_on) else {
+                break;
+            };
             if let Some(index) = self.choose_worker(ticket, now) {
                 let ticket = calls.remove(&key).expect("it was found");
                 self.assign(index, key, ticket, now);
@@ -261,7 +281,8 @@ impl State {
     /// Remove a waiting call. None if a worker has it or if it has ended.
     pub(crate) fn remove_waiting(&mut self, key: CallKey) -> Option<Ticket> {
         let mut waiting = self.waiting.values_mut();
-        waiting.find_map(|calls| calls.remove(&key))
+        let call = waiting.find_map(|calls| calls.remove(&key));
+        call.or_else(|| self.waiting_jobs.remove(&key))
     }
 
     /// Cancel a call. The argument of `error` says whether the call may have run. `is_failure` counts it as a
@@ -275,7 +296,12 @@ impl State {
         now: Instant,
     ) -> CancelResult {
         if let Some(ticket) = self.remove_waiting(key) {
+            // Calls may have waited only for it.
+            let is_job = ticket.call.job.is_some();
             self.refuse(ticket, error(false));
+            if is_job {
+                self.dispatch_waiting(now);
+            }
             return CancelResult::Unsent;
         }
         let mut workers = self.workers.iter_mut();

@@ -4,10 +4,12 @@
 //! collects what must follow outside the lock, such as answers to callers.
 //!
 //! `workers`: workers join and leave. `admission`: calls come in and get a worker. `results`: what workers send.
+//! `jobs`: what is different for attempts of jobs.
 
 mod admission;
 mod cancelled;
 pub(crate) mod circuit;
+mod jobs;
 mod results;
 mod ticket;
 mod worker;
@@ -59,6 +61,8 @@ pub(crate) struct State {
     pub(crate) settings: Arc<PoolSettings>,
     /// Waiting calls, by the id of the worker to which they are bound. Empty: any worker.
     waiting: HashMap<String, BTreeMap<CallKey, Ticket>>,
+    /// Waiting attempts of jobs. They do not count as queued, because a new call may still find a free slot.
+    waiting_jobs: BTreeMap<CallKey, Ticket>,
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,
     circuits: HashMap<String, Circuit>,
@@ -86,12 +90,19 @@ impl State {
     }
 
     pub(crate) fn has_call(&self, call_id: &str) -> bool {
+        self.calls()
+            .any(|(_, ticket)| ticket.call.call_id == call_id)
+    }
+
+    /// All calls that wait or run, each with the id of its worker if it has one.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = (&str, &Ticket)> {
         let waiting = self.waiting.values().flat_map(BTreeMap::values);
-        let workers = self.workers.iter();
-        let running = workers.flat_map(|worker| worker.running.values());
-        waiting
-            .chain(running.map(|running| &running.ticket))
-            .any(|ticket| ticket.call.call_id == call_id)
+        let waiting = waiting.chain(self.waiting_jobs.values());
+        let held = self.workers.iter().flat_map(|worker| {
+            let calls = worker.running.values();
+            calls.map(|held| (worker.id.as_str(), &held.ticket))
+        });
+        waiting.map(|ticket| ("", ticket)).chain(held)
     }
 
     pub(crate) fn queued(&self) -> usize {

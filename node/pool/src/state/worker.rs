@@ -76,6 +76,8 @@ pub(crate) struct Worker {
     pub(super) control: VecDeque<Message>,
     pub(super) calls_assigned: u64,
     pub(super) slow_calls: usize,
+    /// Number of its calls that are attempts of jobs.
+    pub(super) jobs: usize,
     /// Cancelled calls for which it may have to be killed.
     pub(super) blocking_calls: usize,
     pub(crate) draining: bool,
@@ -126,6 +128,7 @@ impl Worker {
             control: VecDeque::new(),
             calls_assigned: 0,
             slow_calls: 0,
+            jobs: 0,
             blocking_calls: 0,
             draining: false,
             reconnecting: false,
@@ -217,6 +220,7 @@ impl Worker {
     pub(super) fn remove(&mut self, key: CallKey) -> Option<HeldCall> {
         let running = self.running.remove(&key)?;
         self.slow_calls -= usize::from(!running.quick);
+        self.jobs -= usize::from(running.ticket.call.job.is_some());
         self.blocking_calls -= usize::from(running.blocks_worker);
         Some(running)
     }

@@ -41,7 +41,8 @@ impl State {
 
     fn refuse_waiting(&mut self, error: &CallError) {
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        for ticket in waiting.flat_map(BTreeMap::into_values) {
+        let jobs = std::mem::take(&mut self.waiting_jobs).into_values();
+        for ticket in waiting.flat_map(BTreeMap::into_values).chain(jobs) {
             self.refuse(ticket, error.clone());
         }
     }

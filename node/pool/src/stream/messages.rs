@@ -60,6 +60,9 @@ pub(crate) async fn read_messages(
                     connection.kill(KillReason::TooManyChunks);
                     break;
                 }
+                if !results.progress.is_empty() {
+                    pool.state().handle_progress(worker, results.progress, now);
+                }
                 if !results.results.is_empty() {
                     pool.update(|state| state.handle_results(worker, results.results, now));
                 }

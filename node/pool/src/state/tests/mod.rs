@@ -2,6 +2,7 @@
 
 mod chains;
 mod ends;
+mod jobs;
 mod settings;
 mod waiting;
 mod workers;

@@ -1,0 +1,106 @@
+//! Attempts of jobs beside calls.
+
+use super::*;
+use crate::job::JobAttempt;
+
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+
+impl Bench {
+    fn job(&mut self, is_repeatable: bool) -> (u64, Answer, Arc<JobAttempt>) {
+        let job = Arc::new(JobAttempt::new(
+            Default::default(),
+            TIME_LIMIT,
+            is_repeatable,
+        ));
+        let call = ToolCall {
+            job: Some(job.clone()),
+            ..call("echo")
+        };
+        let (key, answer, refusal) = self.admit(call, Affinity::Hint);
+        assert_eq!(refusal, None);
+        (key, answer, job)
+    }
+}
+
+#[test]
+fn jobs_leave_a_slot_to_calls_however_many_wait() {
+    let mut bench = Bench::new(2, 1, 4);
+    let jobs: Vec<_> = (0..10).map(|_| bench.job(true)).collect();
+    assert_eq!(bench.next_calls(1), Some(vec![jobs[0].0]));
+    assert_eq!(bench.next_calls(2), None);
+    let (call, _answer) = bench.call();
+    assert_eq!(bench.next_calls(2), Some(vec![call]));
+    bench.send_result(2, call, 50_000, None);
+    assert_eq!(bench.next_calls(2), None);
+    bench.change_settings(|settings| settings.slots_for_calls = 0);
+    bench.update(|state, now| state.dispatch_waiting(now));
+    assert_eq!(bench.next_calls(2), Some(vec![jobs[1].0]));
+}
+
+#[test]
+fn quick_jobs_wait_only_behind_other_jobs_and_only_if_they_are_repeatable() {
+    let mut bench = Bench::new(2, 1, 4);
+    bench.make_quick(1);
+    let jobs = [true, true, false].map(|is_repeatable| bench.job(is_repeatable));
+    assert_eq!(bench.next_calls(1), Some(vec![jobs[0].0, jobs[1].0]));
+    assert_eq!(bench.next_calls(2), None);
+}
+
+#[test]
+fn jobs_and_calls_share_a_single_slot_in_their_order() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (first, _first) = bench.call();
+    let (job, _job, _) = bench.job(false);
+    let (second, _second) = bench.call();
+    let (last, _last, _) = bench.job(false);
+    for key in [first, job, second, last] {
+        assert_eq!(bench.next_calls(1), Some(vec![key]));
+        bench.send_result(1, key, 50_000, None);
+    }
+}
+
+#[test]
+fn quick_calls_do_not_starve_a_job() {
+    let mut bench = Bench::new(1, 1, 4);
+    bench.make_quick(1);
+    let (first, _first) = bench.call();
+    let (job, _job, _) = bench.job(false);
+    let _second = bench.call();
+    assert_eq!(bench.next_calls(1), Some(vec![first]));
+    bench.send_result(1, first, 10, None);
+    assert_eq!(bench.next_calls(1), Some(vec![job]));
+}
+
+#[test]
+fn the_time_of_a_job_begins_when_it_gets_a_worker() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (call, _call) = bench.call();
+    let (key, _answer, job) = bench.job(false);
+    assert_eq!(job.deadline(), None);
+    assert!(bench.state.remove_stranded_job(key).is_none());
+    bench.now += 10 * TIME_LIMIT;
+    bench.send_result(1, call, 50_000, None);
+    assert_eq!(job.deadline(), Some(bench.now + TIME_LIMIT));
+}
+
+#[test]
+fn a_job_does_not_wait_in_a_pool_without_workers() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (key, _answer, _) = bench.job(false);
+    bench.remove_worker(1, false);
+    assert!(bench.state.remove_stranded_job(key).is_some());
+}
+
+#[test]
+fn the_newest_progress_is_kept_unless_it_is_too_large() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (sequence, _answer, job) = bench.job(false);
+    let item = |bytes| worker_proto::Progress {
+        sequence,
+        value: None,
+        binary_value: vec![0; bytes].into(),
+    };
+    let items = vec![item(1), item(2), item(70_000)];
+    bench.update(|state, now| state.handle_progress(1, items, now));
+    assert_eq!(job.progress(), Some(item(2)));
+}

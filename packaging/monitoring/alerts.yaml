@@ -128,6 +128,17 @@ groups:
         annotations:
           summary: "Pool {{ $labels.pool }} of {{ $labels.job }} has no workers, because they fail"
           runbook: docs/operating.md#requests-or-calls-fail
+      - alert: SnakepitJobsStuck
+        # Quick jobs can all begin and end between two samples.
+        expr: >-
+          max by (job, tool) (snakepit_jobs{state="ready"}) > 0
+          unless max by (job, tool) (snakepit_jobs{state="running"}) > 0
+          unless max by (job, tool) (increase(snakepit_jobs_ended_total{outcome!="cancelled"}[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} jobs of tool {{ $labels.tool }} in {{ $labels.job }} are ready, but none runs"
+          runbook: docs/operating.md#jobs-do-not-start
 
       # Is the upgrade complete?
       - alert: SnakepitUpgradeIncomplete

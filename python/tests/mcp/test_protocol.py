@@ -37,7 +37,8 @@ def test_conformance(mcp: Mcp, tmp_path: Path, revision: str) -> None:
 
 def test_discovery(mcp: Mcp) -> None:
     result = mcp.request("server/discover").result
-    assert (result["resultType"], result["capabilities"]) == ("complete", {"tools": {}})
+    capabilities: dict[str, object] = {"tools": {}, "extensions": {"io.modelcontextprotocol/tasks": {}}}
+    assert (result["resultType"], result["capabilities"]) == ("complete", capabilities)
     assert result["supportedVersions"][:2] == [MODERN, LEGACY]
 
 

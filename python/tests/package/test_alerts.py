@@ -73,3 +73,19 @@ def test_data_is_missing_or_lost(check: Check, kinds: list[str]) -> None:
     missing = alert("DataMissing", "warning", job="a", instance="a1")
     lost = alert("DataLost", job="a", instance="a1")
     check(series, {39: [], 41: [missing], 54: [missing], 56: [missing, lost], 71: []})
+
+
+@pytest.mark.parametrize(
+    ("running_jobs", "ended", "is_stuck"),
+    [("0+0x30", "5+0x30", True), ("1+0x30", "5+0x30", False), ("0+0x30", "5+9x30", False)],
+)
+def test_jobs_are_stuck_only_if_none_runs(
+    check: Check, running_jobs: str, ended: str, is_stuck: bool
+) -> None:
+    labels = 'job="a",instance="a1",tool="train"'
+    series = running("a", 30) | {
+        f'snakepit_jobs{{{labels},state="ready"}}': "3+0x19 0+0x10",
+        f'snakepit_jobs{{{labels},state="running"}}': running_jobs,
+        f'snakepit_jobs_ended_total{{{labels},outcome="succeeded"}}': ended,
+    }
+    check(series, {9: [], 12: [alert("JobsStuck", "warning", job="a")] if is_stuck else [], 22: []})

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
 use snakepit_machine::wording::{MissingObject, without_hint};
-use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use tokio::sync::mpsc;
@@ -23,7 +23,8 @@ use super::content::{Chunks, Content};
 use super::message::Params;
 use super::mirrors::Mirrors;
 use super::response::{Envelope, Fault, JSON_WAIT_MAX, Running, SILENCE_MAX, Update};
-use super::{Endpoint, arguments, sessions, tools};
+use super::tasks::{self, Task};
+use super::{Answer, Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
 use crate::replica::VerifiedUser;
 use crate::services::bridge::{execute_streaming_tool, execute_tool};
@@ -43,8 +44,19 @@ struct Call {
     updates: mpsc::Sender<Update>,
 }
 
-/// The request for a tool, and whether its result is a stream. The status is for the model.
-type Prepared = Result<(ExecuteToolRequest, bool), Status>;
+/// How a call gets its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    Value,
+    Stream,
+    /// The tool is durable.
+    Job,
+    /// It waits for the job of an earlier call.
+    Wait,
+}
+
+/// The request for a tool. The status is for the model.
+type Prepared = Result<(ExecuteToolRequest, Way), Status>;
 
 /// Check that a call is allowed, and check its arguments.
 pub(super) async fn start(
@@ -53,17 +65,32 @@ pub(super) async fn start(
     (params, mirrors): (Params, Mirrors),
     envelope: Envelope,
     cancellation: Cancellation,
-) -> Result<Running, Fault> {
+) -> Result<Answer, Fault> {
     let name = params.name.unwrap_or_default();
+    let waiter = tools::find_waiter(&endpoint.node, &name);
     let method = match name.as_str() {
         CREATE_SESSION => sessions::CREATE,
         END_SESSION => sessions::END,
+        _ if waiter.is_some() => tasks::GET,
         _ => EXECUTE,
     };
     let Admission { user, mut end } = client.admit(method).await?;
     let prepared = tokio::select! {
-        prepared = prepare(endpoint, &name, params.arguments, mirrors) => prepared?,
+        prepared = prepare(endpoint, (&name, waiter), params.arguments, mirrors) => prepared?,
         status = &mut end => return Err(status.into()),
+    };
+    let prepared = match prepared {
+        Ok((request, Way::Job)) if params.meta.knows_tasks => {
+            return Ok(Answer::Message(
+                match Task::submit(&client, user.as_ref(), request).await {
+                    Ok(task) => envelope.typed_message(&task.created(), "task"),
+                    Err(status) => {
+                        envelope.message(&Content::of_status(&with_session_hint(status)))
+                    }
+                },
+            ));
+        }
+        other => other,
     };
     let (updates, received) = mpsc::channel(UPDATES_MAX);
     let has_progress = params.meta.progress_token.is_some();
@@ -88,20 +115,25 @@ pub(super) async fn start(
     });
     let run = stream::once(run).filter_map(|()| ready(None));
     let updates = stream::select(run, ReceiverStream::new(received));
-    Ok(Running {
+    Ok(Answer::Call(Running {
         envelope,
         updates: updates.fuse().boxed(),
         has_progress,
-    })
+    }))
 }
 
 async fn prepare(
     endpoint: &Endpoint,
-    name: &str,
+    (name, waiter): (&str, Option<ToolSpec>),
     arguments: Bytes,
     mirrors: Mirrors,
 ) -> Result<Prepared, Fault> {
-    let spec = match tools::find(&endpoint.node, name).await {
+    let is_waiter = waiter.is_some();
+    let found = match waiter {
+        None => tools::find(&endpoint.node, name).await,
+        waiter => Ok(waiter),
+    };
+    let spec = match found {
         Ok(Some(spec)) => spec,
         Ok(None) => {
             let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
@@ -110,20 +142,39 @@ async fn prepare(
         Err(status) => return Ok(Err(status)),
     };
     let request = arguments::request(&endpoint.checkers, &spec, arguments, mirrors).await?;
-    Ok(request.map(|request| (request, spec.only_streams())))
+    let way = match spec.durable {
+        _ if is_waiter => Way::Wait,
+        Some(_) => Way::Job,
+        None if spec.only_streams() => Way::Stream,
+        None => Way::Value,
+    };
+    Ok(request.map(|request| (request, way)))
 }
 
 impl Call {
     async fn run(&self, prepared: Prepared) -> Result<Content, Status> {
-        let (request, is_stream) = prepared?;
+        let (request, way) = prepared?;
         let (client, user) = (&self.client, self.user.as_ref());
         let result = match request.tool_name.as_str() {
             CREATE_SESSION => return sessions::create(client, user, &request).await,
             END_SESSION => return sessions::end(client, user, &request).await,
-            _ if is_stream => self.stream(request).await,
-            _ => self.execute(request).await,
+            _ => match way {
+                Way::Value => self.execute(request).await,
+                Way::Stream => self.stream(request).await,
+                Way::Job | Way::Wait => Box::pin(self.wait_for_job(request, way)).await,
+            },
         };
         result.map_err(with_session_hint)
+    }
+
+    async fn wait_for_job(&self, request: ExecuteToolRequest, way: Way) -> Result<Content, Status> {
+        let (client, user) = (&self.client, self.user.as_ref());
+        let (task, limit) = match way {
+            Way::Wait => Task::of_wait(client, user, &request)?,
+            _ => (Task::submit(client, user, request).await?, tasks::WAIT_MAX),
+        };
+        task.wait(limit, |seconds, text| self.beat(seconds, text))
+            .await
     }
 
     /// Some clients wait only as long as progress comes. So it counts the seconds.

@@ -23,6 +23,7 @@ const BATCH_VERSIONS: [&str; 2] = ["2025-03-26", "2024-11-05"];
 const BATCH_MAX: usize = 100;
 const VERSION_KEY: &str = "io.modelcontextprotocol/protocolVersion";
 const CAPABILITIES_KEY: &str = "io.modelcontextprotocol/clientCapabilities";
+pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 /// In the legacy revisions, a client repeats this header of the response to `initialize`.
 pub(super) const SESSION_HEADER: HeaderName = HeaderName::from_static("mcp-session-id");
 const VERSION_HEADER: &str = "MCP-Protocol-Version";
@@ -62,6 +63,7 @@ pub(super) struct Params {
     pub(super) arguments: Bytes,
     /// The request to cancel.
     pub(super) request_id: Option<String>,
+    pub(super) task_id: Option<String>,
     pub(super) meta: Meta,
 }
 
@@ -69,6 +71,7 @@ pub(super) struct Params {
 pub(super) struct Meta {
     version: Option<String>,
     has_capabilities: bool,
+    pub(super) knows_tasks: bool,
     pub(super) progress_token: Option<String>,
     pub(super) traceparent: Option<String>,
     pub(super) tracestate: Option<String>,
@@ -151,8 +154,16 @@ fn id_of(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> 
 
 impl Params {
     fn read(params: Option<Text<'_>>, body: &Bytes) -> Result<Self, String> {
-        let names = ["protocolVersion", "name", "arguments", "requestId", "_meta"];
-        let [version, name, arguments, request_id, meta] = fields(("params", params), names)?;
+        let names = [
+            "protocolVersion",
+            "name",
+            "arguments",
+            "requestId",
+            "taskId",
+            "_meta",
+        ];
+        let [version, name, arguments, request_id, task_id, meta] =
+            fields(("params", params), names)?;
         let names = [
             VERSION_KEY,
             CAPABILITIES_KEY,
@@ -174,9 +185,13 @@ impl Params {
             },
             // What cannot be an id cancels nothing, and a wrong trace is left out.
             request_id: id_of("", request_id).unwrap_or_default(),
+            task_id: short_text("", task_id).unwrap_or_default(),
             meta: Meta {
                 version: short_text(VERSION_KEY, own_version)?,
                 has_capabilities: capabilities.is_some(),
+                knows_tasks: capabilities
+                    .and_then(|all| all.get("extensions")?.get(TASKS_EXTENSION))
+                    .is_some_and(|settings| !settings.is_null()),
                 progress_token: id_of("progressToken", token)?,
                 traceparent: short_text("", parent).unwrap_or_default(),
                 tracestate: short_text("", state).unwrap_or_default(),
@@ -246,7 +261,12 @@ impl Message {
         if header_text(headers, "Mcp-Method").as_ref() != Some(&self.method) {
             return Err(Fault::header("Mcp-Method"));
         }
-        if self.method == "tools/call" && header_text(headers, "Mcp-Name") != self.params.name {
+        let name = match self.method.as_str() {
+            "tools/call" => &self.params.name,
+            "tasks/get" | "tasks/update" | "tasks/cancel" => &self.params.task_id,
+            _ => return Ok(true),
+        };
+        if header_text(headers, "Mcp-Name") != *name {
             return Err(Fault::header("Mcp-Name"));
         }
         Ok(true)

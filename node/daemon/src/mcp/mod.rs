@@ -20,6 +20,7 @@ mod random_tests;
 mod response;
 mod schema;
 mod sessions;
+mod tasks;
 mod text;
 mod tools;
 
@@ -41,7 +42,9 @@ pub(crate) use self::addresses::add_routes;
 use self::cancellation::Cancellations;
 use self::checkers::Checkers;
 use self::client::McpClient;
-use self::message::{LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, supported_versions};
+use self::message::{
+    LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, TASKS_EXTENSION, supported_versions,
+};
 use self::mirrors::Mirrors;
 use self::response::{
     Accepted, Envelope, Fault, JSON_WAIT_MAX, Running, json_response, late_json, server_info,
@@ -149,11 +152,10 @@ impl Endpoint {
         let is_modern = message.check_revision(headers)?;
         let envelope = Envelope { id, is_modern };
         let client = McpClient::new(self.node.clone(), visitor, headers, &message.params.meta);
-        let capabilities = json!({"tools": {}});
         Ok(match (message.method.as_str(), is_modern) {
             ("server/discover", true) => Answer::Message(envelope.message(&json!({
                 "supportedVersions": supported_versions(),
-                "capabilities": capabilities,
+                "capabilities": {"tools": {}, "extensions": {TASKS_EXTENSION: {}}},
                 "instructions": INSTRUCTIONS,
                 "ttlMs": DISCOVERY_TTL_MS,
                 "cacheScope": "private",
@@ -163,7 +165,7 @@ impl Endpoint {
                 let version = wanted.filter(|wanted| LEGACY_VERSIONS.contains(wanted));
                 Answer::Greeting(envelope.message(&json!({
                     "protocolVersion": version.unwrap_or(LEGACY_VERSIONS[0]),
-                    "capabilities": capabilities,
+                    "capabilities": {"tools": {}},
                     "serverInfo": server_info(),
                     "instructions": INSTRUCTIONS,
                 })))
@@ -181,8 +183,12 @@ impl Endpoint {
                     .meta
                     .progress_token
                     .take_if(|_| !accepted.events);
+                message.params.meta.knows_tasks &= is_modern;
                 let call = (message.params, Mirrors::new(headers, is_modern));
-                Answer::Call(call::start(self, client, call, envelope, cancellation).await?)
+                call::start(self, client, call, envelope, cancellation).await?
+            }
+            (method @ ("tasks/get" | "tasks/update" | "tasks/cancel"), true) => {
+                Answer::Message(tasks::serve(&client, method, &message.params, &envelope).await?)
             }
             (method, _) => return Err(Fault::unknown_method(method, is_modern)),
         })

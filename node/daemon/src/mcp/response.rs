@@ -34,12 +34,17 @@ pub(super) struct Envelope {
 impl Envelope {
     /// The message with a result, which is the text of a JSON object.
     pub(super) fn message(&self, result: &impl Display) -> String {
+        self.typed_message(result, "complete")
+    }
+
+    /// Like [`Self::message`]. The modern revision says what kind of result it is.
+    pub(super) fn typed_message(&self, result: &impl Display, kind: &str) -> String {
         let mut message = format!(r#"{{"jsonrpc":"2.0","id":{},"result":{result}"#, self.id);
         if self.is_modern {
-            // No modern result is empty, so more fields can follow after a comma.
             message.pop();
+            let comma = if message.ends_with('{') { "" } else { "," };
             let meta = json!({"io.modelcontextprotocol/serverInfo": server_info()});
-            message += &format!(r#","resultType":"complete","_meta":{meta}}}"#);
+            message += &format!(r#"{comma}"resultType":"{kind}","_meta":{meta}}}"#);
         }
         message + "}"
     }
@@ -209,6 +214,17 @@ impl Fault {
         Self {
             data: Some(Box::new(versions)),
             ..Self::new(StatusCode::BAD_REQUEST, -32022, message)
+        }
+    }
+
+    pub(super) fn missing_extension(name: &str) -> Self {
+        let message = format!(
+            "the request does not declare the extension {name}; hint: add it to the capabilities of the client"
+        );
+        let data = json!({"requiredCapabilities": {"extensions": {name: {}}}});
+        Self {
+            data: Some(Box::new(data)),
+            ..Self::new(StatusCode::BAD_REQUEST, -32021, message)
         }
     }
 

@@ -14,8 +14,8 @@ use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
 use snakepit_proto::peer::keys_client::KeysClient;
 use snakepit_proto::peer::{
-    CallStateRequest, CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, TurnRequest,
-    TurnResponse, WorkerCapacity,
+    CallStateRequest, CallStateResponse, CapacityRequest, CapacityResponse, PoolCapacity,
+    RoutedCall, TurnRequest, TurnResponse, WorkerCapacity,
 };
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::transport::{WholeRequests, never_begun};
@@ -267,6 +267,11 @@ impl Peers {
         self.read_pools(|_, _, pool| (!pool.tools.is_empty()).then(|| pool.name.clone()))
     }
 
+    /// The pools of the other nodes, except offers, and whether each has a worker there.
+    pub fn served_pools(&self) -> Vec<(String, bool)> {
+        self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
+    }
+
     /// Whether each node was asked for its pools at least once.
     pub fn are_polled(&self) -> bool {
         self.all().values().all(|peer| peer.load.locked().polls > 0)
@@ -369,12 +374,23 @@ impl Peers {
 
     /// Whether a node has accepted or runs a call that has not ended. `None` if the node does not answer.
     pub async fn has_call(&self, node: u64, call_id: &str) -> Option<bool> {
+        Some(self.call_state(node, call_id, false).await?.known)
+    }
+
+    /// What a node knows about a call. `None` if the node does not answer.
+    pub async fn call_state(
+        &self,
+        node: u64,
+        call_id: &str,
+        with_progress: bool,
+    ) -> Option<CallStateResponse> {
         let mut client = self.peer(node).ok()?.client.clone();
         let request = CallStateRequest {
             call_id: call_id.to_owned(),
+            with_progress,
         };
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call_state(request)).await;
-        Some(response.ok()?.ok()?.into_inner().known)
+        Some(response.ok()?.ok()?.into_inner())
     }
 
     /// Asks a node for a turn. `None` if it does not answer, or if its release knows no turns.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, Principal};
+use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, Principal, attempt_of};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::peer;
@@ -60,7 +60,7 @@ impl Router {
         };
         let mut call = ToolCall {
             request,
-            call_id: uuid::Uuid::now_v7().to_string(),
+            call_id: new_call_id(&context.origin.call_id),
             principal: context.origin.principal.clone(),
             request_id: context.origin.request_id.clone(),
             correlation_id,
@@ -72,6 +72,7 @@ impl Router {
             idempotency_key,
             is_nested: context.call.is_some(),
             read_index,
+            may_submit: true,
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {
@@ -80,6 +81,16 @@ impl Router {
         // As an argument of the tool, it may be longer.
         metadata_id(&call.request, POOL, POOL_NAME_BYTES_MAX)?;
         Ok(call)
+    }
+}
+
+/// The id of a new call. `caller` is the id of the call that makes it, if any. The calls of a job begin with the id of its
+/// attempt, at any depth, so that the cluster refuses their writes after its end.
+pub(super) fn new_call_id(caller: &str) -> String {
+    let id = uuid::Uuid::now_v7();
+    match attempt_of(caller) {
+        Some(attempt) => format!("{attempt}/{id}"),
+        None => id.to_string(),
     }
 }
 
@@ -112,6 +123,7 @@ pub(crate) fn from_peer(call: peer::RoutedCall) -> Result<ToolCall, Failure> {
         reads: call.note_reads.then(Default::default),
         atomic: call.atomic,
         read_index: call.read_index,
+        may_submit: call.may_submit,
         ..ToolCall::default()
     })
 }
@@ -140,6 +152,7 @@ pub(super) fn to_peer(call: ToolCall) -> peer::RoutedCall {
         note_reads: call.reads.is_some(),
         atomic: call.atomic,
         read_index: call.read_index,
+        may_submit: call.may_submit,
     }
 }
 
@@ -194,6 +207,14 @@ fn timeout_ms(request: &ExecuteToolRequest) -> Result<Option<Duration>, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn calls_of_a_job_have_its_attempt_at_any_depth() {
+        let nested = new_call_id(&new_call_id("job:1:a"));
+        assert_eq!(nested.split_once('/').unwrap().0, "job:1:a");
+        assert_eq!(nested.matches('/').count(), 1);
+        assert!(new_call_id(&new_call_id("")).parse::<uuid::Uuid>().is_ok());
+    }
 
     #[test]
     fn other_nodes_learn_whether_the_caller_is_verified() {

@@ -28,7 +28,7 @@ pub(crate) struct ListedTool {
 
 impl Router {
     /// Reads the pools that can get a call, first those of this node. `pool` is the one that the call names, if any.
-    fn read_providers<T>(
+    pub(super) fn read_providers<T>(
         &self,
         tool: &str,
         pool: &str,
@@ -75,18 +75,38 @@ impl Router {
 
     /// What the log contains about a call.
     pub(super) fn journal_of(&self, call: &ToolCall) -> Journal {
-        let journal = |provider: Provider<'_>| provider.journal;
-        let known = self.read_providers(call.tool(), &call.pool, journal).next();
-        known.unwrap_or_else(|| {
-            // Any of the pools that start may get the call.
-            let starting = self.starting_pools(&call.pool);
-            let journals = starting.iter().map(|pool| pool.journal);
-            let common = |one, other| match one == other {
-                true => one,
-                false => Journal::default(),
-            };
-            journals.reduce(common).unwrap_or_default()
-        })
+        self.treatment_of(call).0
+    }
+
+    /// The journal of a call, and whether its tool is durable. The latter is `None` if no pool has the tool now.
+    pub(super) fn treatment_of(&self, call: &ToolCall) -> (Journal, Option<bool>) {
+        let read = |provider: Provider<'_>| (provider.journal, provider.durable().is_some());
+        let known = self.read_providers(call.tool(), &call.pool, read);
+        // While new code is rolled out, only a job can run on all workers.
+        if let Some((journal, is_durable)) = known.reduce(|one, other| (one.0, one.1 || other.1)) {
+            return (journal, Some(is_durable));
+        }
+        // Any of the pools that start may get the call.
+        let starting = self.starting_pools(&call.pool);
+        let journals = starting.iter().map(|pool| pool.journal);
+        let common = |one, other| match one == other {
+            true => one,
+            false => Journal::default(),
+        };
+        (journals.reduce(common).unwrap_or_default(), None)
+    }
+
+    /// Like [`Self::treatment_of`], for a call with an idempotency key whose tool is not known. It waits for the tool,
+    /// unless the log has the call. A durable tool would refuse it otherwise, and the key would keep this answer.
+    pub(super) async fn treatment_after_start(
+        &self,
+        call: &ToolCall,
+    ) -> Result<(Journal, Option<bool>), Failure> {
+        if !self.has_started(call).await? {
+            self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+                .await?;
+        }
+        Ok(self.treatment_of(call))
     }
 
     /// All tools, sorted by name. `copy` copies what is needed of a description.
@@ -172,7 +192,7 @@ impl Router {
         Ok(())
     }
 
-    fn has_tool(&self, tool: &str, pool: &str) -> bool {
+    pub(super) fn has_tool(&self, tool: &str, pool: &str) -> bool {
         !self.pools.providers(tool, pool, |_| ()).is_empty()
             || !self.peers.providers(tool, pool, |_| ()).is_empty()
     }

@@ -21,7 +21,15 @@ impl Router {
         context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         self.wait_for_pool_of(&call).await?;
-        let journal = self.journal_of(&call);
+        let (journal, is_durable) = match self.treatment_of(&call) {
+            (_, None) if !call.idempotency_key.is_empty() => {
+                Box::pin(self.treatment_after_start(&call)).await?
+            }
+            known => known,
+        };
+        if is_durable == Some(true) {
+            return Box::pin(self.call_durable(call, context)).await;
+        }
         note_reads(&mut call, journal);
         call.atomic = self.can_commit(&call).await?;
         if !call.idempotency_key.is_empty() {

@@ -13,7 +13,8 @@
 //! | `response` | makes the response for the caller |
 //! | `journal` | records the call in the log |
 //!
-//! Apart from calls, `cluster_pools` decides which pools this node runs.
+//! Apart from calls, `cluster_pools` decides which pools this node runs. `jobs` runs the attempts of jobs, and turns the
+//! calls of durable tools into jobs.
 
 mod atomic;
 mod attempts;
@@ -22,6 +23,7 @@ mod catalog;
 mod cluster_pools;
 mod execute;
 mod idempotency;
+mod jobs;
 mod journal;
 mod optional_arguments;
 mod placement;

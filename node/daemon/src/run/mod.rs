@@ -230,6 +230,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         stop.clone()
             .run_until_cancelled_owned(node.clone().sample_activity()),
     );
+    let jobs = dismissal.is_none().then(|| router.run_jobs(&stop));
     let guard = node.replica.group.guard();
     let recorder_stop = CancellationToken::new();
     let recorder = tokio::spawn(router.journal.clone().run_call_log(recorder_stop.clone()));
@@ -253,10 +254,14 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     };
     stop.cancel();
     tracing::info!("the node is stopping");
-    node.router
-        .pools
-        .drain_and_stop(Instant::now() + REQUESTS_GRACE)
-        .await;
+    let stop_jobs = async {
+        if let Some(jobs) = &jobs {
+            jobs.stop(REQUESTS_GRACE).await;
+        }
+    };
+    let stop_pools = router.pools.drain_and_stop(Instant::now() + REQUESTS_GRACE);
+    // The runner comes first, so that it does not count the workers that are killed at the end as lost.
+    tokio::join!(biased; stop_jobs, stop_pools);
     // Their clients continue on other nodes. An open watch would delay the end of the servers.
     node.end_watches();
     recorder_stop.cancel();

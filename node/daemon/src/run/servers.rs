@@ -13,6 +13,7 @@ use snakepit_proto::cluster::cluster_server::ClusterServer;
 use snakepit_proto::peer::calls_server::CallsServer;
 use snakepit_proto::peer::copies_server::CopiesServer;
 use snakepit_proto::peer::keys_server::KeysServer;
+use snakepit_proto::session::jobs_server::{self, JobsServer};
 use snakepit_proto::session::sessions_server::{self, SessionsServer};
 use snakepit_raft::{CopiesService, Guard, PEER_MESSAGE_BYTES_MAX};
 use tokio_util::sync::CancellationToken;
@@ -97,6 +98,7 @@ pub(crate) async fn serve_clients(
         .add_service(ClusterServer::new(Grpc(node.clone())))
         .add_service(AuditServer::new(Grpc(node.clone())))
         .add_service(sized_service!(SessionsServer, node))
+        .add_service(sized_service!(JobsServer, node))
         .add_service(
             node.router
                 .pools
@@ -157,17 +159,20 @@ pub(crate) async fn serve_workers(
     let gate = Gate::for_workers(&node.replica.settings);
     let mut bridge = sized_service!(BridgeServiceServer, node);
     let mut sessions = sized_service!(SessionsServer, node);
+    let mut jobs = sized_service!(JobsServer, node);
     let grpc = server()
         .layer(gate.clone())
         .add_service(bridge.clone())
         .add_service(sessions.clone())
+        .add_service(jobs.clone())
         .add_service(node.router.pools.worker_service())
         .serve_with_incoming_shutdown(sockets.grpc, stop.clone().cancelled_owned());
-    // Both services are always ready, and answer unknown paths with `Unimplemented`.
+    // All services are always ready, and answer unknown paths with `Unimplemented`.
     let services = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {
         let path = request.uri().path().trim_start_matches('/');
         match path.starts_with(sessions_server::SERVICE_NAME) {
             true => sessions.call(request),
+            false if path.starts_with(jobs_server::SERVICE_NAME) => jobs.call(request),
             false => bridge.call(request),
         }
     });

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
 
@@ -53,8 +54,16 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
 }
 
 async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateResponse> {
-    let known = scope.node.router.has_call(&request.call_id);
-    Ok((0, CallStateResponse { known }))
+    let (router, call_id) = (&scope.node.router, &request.call_id);
+    let progress = request
+        .with_progress
+        .then(|| router.pools.job_progress(call_id));
+    let progress = progress.flatten().map(|progress| progress.encode_to_vec());
+    let response = CallStateResponse {
+        known: router.has_call(call_id),
+        progress: progress.unwrap_or_default().into(),
+    };
+    Ok((0, response))
 }
 
 async fn turn(scope: Scope, request: TurnRequest) -> Reply<TurnResponse> {

@@ -14,7 +14,7 @@ use crate::locks::Locked as _;
 /// Maximum length of a correlation id, in bytes.
 const CORRELATION_ID_BYTES_MAX: usize = 256;
 /// Key of the correlation id in the metadata of a tool call.
-const METADATA_KEY: &str = "correlation_id";
+pub(crate) const METADATA_KEY: &str = "correlation_id";
 
 /// The correlation id of a request; empty if there is none. A tool call can bring its own id, so all clones of this
 /// change together.

@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    Answer, COMMITS_SINCE, Commit, CommittedCall, EndCall, Rejection, RejectionKind,
+    Answer, COMMITS_SINCE, Commit, CommitJobs, CommittedCall, EndCall, Rejection, RejectionKind,
+    SubmitJob,
 };
-use snakepit_pool::ToolCall;
+use snakepit_pool::{CallErrorKind, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
+use snakepit_proto::session::Submit;
+use snakepit_raft::ProposeError;
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::Failure;
@@ -66,7 +69,10 @@ impl Router {
             session_id: call.session_id().to_owned(),
             ..Commit::default()
         };
-        match self.commit(call, body, &response, end, None).await {
+        match self
+            .commit(call, (body, Vec::new()), &response, end, None)
+            .await
+        {
             Ok(CommitOutcome::Earlier(earlier)) => Ok(*earlier),
             // If the session has ended, no other start can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
@@ -74,12 +80,12 @@ impl Router {
         }
     }
 
-    /// Writes the changes of a call together with its end. This continues if the caller goes away. `queued` is
+    /// Writes the changes and the jobs of a call together with its end. This continues if the caller goes away. `queued` is
     /// cancelled when the commit has its place in the queue of proposals.
     pub(super) async fn commit(
         self: &Arc<Self>,
         call: &ToolCall,
-        body: Commit,
+        changes: (Commit, Vec<Submit>),
         response: &ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
@@ -89,7 +95,7 @@ impl Router {
             let mut end = std::mem::replace(end, CallEnd::Written);
             async move {
                 let outcome = router
-                    .commit_with_end(&call, body, response, &mut end, queued)
+                    .commit_with_end(&call, changes, response, &mut end, queued)
                     .await;
                 (outcome, end)
             }
@@ -102,7 +108,7 @@ impl Router {
     async fn commit_with_end(
         &self,
         call: &ToolCall,
-        mut body: Commit,
+        (mut body, submits): (Commit, Vec<Submit>),
         response: ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
@@ -110,6 +116,16 @@ impl Router {
         let attempt = body.attempt;
         let mut context = self.commit_context(call, &response, end)?;
         context.queued = queued;
+        let mut jobs = Vec::new();
+        if !submits.is_empty() {
+            jobs = match Box::pin(self.jobs_of_tool(&context, &body.session_id, submits)).await {
+                Ok(jobs) => jobs,
+                Err(failure) => {
+                    let refusal = lasting_refusal(&failure).ok_or(failure)?;
+                    return Ok(CommitOutcome::Refused(refusal));
+                }
+            };
+        }
         let result = Ok(response);
         body.call = match end {
             CallEnd::Record(recorder) => recorder
@@ -121,16 +137,20 @@ impl Router {
             }
             CallEnd::Off | CallEnd::Written => None,
         };
-        let mut proposed = self.replica.commit(&context, body.clone()).await;
+        let mut proposed = self.propose_commit(&context, body.clone(), &jobs).await;
         if is_rejected(&proposed, RejectionKind::Invalid)
             && let Some(CommittedCall::End(end)) = &mut body.call
             && !std::mem::take(&mut end.result).is_empty()
         {
             // The result may be too large for the log. Its digest is enough.
-            proposed = self.replica.commit(&context, body).await;
+            proposed = self.propose_commit(&context, body, &jobs).await;
         }
         let (index, answer) = match proposed {
             Err(Failure::Rejected(rejection)) => return outcome_of(rejection),
+            // The cluster has a node that knows no jobs.
+            Err(Failure::Propose(ProposeError::Unsupported(reason))) if !jobs.is_empty() => {
+                return Ok(CommitOutcome::Refused(Rejection::refused(reason)));
+            }
             other => other?,
         };
         let end = std::mem::replace(end, CallEnd::Written);
@@ -169,6 +189,40 @@ impl Router {
         }
     }
 
+    async fn propose_commit(
+        &self,
+        context: &RequestContext,
+        commit: Commit,
+        jobs: &[SubmitJob],
+    ) -> Result<(u64, Answer), Failure> {
+        if jobs.is_empty() {
+            return self.replica.commit(context, commit).await;
+        }
+        Box::pin(self.replica.commit_jobs(
+            context,
+            CommitJobs {
+                commit,
+                submit: jobs.to_vec(),
+                end: None,
+            },
+        ))
+        .await
+    }
+
+    /// The jobs that an atomic tool has submitted, as parts of its commit.
+    pub(in crate::router) async fn jobs_of_tool(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        submits: Vec<Submit>,
+    ) -> Result<Vec<SubmitJob>, Failure> {
+        if submits.is_empty() {
+            return Ok(Vec::new());
+        }
+        let marked = self.mark_submits(submits, true).await?;
+        self.replica.new_jobs(context, session_id, marked).await
+    }
+
     /// The context of a commit: the tool makes the changes, for the caller.
     fn commit_context(
         &self,
@@ -193,17 +247,37 @@ fn is_rejected<T>(result: &Result<T, Failure>, kind: RejectionKind) -> bool {
     matches!(result, Err(Failure::Rejected(rejection)) if rejection.kind == kind)
 }
 
+/// Why a commit is not allowed. `None` if it may be done, or may succeed later.
+pub(in crate::router) fn lasting_refusal(failure: &Failure) -> Option<Rejection> {
+    let kind = match failure {
+        Failure::Rejected(rejection) if rejection.kind == RejectionKind::Lost => return None,
+        Failure::Rejected(rejection) => return Some(rejection.clone()),
+        Failure::Invalid(_) | Failure::Propose(ProposeError::TooLarge(_)) => RejectionKind::Invalid,
+        Failure::Refused(_) | Failure::Propose(ProposeError::Unsupported(_)) => {
+            RejectionKind::Refused
+        }
+        Failure::Call(error) if error.kind() == CallErrorKind::NotFound => RejectionKind::NotFound,
+        _ => return None,
+    };
+    Some(Rejection::new(kind, failure.to_string()))
+}
+
 fn outcome_of(rejection: Rejection) -> Result<CommitOutcome, Failure> {
     match rejection.kind {
         RejectionKind::Conflict | RejectionKind::Outdated => Ok(CommitOutcome::Conflict(rejection)),
-        // The session has ended, or the outcome is unknown.
-        RejectionKind::NotFound | RejectionKind::Lost => Err(rejection.into()),
+        // The session or the attempt that has made the call has ended, or the outcome is unknown.
+        RejectionKind::NotFound | RejectionKind::Fenced | RejectionKind::Lost => {
+            Err(rejection.into())
+        }
         _ => Ok(CommitOutcome::Refused(rejection)),
     }
 }
 
 /// The response to a call whose changes are not allowed: the error that the tool would get if it wrote them itself.
-pub(super) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolResponse {
+pub(in crate::router) fn refused(
+    response: ExecuteToolResponse,
+    rejection: &Rejection,
+) -> ExecuteToolResponse {
     let (message, hint) = split_hint(&rejection.message);
     let hint = hint.unwrap_or_default();
     ExecuteToolResponse {

@@ -27,7 +27,8 @@ use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
 use self::chain::{Baton, Link};
-use self::commit::{CommitOutcome, refused};
+use self::commit::CommitOutcome;
+pub(super) use self::commit::{lasting_refusal, refused};
 pub(super) use self::habits::Habits;
 pub(super) use self::line::Lines;
 use self::line::{Place, SLOW};
@@ -54,7 +55,7 @@ const CONFLICTS: &str = "snakepit_tool_conflicts_total";
 const EAGER_CONFLICTS_MAX: u32 = 3;
 /// After so many conflicts with writers outside of a line, a tool gets no more values. The writer may be the tool itself,
 /// through a process that it starts before its first read.
-const CONFLICTS_WITH_VALUES_MAX: u32 = 8;
+pub(super) const CONFLICTS_WITH_VALUES_MAX: u32 = 8;
 
 /// The runs of one call.
 struct Runs<'a> {
@@ -140,11 +141,9 @@ impl Router {
                 }
                 Run::Conflict { conflict, is_slow } => (conflict, is_slow),
             };
-            metrics::counter!(CONFLICTS, "tool" => call.tool().to_owned()).increment(1);
-            let pause = pause(runs.count);
-            if !has_another_run(call, runs.count, runs.running_time, pause) {
+            let Some(pause) = pause_after_conflict(call, runs.count, runs.running_time) else {
                 return Err(gave_up(call, runs.count, &conflict).into());
-            }
+            };
             if let Some(reads) = &call.reads {
                 reads.clear();
             }
@@ -212,7 +211,8 @@ impl Runs<'_> {
         if changes.is_empty() {
             return Ok(Run::Done(response));
         }
-        let request = CommitRequest::decode(changes.as_ref())?;
+        let mut request = CommitRequest::decode(changes.as_ref())?;
+        let submits = std::mem::take(&mut request.submits);
         let mut body = match baton {
             Some(_) => requests::chained_commit(request)?,
             None => requests::commit(request)?,
@@ -224,7 +224,7 @@ impl Runs<'_> {
             add_names(report, &body);
         }
         let queued = baton.as_ref().map(|baton| baton.passed.clone());
-        let commit = Box::pin(router.commit(call, body, &response, end, queued));
+        let commit = Box::pin(router.commit(call, (body, submits), &response, end, queued));
         Ok(match commit.await? {
             CommitOutcome::Committed(index) => {
                 if let Some(report) = report {
@@ -287,6 +287,17 @@ fn add_names(report: &mut Report, body: &Commit) {
     let read = seen.chain(conditions.iter().map(|condition| &condition.name));
     (report.read, report.has_read_all) = (read.cloned().collect(), body.whole);
     report.written = changes.iter().map(|change| change.name.clone()).collect();
+}
+
+/// Counts a run that was in vain. Returns the pause before the next one, or `None` if the call has had enough.
+pub(super) fn pause_after_conflict(
+    call: &ToolCall,
+    runs: u32,
+    running_time: Duration,
+) -> Option<Duration> {
+    metrics::counter!(CONFLICTS, "tool" => call.tool().to_owned()).increment(1);
+    let pause = pause(runs);
+    has_another_run(call, runs, running_time, pause).then_some(pause)
 }
 
 /// Whether a call runs again after a conflict and a pause.

@@ -137,7 +137,7 @@ impl Router {
     }
 
     /// The index of a new linearizable barrier; 0 if there is none.
-    pub(super) async fn new_read_index(&self, call: &ToolCall) -> u64 {
+    pub(in crate::router) async fn new_read_index(&self, call: &ToolCall) -> u64 {
         let Ok(mut context) = self.replica.internal_context(&call.principal) else {
             return 0;
         };

@@ -18,6 +18,7 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::Code;
 
 use self::token_user::TokenUser;
+use super::call::new_call_id;
 use super::journal::{
     CallEnd, LoggedOutcome, cancelled, digests_of_same_call, end_id, ending_with_result, lost,
     lost_with_node,
@@ -116,7 +117,7 @@ impl Router {
                 }
                 KeyOwner::Next(this) => {
                     call = *this;
-                    call.call_id = uuid::Uuid::now_v7().to_string();
+                    call.call_id = new_call_id(&call.call_id);
                     if let Some(reads) = &call.reads {
                         reads.clear();
                     }

@@ -77,6 +77,7 @@ impl Search {
             Payload::CallEnded(end) => drop(self.ended.insert(end.call_id)),
             Payload::CallKeyHeld(held) if held.released => drop(self.ended.insert(held.call_id)),
             Payload::CallStarted(start) => {
+                // An attempt of a job has no such start, so only the runner and the leader's sweeper end it.
                 // The sessions of earlier releases must open unchanged. Their starts do not name the call as their cause.
                 if self.ended.remove(&start.call_id) || event.cause.call_id != start.call_id {
                     return;

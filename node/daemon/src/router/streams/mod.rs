@@ -37,7 +37,10 @@ impl Router {
             return self.resume(call).await;
         }
         self.wait_for_pool_of(&call).await?;
-        let journal = self.journal_of(&call);
+        let (journal, is_durable) = self.treatment_of(&call);
+        if is_durable == Some(true) {
+            self.check_may_stream(&call)?;
+        }
         note_reads(&mut call, journal);
         match journal {
             Journal::Off => self.start_stream(&call).await,

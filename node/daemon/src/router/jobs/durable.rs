@@ -1,0 +1,77 @@
+//! Calls of durable tools. The node submits a job, and waits for its end.
+
+use snakepit_pool::ToolCall;
+use snakepit_proto::bridge::ExecuteToolResponse;
+
+use crate::failure::Failure;
+use crate::replica::{RequestContext, submit_of};
+use crate::router::Router;
+
+impl Router {
+    /// Runs a call as a job. If the caller goes away or its time ends, the job continues.
+    pub(in crate::router) async fn call_durable(
+        &self,
+        call: ToolCall,
+        context: &RequestContext,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        context.check_may_wait()?;
+        let (name, session_id) = (job_name(&call), call.session_id().to_owned());
+        let mut submit = submit_of(call.request, name.clone());
+        submit.pool = call.pool;
+        let submits = self
+            .mark_submits(vec![submit], !session_id.is_empty())
+            .await?;
+        let submitted = self.replica.submit_jobs(context, &session_id, submits);
+        let (_, session_id) = submitted.await?;
+        self.replica
+            .job_response(context, &session_id, &name, call.deadline)
+            .await
+    }
+
+    /// Refuses the stream of a serial tool. It could not wait for its turn.
+    pub(in crate::router) fn check_may_stream(&self, call: &ToolCall) -> Result<(), Failure> {
+        if self.is_marked_serial(call.tool(), &call.pool) != Some(true) {
+            return Ok(());
+        }
+        Err(Failure::Refused(format!(
+            "tool {} is serial, so it cannot run as a stream; hint: call it without a stream, or submit it and read its progress",
+            call.tool()
+        )))
+    }
+}
+
+/// A repeated call gets the same name, and so the same job. The calls of different principals never do.
+fn job_name(call: &ToolCall) -> String {
+    let (kind, id) = match (&call.idempotency_key, &call.request_id) {
+        (key, _) if !key.is_empty() => ("key", key),
+        (_, id) if !id.is_empty() => ("request", id),
+        _ => return uuid::Uuid::now_v7().simple().to_string(),
+    };
+    let principal = &call.principal.name;
+    let hash = blake3::hash(format!("{kind} {} {principal}{id}", principal.len()).as_bytes());
+    hash.to_hex()[..32].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_repeated_call_gets_the_same_name() {
+        let name = |principal: &str, key: &str, request_id: &str| {
+            let mut call = ToolCall {
+                idempotency_key: key.into(),
+                request_id: request_id.into(),
+                ..ToolCall::default()
+            };
+            call.principal.name = principal.into();
+            job_name(&call)
+        };
+        assert_eq!(name("ann", "k", "1"), name("ann", "k", "2"));
+        assert_eq!(name("ann", "", "1"), name("ann", "", "1"));
+        assert_ne!(name("ann", "", ""), name("ann", "", ""));
+        assert_ne!(name("ann", "k", ""), name("bob", "k", ""));
+        assert_ne!(name("ann", "k", ""), name("ann", "", "k"));
+        assert_ne!(name("an", "nk", ""), name("ann", "k", ""));
+    }
+}

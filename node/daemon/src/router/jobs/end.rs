@@ -1,0 +1,310 @@
+//! Writes the end of an attempt. Its result, its changes and the jobs that it has submitted are one command.
+//!
+//! If the cluster refuses this command, the end becomes a failure that says why. So a job never succeeds without its changes
+//! or its result, and never runs again and again for an end that cannot be written.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use snakepit_machine::wording::without_hint;
+use snakepit_machine::{
+    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, JOB_LOSSES_MAX, Rejection,
+    RejectionKind,
+};
+use snakepit_pool::{CallError, Provider, ToolCall};
+use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::session::CommitRequest;
+use snakepit_raft::{Attempt, Ending, Stop};
+
+use crate::failure::Failure;
+use crate::messages::requests;
+use crate::router::Router;
+use crate::router::atomic::{lasting_refusal, pause_after_conflict, refused};
+use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result};
+
+/// The pause before the first retry, unless the submit or the tool has one.
+const RETRY_DELAY_MS: u64 = 1_000;
+/// The pause doubles up to this.
+const RETRY_DELAY_MS_MAX: u64 = 10 * 60 * 1_000;
+/// The random part of a pause, so that jobs that have failed together do not return together.
+const JITTER: f64 = 0.1;
+
+/// What one run of a tool has produced.
+pub(super) struct End {
+    /// Without its arguments.
+    call: ToolCall,
+    result: Result<ExecuteToolResponse, Failure>,
+    /// The encoded changes and submits of an atomic tool.
+    changes: Bytes,
+    is_outdated: bool,
+    /// Why it has failed, if the result does not say so.
+    reason: String,
+    /// How often the cluster has refused this end.
+    refusals: u32,
+}
+
+impl End {
+    pub(super) fn of_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
+        let changes = std::mem::take(&mut response.commit);
+        Self {
+            call,
+            changes: if response.success {
+                changes
+            } else {
+                Bytes::new()
+            },
+            is_outdated: std::mem::take(&mut response.outdated),
+            result: Ok(response),
+            reason: String::new(),
+            refusals: 0,
+        }
+    }
+
+    pub(super) fn of_error(call: ToolCall, error: CallError, reason: String) -> Self {
+        Self {
+            result: Err(error.into()),
+            reason,
+            ..Self::of_response(call, ExecuteToolResponse::default())
+        }
+    }
+
+    /// Replaces the result with an error, and drops the changes. Rejections may quote values, so `reason` does not quote it.
+    fn refuse(&mut self, rejection: &Rejection, reason: &str) {
+        self.changes = Bytes::new();
+        reason.clone_into(&mut self.reason);
+        if let Ok(response) = &mut self.result {
+            *response = refused(std::mem::take(response), rejection);
+            if let Some(error) = &mut response.error {
+                // Another attempt would most likely be invalid again.
+                error.no_retry = rejection.kind == RejectionKind::Invalid;
+            }
+        }
+    }
+
+    fn check_size(&mut self, bytes_max: u64) {
+        let Ok(response) = &self.result else { return };
+        let value = response.result.as_ref().map_or(0, |any| any.value.len());
+        let bytes = (value + response.binary_result.len()) as u64;
+        if bytes > bytes_max {
+            let reason = format!(
+                "the result has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: store large results elsewhere, and return their names"
+            );
+            self.refuse(&Rejection::invalid(reason.clone()), &reason);
+        }
+    }
+
+    /// The pause before a retry; `None` if another attempt would not help.
+    fn retry_after_ms(&self, first_ms: u64, failures: u32) -> Option<u64> {
+        let wanted = match &self.result {
+            Ok(response) if response.success => return None,
+            Ok(response) => match &response.error {
+                Some(error) if error.no_retry => return None,
+                error => error.as_ref().and_then(|error| error.retry_after_ms),
+            },
+            Err(Failure::Call(CallError::DeadlineExceeded { .. })) => None,
+            Err(_) => return None,
+        };
+        wanted.or_else(|| Some(backoff_ms(first_ms, failures)))
+    }
+}
+
+impl Router {
+    /// Proposes the end of an attempt. If it is refused, this proposes a failure in its place.
+    pub(super) async fn end_attempt(&self, attempt: &Attempt, end: &mut End) -> Ending {
+        if end.is_outdated {
+            return after_conflict(attempt, end).await;
+        }
+        // This refusal is not about the attempt, and another node will give it up.
+        if self.replica.check_takes_writes().is_err() {
+            return Ending::Retry;
+        }
+        end.check_size(self.replica.settings.limits.value_bytes_max);
+        loop {
+            let Err(failure) = self.propose_attempts_end(attempt, end).await else {
+                return Ending::Done;
+            };
+            let Some(rejection) = lasting_refusal(&failure) else {
+                tracing::debug!(?failure, call_id = attempt.call_id, "cannot end a job yet");
+                return Ending::Retry;
+            };
+            match rejection.kind {
+                RejectionKind::Fenced => return Ending::Done,
+                RejectionKind::Conflict | RejectionKind::Outdated if !end.changes.is_empty() => {
+                    return after_conflict(attempt, end).await;
+                }
+                _ => end.refusals += 1,
+            }
+            match end.refusals {
+                1 if !end.changes.is_empty() => end.refuse(
+                    &rejection,
+                    "the tool has run, but its changes or its jobs were refused, so none of them was made",
+                ),
+                1 => end.refuse(&rejection, "the tool has run, but its result was refused"),
+                // Without the error.
+                2 => {}
+                _ => return Ending::Stop(Stop::Failed(end.reason.clone())),
+            }
+        }
+    }
+
+    async fn propose_attempts_end(&self, attempt: &Attempt, end: &mut End) -> Result<(), Failure> {
+        let (row, call_id) = (&attempt.job.row, &attempt.call_id);
+        let mut context = self.replica.internal_context(&row.principal)?;
+        let origin = Arc::make_mut(&mut context.origin);
+        origin.request_id = end_id(call_id);
+        origin.call_id.clone_from(call_id);
+        origin.tool.clone_from(&row.tool);
+        if let Ok(response) = &mut end.result {
+            origin.worker.clone_from(&response.worker_id);
+            response.attempts = row.attempts;
+        }
+        let (mut commit, mut submit) = (Commit::default(), Vec::new());
+        if !end.changes.is_empty() {
+            // A worker can change only the session of its call.
+            if row.without_session {
+                return Err(Failure::Invalid("the job has no session".into()));
+            }
+            let mut request = CommitRequest::decode(end.changes.as_ref())
+                .map_err(|error| Failure::Invalid(format!("the changes are malformed: {error}")))?;
+            let submits = std::mem::take(&mut request.submits);
+            commit = requests::commit(request)?;
+            submit = self
+                .jobs_of_tool(&context, &row.session_id, submits)
+                .await?;
+        }
+        commit.session_id.clone_from(&row.session_id);
+        let mut ended = EndCall {
+            session_id: row.session_id.clone(),
+            of_session: row.session_id.clone(),
+            node: self.replica.id(),
+            ..end_command(&end.call, ending_with_result(&end.result))
+        };
+        if end.refusals > 1 {
+            ended.result = Vec::new();
+        }
+        let reason = match end.reason.as_str() {
+            "" if ended.outcome == LoggedOutcome::Raised.as_str() => {
+                format!("the tool has raised {}", ended.error_type)
+            }
+            reason => reason.to_owned(),
+        };
+        let end = Some(EndAttempt {
+            call_id: call_id.clone(),
+            outcome: ended.outcome.clone(),
+            retry_after_ms: end.retry_after_ms(self.retry_delay_ms(attempt), row.failures),
+            reason,
+        });
+        commit.call = Some(CommittedCall::End(ended.into()));
+        let body = CommitJobs {
+            commit,
+            submit,
+            end,
+        };
+        self.replica.commit_jobs(&context, body).await.map(drop)
+    }
+
+    /// The pause before the first retry.
+    fn retry_delay_ms(&self, attempt: &Attempt) -> u64 {
+        let job = &attempt.job;
+        let of_tool = || {
+            let read = |provider: Provider<'_>| provider.durable()?.retry_delay_ms;
+            self.pools.providers(&job.row.tool, &job.pool, read).pop()?
+        };
+        let delay_ms = job.row.options.retry_delay_ms.or_else(of_tool);
+        delay_ms.unwrap_or(RETRY_DELAY_MS)
+    }
+}
+
+/// The tool runs again as it does in a call. A conflict that remains counts as a loss.
+async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
+    let runs = attempt.runs + 1;
+    let last_us = end.result.as_ref().map_or(0, |last| last.execution_time_us);
+    // Even the quickest tool takes some time, so its runs end too.
+    let last = Duration::from_micros(last_us).max(Duration::from_millis(10));
+    let has_time = last * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
+    match pause_after_conflict(&end.call, runs, last * runs).filter(|_| has_time) {
+        Some(pause) => {
+            tokio::time::sleep(pause).await;
+            Ending::RunAgain
+        }
+        None => Ending::Stop(Stop::Lost(format!(
+            "the tool ran {runs} times, and each time another caller had changed what it had read; hint: use add, append or peek, or make the tools of this session serial"
+        ))),
+    }
+}
+
+/// The end of an attempt whose worker is gone. `is_last` says whether the job has had too many losses.
+pub(super) fn loss(cause: &str, is_repeatable: bool, is_last: bool) -> Stop {
+    let cause = without_hint(cause);
+    Stop::Lost(match (is_repeatable, is_last) {
+        (false, _) => format!(
+            "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
+        ),
+        (true, true) => format!(
+            "the job was lost {JOB_LOSSES_MAX} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry"
+        ),
+        (true, false) => cause.to_owned(),
+    })
+}
+
+/// The pause after a number of earlier failures. It is never shorter than `first_ms`.
+fn backoff_ms(first_ms: u64, failures: u32) -> u64 {
+    let doubled = first_ms.saturating_mul(1 << failures.min(40));
+    let spread = doubled as f64 * (1.0 + JITTER * rand::random::<f64>());
+    (spread as u64).min(RETRY_DELAY_MS_MAX).max(first_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_types::Any;
+    use snakepit_proto::bridge::ToolError;
+
+    use super::*;
+
+    #[test]
+    fn pauses_double_up_to_their_limit() {
+        assert!((1_000..=1_100).contains(&backoff_ms(1_000, 0)));
+        assert!((8_000..=8_800).contains(&backoff_ms(1_000, 3)));
+        assert_eq!(backoff_ms(1_000, 999), RETRY_DELAY_MS_MAX);
+        assert_eq!(backoff_ms(3_600_000, 5), 3_600_000);
+        assert_eq!(backoff_ms(0, 5), 0);
+    }
+
+    #[test]
+    fn an_exception_decides_about_its_retry() {
+        let after = |no_retry, retry_after_ms| {
+            let response = ExecuteToolResponse {
+                error: Some(ToolError {
+                    no_retry,
+                    retry_after_ms,
+                    ..ToolError::default()
+                }),
+                ..ExecuteToolResponse::default()
+            };
+            End::of_response(ToolCall::default(), response).retry_after_ms(0, 0)
+        };
+        assert_eq!(after(false, None), Some(0));
+        assert_eq!(after(false, Some(7)), Some(7));
+        assert_eq!(after(true, Some(7)), None);
+    }
+
+    #[test]
+    fn a_result_that_is_too_large_fails_for_good_and_changes_nothing() {
+        let response = ExecuteToolResponse {
+            success: true,
+            result: Some(Any::default()),
+            binary_result: vec![0; 11].into(),
+            commit: vec![1].into(),
+            ..ExecuteToolResponse::default()
+        };
+        let mut end = End::of_response(ToolCall::default(), response);
+        end.check_size(11);
+        assert!(end.result.as_ref().unwrap().success && !end.changes.is_empty());
+        end.check_size(10);
+        assert!(!end.result.as_ref().unwrap().success && end.changes.is_empty());
+        assert!(end.reason.contains("11 bytes"), "{}", end.reason);
+        assert_eq!(end.retry_after_ms(0, 0), None);
+    }
+}

@@ -1,0 +1,124 @@
+//! The metrics of jobs. Each node reports the jobs of the whole cluster, from its own rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use snakepit_machine::{JobOutcome, ToolJobsRow};
+use snakepit_storage::StateStore;
+
+use super::JobWorkers;
+use crate::locks::Locked as _;
+
+const OPEN: &str = "snakepit_jobs";
+const ENDED: &str = "snakepit_jobs_ended_total";
+const WAIT: &str = "snakepit_job_wait_seconds";
+/// Callers choose the names of tools that do not exist yet, so the number of labels needs a limit.
+const TOOLS_MAX: usize = 256;
+const OTHER: &str = "other";
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The tools that have labels of their own. A series cannot be removed, so they keep them.
+#[derive(Default)]
+struct Labels(BTreeSet<String>);
+
+impl Labels {
+    fn of(&mut self, tool: &str) -> String {
+        if !self.0.contains(tool) {
+            if self.0.len() >= TOOLS_MAX {
+                return OTHER.to_owned();
+            }
+            self.0.insert(tool.to_owned());
+            // Prometheus sees the increase of a counter only if it has seen it before.
+            for outcome in JobOutcome::ALL {
+                count_ends(tool.to_owned(), *outcome, 0);
+            }
+        }
+        tool.to_owned()
+    }
+
+    /// The numbers of open jobs for each label, also for those that have none.
+    fn totals(&mut self, tools: &[(String, ToolJobsRow)]) -> BTreeMap<String, ToolJobsRow> {
+        let without_jobs = |label: &String| (label.clone(), ToolJobsRow::default());
+        let mut totals: BTreeMap<_, _> = self.0.iter().map(without_jobs).collect();
+        for (tool, jobs) in tools {
+            let total = totals.entry(self.of(tool)).or_default();
+            total.waiting += jobs.waiting;
+            total.ready += jobs.ready;
+            total.running += jobs.running;
+        }
+        totals
+    }
+}
+
+impl JobWorkers {
+    /// Updates the metrics and the wanted tools, until the future is dropped.
+    pub(super) async fn run_meters(self: Arc<Self>) {
+        let replica = &self.router.replica;
+        let mut labels = Labels::default();
+        labels.of(OTHER);
+        drop(metrics::histogram!(WAIT));
+        loop {
+            for ((tool, outcome), count) in replica.state.take_job_ends() {
+                count_ends(labels.of(&tool), outcome, count);
+            }
+            match replica.read_blocking(tools_with_jobs).await {
+                Ok(tools) => {
+                    for (tool, jobs) in labels.totals(&tools) {
+                        set_open(&tool, jobs);
+                    }
+                    let ready = tools.into_iter().filter(|(_, jobs)| jobs.ready > 0);
+                    let wanted = ready.map(|(tool, _)| tool).chain(labels.0.iter().cloned());
+                    *self.wanted_tools.locked() = wanted.collect();
+                }
+                Err(failure) => tracing::debug!(?failure, "cannot count the open jobs"),
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+}
+
+/// Records for how long a job was ready before its attempt.
+pub(super) fn record_wait(waited_ms: u64) {
+    metrics::histogram!(WAIT).record(Duration::from_millis(waited_ms));
+}
+
+fn tools_with_jobs(state: &StateStore) -> io::Result<Vec<(String, ToolJobsRow)>> {
+    state.with_view(|view| view.tools_with_jobs()?.collect())
+}
+
+fn set_open(tool: &str, jobs: ToolJobsRow) {
+    for (state, count) in [
+        ("waiting", jobs.waiting),
+        ("ready", jobs.ready),
+        ("running", jobs.running),
+    ] {
+        metrics::gauge!(OPEN, "tool" => tool.to_owned(), "state" => state).set(count as f64);
+    }
+}
+
+fn count_ends(tool: String, outcome: JobOutcome, count: u64) {
+    metrics::counter!(ENDED, "tool" => tool, "outcome" => outcome.name()).increment(count);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tools_beyond_the_limit_count_together_and_labels_return_to_zero() {
+        let mut labels = Labels::default();
+        labels.of(OTHER);
+        let one = ToolJobsRow {
+            ready: 1,
+            ..ToolJobsRow::default()
+        };
+        let tools: Vec<_> = (0..300).map(|tool| (tool.to_string(), one)).collect();
+        let totals = labels.totals(&tools);
+        assert_eq!((totals.len(), totals["0"].ready), (TOOLS_MAX, 1));
+        assert_eq!(totals[OTHER].ready, 45);
+        let totals = labels.totals(&[]);
+        assert_eq!((totals.len(), totals["0"].ready), (TOOLS_MAX, 0));
+    }
+}

@@ -1,0 +1,71 @@
+//! The part of jobs that needs tools and workers. The runner of the Raft group finds jobs, claims them, and notices losses.
+//!
+//! | Module | |
+//! |---|---|
+//! | `tools` | what the tools mean for a submit, and why a job does not start |
+//! | `durable` | turns the call of a durable tool into a job |
+//! | `start` | which jobs this node takes, and the rules of their attempts |
+//! | `attempt` | runs an attempt on the workers of this node |
+//! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
+//! | `meters` | the metrics of jobs |
+
+mod attempt;
+mod durable;
+mod end;
+mod meters;
+mod start;
+mod tools;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use snakepit_raft::{Attempt, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
+use tokio_util::sync::CancellationToken;
+
+use self::end::End;
+use crate::router::Router;
+
+/// The workers of this node, as the runner of jobs uses them.
+struct JobWorkers {
+    router: Arc<Router>,
+    /// The tools that have jobs, or had some lately. An adapter that accepts any name does not list its tools.
+    wanted_tools: Mutex<BTreeSet<String>>,
+}
+
+impl Router {
+    /// Runs jobs on this node until the runner is stopped, and updates their metrics until `stop`.
+    pub fn run_jobs(self: &Arc<Self>, stop: &CancellationToken) -> Runner {
+        let workers = Arc::new(JobWorkers {
+            router: self.clone(),
+            wanted_tools: Mutex::default(),
+        });
+        let meters = workers.clone().run_meters();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(meters));
+        let node_timeout = Duration::from_millis(self.replica.settings.jobs.node_timeout_ms);
+        self.replica.group.run_jobs(workers, node_timeout)
+    }
+}
+
+impl Workers for JobWorkers {
+    type End = End;
+
+    fn offers(&self) -> Vec<PoolOffer> {
+        self.pool_offers()
+    }
+
+    async fn rules(&self, job: &ReadyJob) -> Start {
+        self.decide_start(job).await.unwrap_or_else(|failure| {
+            tracing::debug!(?failure, job = job.row.id(), "cannot start a job now");
+            Start::Skip
+        })
+    }
+
+    async fn run(&self, attempt: &Attempt) -> Result<End, Stop> {
+        self.router.run_attempt(attempt).await
+    }
+
+    async fn end(&self, attempt: &Attempt, end: &mut End) -> Ending {
+        self.router.end_attempt(attempt, end).await
+    }
+}

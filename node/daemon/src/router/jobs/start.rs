@@ -1,0 +1,161 @@
+//! Which jobs this node takes, and the rules of their attempts.
+
+use snakepit_machine::stored::JobOptions;
+use snakepit_machine::{JOB_RETRIES_MAX, JobRules};
+use snakepit_pool::{JobRoom, Provider};
+use snakepit_proto::tools::ANY_TOOL;
+use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
+
+use super::JobWorkers;
+use crate::failure::Failure;
+use crate::locks::Locked as _;
+use crate::replica::cron;
+
+/// The time limit of an attempt, unless its submit or its tool has one.
+const TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
+/// A tool may declare any number, but a longer time would overflow the clock.
+const TIMEOUT_MS_MAX: u64 = 3_650 * TIMEOUT_MS;
+
+impl JobWorkers {
+    pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
+        let router = &self.router;
+        if router.replica.check_takes_writes().is_err() {
+            return Vec::new();
+        }
+        let rooms = router.pools.job_rooms().into_iter();
+        rooms.map(|room| self.offer_of(room)).collect()
+    }
+
+    fn offer_of(&self, room: JobRoom) -> PoolOffer {
+        let router = &self.router;
+        let pool = room.pool;
+        // The same pools get jobs as calls. Otherwise, an offer could take the jobs of a pool.
+        let is_candidate = |tool: &str, named: &str| {
+            let loads = router.job_candidates(tool, named);
+            let mut own = loads.iter().filter(|load| load.node == router.replica.id());
+            own.any(|load| load.pool == pool && !load.circuit_open)
+        };
+        let is_default =
+            |tool: &str| is_candidate(tool, "") && !router.peers.is_late_with(tool, "");
+        let offer = |(name, running_max): (String, u32)| ToolOffer {
+            is_default: !room.offer || is_default(&name),
+            name,
+            running_max,
+        };
+        let mut tools: Vec<_> = room.tools.into_iter().map(offer).collect();
+        if tools.iter().any(|tool| tool.name == ANY_TOOL) {
+            let mut others = self.wanted_tools.locked().clone();
+            for tool in &tools {
+                others.remove(&tool.name);
+            }
+            others.retain(|name| is_candidate(name, &pool));
+            tools.extend(others.into_iter().map(|name| ToolOffer {
+                is_default: is_default(&name),
+                name,
+                running_max: 0,
+            }));
+        }
+        PoolOffer {
+            name: pool,
+            slots: u32::try_from(room.slots).unwrap_or(u32::MAX),
+            tools,
+        }
+    }
+
+    /// Fails if this node cannot decide now.
+    pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
+        let (replica, row) = (&self.router.replica, &job.row);
+        let context = replica.internal_context(&row.principal)?;
+        match replica.session_key(&context, &row.session_id).await {
+            Err(Failure::Rejected(rejection)) => return Ok(Start::Fail(rejection.to_string())),
+            other => drop(other?),
+        }
+        if !row.user.is_empty() {
+            let (replica, row) = (replica.clone(), row.clone());
+            let refusal = move || replica.job_user_refusal(&row.user, &row.session_id);
+            let refusal = tokio::task::spawn_blocking(refusal).await;
+            if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
+                return Ok(Start::Cancel(reason));
+            }
+        }
+        let read = |provider: Provider<'_>| rules(&provider, &row.options);
+        let Some(rules) = self
+            .router
+            .pools
+            .providers(&row.tool, &job.pool, read)
+            .pop()
+        else {
+            return Ok(Start::Skip);
+        };
+        let next_ms = match row.cron.as_str() {
+            "" => 0,
+            // If no further time will come, this run is the last one.
+            text => cron::next_ms(text, replica.group.now_ms().max(row.due_ms)).unwrap_or(0),
+        };
+        Ok(Start::Claim { rules, next_ms })
+    }
+}
+
+/// What the submit has not decided comes from the tool.
+fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
+    let durable = tool.durable().unwrap_or_default();
+    let retries = options
+        .retries
+        .unwrap_or(durable.retries)
+        .min(JOB_RETRIES_MAX);
+    let is_marked = tool.mark("idempotent") == Some("true");
+    let is_atomic = tool.spec.is_some_and(|spec| spec.atomic);
+    JobRules {
+        repeatable: is_atomic || retries > 0 || options.idempotent.unwrap_or(is_marked),
+        retries,
+        timeout_ms: match options.timeout_ms.unwrap_or(durable.timeout_ms) {
+            0 => TIMEOUT_MS,
+            timeout_ms => timeout_ms.min(TIMEOUT_MS_MAX),
+        },
+        running_max: durable.running_max.into(),
+        ..JobRules::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_pool::Journal;
+    use snakepit_proto::bridge::{Durable, ToolSpec};
+
+    use super::*;
+
+    fn rules_of(spec: &ToolSpec, options: JobOptions) -> JobRules {
+        let tool = Provider {
+            spec: Some(spec),
+            offer: false,
+            journal: Journal::Off,
+        };
+        rules(&tool, &options)
+    }
+
+    #[test]
+    fn a_submit_overrides_its_tool() {
+        let mut spec = ToolSpec::default();
+        let plain = rules_of(&spec, JobOptions::default());
+        assert_eq!((plain.repeatable, plain.timeout_ms), (false, TIMEOUT_MS));
+        spec.metadata.insert("idempotent".into(), "true".into());
+        spec.durable = Some(Durable {
+            retries: 3,
+            timeout_ms: 5,
+            running_max: 2,
+            ..Durable::default()
+        });
+        let own = rules_of(&spec, JobOptions::default());
+        assert_eq!((own.retries, own.timeout_ms, own.running_max), (3, 5, 2));
+        let once = JobOptions {
+            idempotent: Some(false),
+            retries: Some(0),
+            timeout_ms: Some(9),
+            ..JobOptions::default()
+        };
+        let given = rules_of(&spec, once);
+        assert_eq!((given.repeatable, given.timeout_ms), (false, 9));
+        spec.atomic = true;
+        assert!(rules_of(&spec, once).repeatable);
+    }
+}

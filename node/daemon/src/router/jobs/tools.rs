@@ -1,0 +1,163 @@
+//! What the tools and the pools of the cluster mean for a job: at its submit, while it waits, and while it runs.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use snakepit_pool::{Affinity, CallError, Load, Provider, ToolCall};
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
+use snakepit_proto::session::Submit;
+use snakepit_proto::worker::Progress;
+
+use crate::failure::Failure;
+use crate::replica::MarkedSubmit;
+use crate::router::Router;
+use crate::router::placement::{WorkerDirectory as _, candidates};
+
+/// How long a submit waits for pools that start. After that, the job waits.
+const START_WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// Adds to each submit what its tool decides now. Fails if a tool is unknown and cannot come, or if its pool cannot run
+    /// jobs.
+    pub(crate) async fn mark_submits(
+        &self,
+        submits: Vec<Submit>,
+        has_session: bool,
+    ) -> Result<Vec<MarkedSubmit>, Failure> {
+        let deadline = Instant::now() + START_WAIT_MAX;
+        let mut known = BTreeMap::new();
+        let mut marked = Vec::with_capacity(submits.len());
+        for submit in submits {
+            let key = (submit.tool.clone(), submit.pool.clone());
+            let is_serial = match known.get(&key) {
+                Some(is_serial) => *is_serial,
+                None => self.is_serial(&submit.tool, &submit.pool, deadline).await?,
+            };
+            known.insert(key, is_serial);
+            marked.push(MarkedSubmit {
+                submit,
+                serial: is_serial && has_session,
+            });
+        }
+        Ok(marked)
+    }
+
+    /// Whether the jobs of a tool must take turns. For a tool that is not known yet, this is the safe answer.
+    async fn is_serial(&self, tool: &str, pool: &str, deadline: Instant) -> Result<bool, Failure> {
+        // It fails only if a pool is still starting.
+        let may_come = self
+            .wait_for_tool(tool, pool, Some(deadline))
+            .await
+            .is_err();
+        if let Some(serial) = self.is_marked_serial(tool, pool) {
+            self.check_affinity(tool, pool)?;
+            return Ok(serial);
+        }
+        if may_come
+            || !pool.is_empty()
+            || self.peers.is_late_with(tool, pool)
+            || self.has_pool_without_workers().await?
+        {
+            return Ok(true);
+        }
+        let name = |spec: &ToolSpec| ToolSpec {
+            name: spec.name.clone(),
+            ..ToolSpec::default()
+        };
+        let tools = self.tools(name).into_iter().map(|tool| tool.spec.name);
+        Err(CallError::no_such_tool(tool, tools).into())
+    }
+
+    /// Whether any pool that can get a call marks its tool as serial. `None` if no pool has the tool now.
+    pub(super) fn is_marked_serial(&self, tool: &str, pool: &str) -> Option<bool> {
+        let is_serial = |provider: Provider<'_>| provider.durable().is_some_and(|it| it.serial);
+        let marks = self.read_providers(tool, pool, is_serial);
+        marks.reduce(|one, other| one || other)
+    }
+
+    fn check_affinity(&self, tool: &str, pool: &str) -> Result<(), Failure> {
+        let loads = self.job_candidates(tool, pool);
+        let is_strict = |load: &Load| self.affinity(&load.pool) != Affinity::Hint;
+        match loads.first() {
+            Some(load) if loads.iter().all(is_strict) => Err(Failure::Refused(format!(
+                "pool {} has strict affinity, so it runs no jobs of tool {tool}; hint: use a pool with affinity = \"hint\", and keep state in the session",
+                load.pool
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a pool has no worker on any node that responds. It may have tools that nobody knows.
+    async fn has_pool_without_workers(&self) -> Result<bool, Failure> {
+        let defined = self.pool_rows().await?.into_iter();
+        let mut served: BTreeMap<_, _> = defined.map(|row| (row.name, false)).collect();
+        let own = self.pools.readiness().into_iter();
+        let own = own.map(|pool| (pool.pool, pool.ready > 0));
+        for (pool, has_workers) in own.chain(self.peers.served_pools()) {
+            *served.entry(pool).or_default() |= has_workers;
+        }
+        Ok(served.values().any(|has_workers| !has_workers))
+    }
+
+    /// The pools that would get a call of a tool. `pool` is the one that the job names, if any.
+    pub(super) fn job_candidates(&self, tool: &str, pool: &str) -> Vec<Load> {
+        let call = ToolCall {
+            request: ExecuteToolRequest {
+                tool_name: tool.to_owned(),
+                ..ExecuteToolRequest::default()
+            },
+            pool: pool.to_owned(),
+            ..ToolCall::default()
+        };
+        candidates(self, &call)
+    }
+
+    /// Why no worker takes a job that is ready, as far as the pools explain it.
+    pub(crate) fn why_not_started(&self, tool: &str, pool: &str) -> String {
+        let mut loads = self.job_candidates(tool, pool);
+        loads.retain(|load| load.slots > 0);
+        if loads.is_empty() {
+            let place = match pool {
+                "" => String::new(),
+                pool => format!(" of pool {pool}"),
+            };
+            return format!("no worker{place} offers {tool}; hint: see snakepit pool ls");
+        }
+        if let Err(failure) = self.check_affinity(tool, pool) {
+            return failure.to_string();
+        }
+        loads.retain(|load| !load.circuit_open);
+        let Some(first) = loads.first() else {
+            return format!(
+                "{tool} has failed repeatedly, and its circuit is open; hint: see snakepit pool stats"
+            );
+        };
+        // The settings of other nodes are not known here. They rarely differ.
+        let settings = self.pools.settings_for(tool, &first.pool);
+        let kept = settings.unwrap_or_default().slots_for_calls;
+        let is_usable = |load: &Load| load.free > kept.min(load.slots - 1);
+        if loads.iter().any(is_usable) {
+            "it waits for a node to start it".into()
+        } else if loads.iter().any(|load| load.free > 0) {
+            format!(
+                "the workers of pool {} are busy, except those that are left to ordinary calls; hint: add workers, or lower slots_for_calls",
+                first.pool
+            )
+        } else {
+            format!("the workers of pool {} are busy", first.pool)
+        }
+    }
+
+    /// What an attempt has yielded last. `None` also if its node does not answer.
+    pub(crate) async fn job_progress(&self, node: u64, call_id: &str) -> Option<Progress> {
+        if node == self.replica.id() {
+            return self.pools.job_progress(call_id);
+        }
+        let progress = self.peers.call_state(node, call_id, true).await?.progress;
+        if progress.is_empty() {
+            return None;
+        }
+        Progress::decode(progress).ok()
+    }
+}

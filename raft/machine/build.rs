@@ -35,6 +35,8 @@ fn main() {
         .type_attribute(format!("{PACKAGE}.CallRecord"), calls)
         .type_attribute(format!("{PACKAGE}.CallRead"), calls)
         .type_attribute(format!("{PACKAGE}.Token"), calls)
+        .type_attribute(format!("{PACKAGE}.JobOptions"), calls)
+        .type_attribute(format!("{PACKAGE}.JobRules"), calls)
         .compile_fds(descriptors)
         .expect("the schema generates code");
 }

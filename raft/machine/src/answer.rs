@@ -97,7 +97,7 @@ pub enum Answer {
         /// False if the session was already bound to another worker, which is named here.
         bound: bool,
     },
-    /// To `StartCall`.
+    /// To `StartCall` and `StartJob`.
     CallStarted {
         /// The call.
         call_id: String,
@@ -124,7 +124,7 @@ pub enum Answer {
         /// Number of chunks.
         count: u64,
     },
-    /// To `Commit`. All maps are by the names of variables.
+    /// To `Commit` and `CommitJobs`. All maps are by the names of variables.
     Committed {
         /// The changed variables, without deleted ones.
         changed: BTreeMap<String, VariableVersion>,
@@ -144,6 +144,11 @@ pub enum Answer {
     },
     /// Between nodes: the stored answer to an earlier request with the same id. It is never stored like this.
     Repeated(Box<Answer>),
+    /// To `StopJobs`.
+    JobsStopped {
+        /// The jobs that it has ended or postponed, in the order of the command.
+        names: Vec<String>,
+    },
 }
 
 /// A version of a variable.

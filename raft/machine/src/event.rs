@@ -91,6 +91,34 @@ impl Payload {
         self.subjects().calls
     }
 
+    /// Name of the job that the event is about. It belongs to its session.
+    pub fn job(&self) -> Option<&str> {
+        match self {
+            Self::JobSubmitted(body) => Some(&body.name),
+            Self::JobDue(body) => Some(&body.name),
+            Self::JobStarted(body) => Some(&body.name),
+            Self::JobPostponed(body) => Some(&body.name),
+            Self::JobEnded(body) => Some(&body.name),
+            _ => None,
+        }
+    }
+
+    /// Position of the event of the same job before this one. `None` for its submit, and for events of no job.
+    pub fn previous_of_job(&self) -> Option<u64> {
+        match self {
+            Self::JobDue(body) => Some(body.previous),
+            Self::JobStarted(body) => Some(body.previous),
+            Self::JobPostponed(body) => Some(body.previous),
+            Self::JobEnded(body) => Some(body.previous),
+            _ => None,
+        }
+    }
+
+    /// Whether the event changes a job, or where jobs may start.
+    pub fn is_about_jobs(&self) -> bool {
+        self.job().is_some() || matches!(self, Self::JobsPaused(_))
+    }
+
     /// Whether the event has its value, if it must have one.
     pub fn has_required_value(&self) -> bool {
         self.subjects().value.is_none_or(Option::is_some)
@@ -108,6 +136,13 @@ impl Payload {
         let calls = |calls| Subjects {
             calls,
             ..Subjects::default()
+        };
+        let attempt = |id, tool| {
+            calls(vec![EventCall {
+                id,
+                tool,
+                ..EventCall::default()
+            }])
         };
         match self {
             Self::VariableRegistered(body) => with_value(body.name.as_str(), &body.value),
@@ -152,7 +187,20 @@ impl Payload {
                 });
                 calls(records.collect())
             }
-            Self::SessionCreated(_)
+            Self::JobStarted(body) => attempt(&body.call_id, &body.tool),
+            // Without a `CallEnded`, only these say how the attempt has ended.
+            Self::JobPostponed(body) if body.call_position == 0 => {
+                attempt(&body.call_id, &body.tool)
+            }
+            Self::JobEnded(body) if body.call_position == 0 && !body.call_id.is_empty() => {
+                attempt(&body.call_id, &body.tool)
+            }
+            Self::JobSubmitted(_)
+            | Self::JobDue(_)
+            | Self::JobPostponed(_)
+            | Self::JobEnded(_)
+            | Self::JobsPaused(_)
+            | Self::SessionCreated(_)
             | Self::SessionTouched(_)
             | Self::SessionDeleted(_)
             | Self::SessionExpired(_)

@@ -70,7 +70,10 @@ pub(crate) fn check(import_id: Option<u64>, command: &Command) -> Result<(), Rej
     let sender = sender.and_then(|id| id.parse::<u64>().ok());
     let ends_it = matches!(
         command.body,
-        Body::DeleteSession(_) | Body::ExpireSession(_) | Body::ImportSession(_)
+        Body::DeleteSession(_)
+            | Body::ExpireSession(_)
+            | Body::ImportSession(_)
+            | Body::StopJobs(_)
     );
     match sender {
         _ if sender == import_id => Ok(()),

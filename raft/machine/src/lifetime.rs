@@ -8,6 +8,11 @@ pub trait Lifetime {
     /// itself.
     fn last_use(&self) -> Option<(u64, u64)>;
 
+    /// Its id, if it is a session. Open jobs keep a session beyond its deadline.
+    fn session_id(&self) -> Option<&str> {
+        None
+    }
+
     /// The deadline, milliseconds since 1970. At this moment, the row no longer exists. An outage of all nodes does not
     /// count: at its end, the whole time to live begins again. See [`crate::RowsExt::outage_end_ms`].
     fn deadline_ms(&self, outage_end_ms: u64) -> u64 {
@@ -26,6 +31,10 @@ pub trait Lifetime {
 impl Lifetime for SessionRow {
     fn last_use(&self) -> Option<(u64, u64)> {
         Some((self.touched_ms, self.ttl_ms))
+    }
+
+    fn session_id(&self) -> Option<&str> {
+        Some(&self.id)
     }
 }
 

@@ -61,6 +61,20 @@ pub const USER_SESSIONS_MAX: usize = 16;
 pub const NODES_MAX: usize = 100;
 /// Maximum number of chunks in one batch.
 pub const CHUNKS_PER_BATCH_MAX: usize = 1_024;
+/// Maximum length of the name of a job, in bytes.
+pub const JOB_NAME_BYTES_MAX: usize = 128;
+/// Maximum length of the reason why a job was ended, postponed or paused, in bytes. Longer ones are cut.
+pub const JOB_REASON_BYTES_MAX: usize = 1_024;
+/// Maximum number of retries of a job.
+pub const JOB_RETRIES_MAX: u32 = 1_000;
+/// Number of lost attempts with which a repeatable job fails.
+pub const JOB_LOSSES_MAX: u32 = 5;
+/// Maximum number of jobs for whose end one job waits.
+pub const JOBS_AWAITED_MAX: usize = 2_000;
+/// Maximum number of jobs that wait for the end of the same job.
+pub const JOB_DEPENDENTS_MAX: usize = 16;
+/// Maximum number of jobs that one command stops.
+pub const JOBS_STOPPED_MAX: usize = 256;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $name:ident = $default:expr;)*) => {
@@ -105,7 +119,7 @@ impl Limits {
 
 /// The values of all later limits in entries that lack them. They never change, because all nodes must decide an old
 /// entry alike.
-const ADDED: [u64; Limits::NUMBER - Limits::FIRST_NUMBER] = [1_000_000];
+const ADDED: [u64; Limits::NUMBER - Limits::FIRST_NUMBER] = [1_000_000, 1_000_000];
 
 // The order is a stored format: a new limit goes to the end, and none is removed.
 limits! {
@@ -144,6 +158,8 @@ limits! {
     subjects_max = 1_000_000;
     /// Maximum number of items in a list that a commit changes at its end.
     list_items_max = 1_000_000;
+    /// Maximum number of open jobs in one session.
+    jobs_per_session_max = 1_000_000;
 }
 
 #[cfg(test)]

@@ -16,6 +16,14 @@ impl MemoryRows {
         self.rows.iter()
     }
 
+    /// The rows from a key on, in the order of their keys.
+    pub fn iter_from<'a>(
+        &'a self,
+        first: &RowKey,
+    ) -> impl Iterator<Item = (&'a RowKey, &'a Row)> + use<'a> {
+        self.rows.range(first..)
+    }
+
     /// Write the changes of an overlay.
     pub fn commit(&mut self, changes: Changes) {
         for prefix in changes.cleared {

@@ -70,6 +70,7 @@ pub fn prepare<R: Rows>(
         Body::SetVariables(body) => set(rows, limits, origin, body, time),
         Body::RollbackVariable(body) => roll_back(rows, limits, body, time),
         Body::Commit(body) => commit::prepare(rows, limits, origin, body, time),
+        Body::CommitJobs(body) => commit::prepare(rows, limits, origin, &mut body.commit, time),
         // These set no variables.
         Body::CreateSession(_)
         | Body::DeleteSession(_)
@@ -104,6 +105,10 @@ pub fn prepare<R: Rows>(
         | Body::RestoreCluster(_)
         | Body::LogBackup(_)
         | Body::LogWorkerControl(_)
+        | Body::StartJob(_)
+        | Body::StopJobs(_)
+        | Body::WakeJob(_)
+        | Body::PauseJobs(_)
         | Body::SetTtl(_) => Ok(Prepared::Fully),
     }
 }

@@ -33,6 +33,8 @@ pub enum RejectionKind {
     Outdated,
     /// An earlier attempt may have taken effect, but its answer is no longer stored.
     Lost,
+    /// The request comes from an attempt of a job that has ended.
+    Fenced,
 }
 
 impl RejectionKind {
@@ -48,6 +50,7 @@ impl RejectionKind {
             Self::Exhausted => "exhausted",
             Self::Denied => "denied",
             Self::Lost => "lost",
+            Self::Fenced => "fenced",
         }
     }
 
@@ -63,6 +66,7 @@ impl RejectionKind {
             Self::Exhausted,
             Self::Denied,
             Self::Lost,
+            Self::Fenced,
         ]
         .into_iter()
         .find(|kind| kind.name() == name)
@@ -121,6 +125,21 @@ impl Rejection {
     /// There is no such program.
     pub fn no_program(program_id: &str) -> Self {
         Self::not_found(format!("Program not found: {program_id}"))
+    }
+
+    /// There is no such job.
+    pub fn no_job(session_id: &str, name: &str) -> Self {
+        Self::not_found(format!("Job not found: {name}@{session_id}"))
+    }
+
+    /// The attempt with this id has ended.
+    pub fn fenced(call_id: &str) -> Self {
+        Self::new(
+            RejectionKind::Fenced,
+            format!(
+                "attempt {call_id} of a job has ended, so it can change nothing any more; hint: let the tool stop, and see `snakepit job show` for the reason"
+            ),
+        )
     }
 
     /// What does not exist.

@@ -6,9 +6,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::stored::Token;
-use crate::{Answer, ListItems, Origin, Past, Value};
+use crate::{
+    Answer, AttemptRow, JobRow, ListItems, Origin, Past, PausesRow, ReadyKey, SessionJobsRow,
+    ToolJobsRow, Value,
+};
 
-/// Key of a row. Except for deadlines, keys of a session begin with its id, so that sessions can be spread over several
+/// Key of a row. Except for deadlines and indexes of jobs, keys of a session begin with its id, so that sessions can be spread over several
 /// Raft groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RowKey {
@@ -45,6 +48,22 @@ pub enum RowKey {
     Nodes,
     /// The last backup.
     Backup,
+    /// An open job, by session id and name.
+    Job(String, String),
+    /// An ended job, by session id, epoch and name. A name has at most one row, open or ended.
+    EndedJob(String, u64, String),
+    /// What a session knows about its jobs, by its id. It exists from the first job until the session ends.
+    SessionJobs(String),
+    /// A ready job in its queue. Boxed, or all keys would be twice as large.
+    Ready(Box<ReadyKey>),
+    /// A job that waits for a time: milliseconds since 1970, session id, name.
+    JobTimer(u64, String, String),
+    /// A running attempt, by its call id.
+    Attempt(String),
+    /// The numbers of open jobs of a tool, by its name. It exists only while there are any.
+    ToolJobs(String),
+    /// Where no jobs start. It exists only while something is paused.
+    Pauses,
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -71,6 +90,10 @@ pub enum RowPrefix {
     List(String, String),
     /// The chunks of one list whose first items have lower indexes than this.
     ListBefore(String, String, u64),
+    /// The ended jobs.
+    EndedJobs(String),
+    /// The ended jobs of one epoch.
+    EndedJobEpoch(String, u64),
 }
 
 impl RowPrefix {
@@ -88,6 +111,10 @@ impl RowPrefix {
             Self::List(session_id, name) | Self::ListBefore(session_id, name, _) => {
                 RowKey::Chunk(session_id.clone(), name.clone(), 0)
             }
+            Self::EndedJobs(session_id) => RowKey::EndedJob(session_id.clone(), 0, String::new()),
+            Self::EndedJobEpoch(session_id, epoch) => {
+                RowKey::EndedJob(session_id.clone(), *epoch, String::new())
+            }
         }
     }
 
@@ -98,12 +125,14 @@ impl RowPrefix {
             | (Self::Requests(a), RowKey::Request(b, _, _))
             | (Self::Programs(a), RowKey::Program(b, _))
             | (Self::Tools(a), RowKey::Tool(b, _))
+            | (Self::EndedJobs(a), RowKey::EndedJob(b, _, _))
             | (Self::Lists(a), RowKey::Chunk(b, _, _)) => a == b,
             (Self::List(a, name), RowKey::Chunk(b, key_name, _)) => a == b && name == key_name,
             (Self::ListBefore(a, name, end), RowKey::Chunk(b, key_name, first)) => {
                 first < end && a == b && name == key_name
             }
-            (Self::RequestEpoch(a, epoch), RowKey::Request(b, key_epoch, _)) => {
+            (Self::RequestEpoch(a, epoch), RowKey::Request(b, key_epoch, _))
+            | (Self::EndedJobEpoch(a, epoch), RowKey::EndedJob(b, key_epoch, _)) => {
                 epoch == key_epoch && a == b
             }
             _ => false,
@@ -123,7 +152,7 @@ pub enum Row {
     Variable(Arc<VariableRow>),
     /// For [`RowKey::Request`]: the answer to the first attempt.
     Request(Answer),
-    /// For [`RowKey::Deadline`] and [`RowKey::ProgramDeadline`].
+    /// For [`RowKey::Deadline`], [`RowKey::ProgramDeadline`] and [`RowKey::JobTimer`].
     Deadline,
     /// For [`RowKey::Program`].
     Program(Arc<ProgramRow>),
@@ -145,6 +174,18 @@ pub enum Row {
     Nodes(Arc<NodesRow>),
     /// For [`RowKey::Backup`].
     Backup(BackupRow),
+    /// For [`RowKey::Job`] and [`RowKey::EndedJob`].
+    Job(Arc<JobRow>),
+    /// For [`RowKey::SessionJobs`].
+    SessionJobs(SessionJobsRow),
+    /// For [`RowKey::Ready`]: [`JobRow::position`], which [`StartJob`](crate::StartJob) must name.
+    Ready(u64),
+    /// For [`RowKey::Attempt`].
+    Attempt(Arc<AttemptRow>),
+    /// For [`RowKey::ToolJobs`].
+    ToolJobs(ToolJobsRow),
+    /// For [`RowKey::Pauses`].
+    Pauses(PausesRow),
 }
 
 /// State of the whole cluster.
@@ -174,7 +215,7 @@ pub struct HeadRow {
     pub subjects_position: u64,
 }
 
-/// Epochs of stored answers. Only the current one and the one before it are stored.
+/// Epochs of stored answers or of ended jobs. Only the current one and the one before it are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     /// The current epoch, from 0.

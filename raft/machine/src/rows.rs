@@ -43,6 +43,10 @@ pub trait RowsMut: Rows {
     fn keeps_items(&self) -> bool {
         true
     }
+    /// Whether jobs get rows. If not, the event of a job only counts as a use of its session.
+    fn keeps_jobs(&self) -> bool {
+        true
+    }
     /// Store the answer to a request.
     fn keep(&mut self, session_id: &str, epoch: u64, request_id: &str, answer: &Answer) {
         let key = RowKey::Request(session_id.to_owned(), epoch, request_id.to_owned());
@@ -62,10 +66,11 @@ macro_rules! read {
         match $rows.get(&key)? {
             None => None,
             Some(Row::$variant(content)) => Some(content),
-            Some(_) => return Err(wrong_type(&key)),
+            Some(_) => return Err($crate::rows::wrong_type(&key)),
         }
     }};
 }
+pub(crate) use read;
 
 /// Reads rows by type.
 pub trait RowsExt: Rows {
@@ -84,10 +89,25 @@ pub trait RowsExt: Rows {
         Ok(read!(self, OutageEnd, RowKey::OutageEnd).unwrap_or_default())
     }
 
-    /// Whether the deadline of a session or a program has not passed. Commands, reads and lists all use this.
+    /// Whether the deadline of a session or a program has not passed, or the session has open jobs. Commands, reads and
+    /// lists all use this.
     fn is_alive(&self, row: &impl Lifetime, time_ms: u64) -> Result<bool, RowsError> {
-        // An outage only extends lives, so it is rarely necessary to read its end.
-        Ok(time_ms < row.listed_deadline_ms() || time_ms < row.deadline_ms(self.outage_end_ms()?))
+        // Outages and jobs only extend lives, so it is rarely necessary to read their rows.
+        if time_ms < row.listed_deadline_ms() || time_ms < row.deadline_ms(self.outage_end_ms()?) {
+            return Ok(true);
+        }
+        row.session_id()
+            .map_or(Ok(false), |session_id| self.has_open_jobs(session_id))
+    }
+
+    /// Whether a session has open jobs. Then it has no deadline.
+    fn has_open_jobs(&self, session_id: &str) -> Result<bool, RowsError> {
+        let jobs = read!(
+            self,
+            SessionJobs,
+            RowKey::SessionJobs(session_id.to_owned())
+        );
+        Ok(jobs.is_some_and(|jobs| jobs.open > 0))
     }
 
     /// A variable by name.

@@ -1,7 +1,6 @@
 //! Decides one command and applies its events.
 
-use crate::commands::check_length;
-use crate::commands::{Context, DecideError};
+use crate::commands::{Context, DecideError, check_fence, check_length};
 use crate::evolve::{ended_session, evolve};
 use crate::row::outliving_request;
 use crate::rows::RowsExt;
@@ -66,6 +65,7 @@ pub fn step<R: RowsMut>(
     let context = Context {
         time_ms,
         position: head.position + 1,
+        term: point.term,
         version: stamp.version,
         limits: stamp.limits,
         origin: &command.origin,
@@ -108,7 +108,9 @@ pub fn step<R: RowsMut>(
     if let Err(rejection) = admitted {
         return Ok(StepResult::rejected(rejection));
     }
-    let decision = match command.body.decide(rows, context) {
+    let decided =
+        check_fence(rows, context, &command.body).and_then(|()| command.body.decide(rows, context));
+    let decision = match decided {
         Ok(decision) => decision,
         Err(DecideError::Rejected(rejection)) => {
             return Ok(StepResult::rejected(rejection));

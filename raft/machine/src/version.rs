@@ -12,13 +12,14 @@
 //! | 6 | Nodes, restored clusters, backups and controlled workers; sessions can get another time to live |
 //! | 7 | Lists drop their oldest items; incomplete imports refuse other requests, and can be replaced; stored answers are marked, so that nodes can check whose they are |
 //! | 8 | A commit can depend on a value that an earlier link of its chain writes |
+//! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=8;
+pub const VERSIONS: RangeInclusive<u32> = 1..=9;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -28,6 +29,9 @@ pub const TRIMS_SINCE: u32 = 7;
 
 /// The first version in which commits can be chained.
 pub const CHAINS_SINCE: u32 = 8;
+
+/// The first version with jobs.
+pub const JOBS_SINCE: u32 = 9;
 
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;

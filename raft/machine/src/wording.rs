@@ -84,6 +84,8 @@ pub enum MissingObject {
     Variable,
     /// A program.
     Program,
+    /// A job.
+    Job,
 }
 
 impl MissingObject {
@@ -93,12 +95,13 @@ impl MissingObject {
             Self::Session => "session",
             Self::Variable => "variable",
             Self::Program => "program",
+            Self::Job => "job",
         }
     }
 
     /// The object with this name.
     pub fn from_name(name: &str) -> Option<Self> {
-        let mut all = [Self::Session, Self::Variable, Self::Program].into_iter();
+        let mut all = [Self::Session, Self::Variable, Self::Program, Self::Job].into_iter();
         all.find(|object| object.name().eq_ignore_ascii_case(name))
     }
 
@@ -131,6 +134,7 @@ mod tests {
             (Rejection::no_session(name), MissingObject::Session),
             (Rejection::no_variable(name), MissingObject::Variable),
             (Rejection::no_program(name), MissingObject::Program),
+            (Rejection::no_job(name, name), MissingObject::Job),
         ] {
             let session = (object == MissingObject::Session).then_some(name);
             assert_eq!(rejection.missing_session(), session);

@@ -1,9 +1,12 @@
 use serde::{Deserialize, Serialize};
 
+use super::jobs::check_no_open_jobs;
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{Answer, Payload, Rejection, Rows, RowsExt, stored};
 
 /// Delete a session and everything in it.
+///
+/// The rejection `Conflict` means that only open jobs prevent this: cancel them, and send the command again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteSession {
     /// Its id.
@@ -42,6 +45,8 @@ impl CommandBody for DeleteSession {
                 }
             }
         }
+        // The last check, because the node then cancels the jobs.
+        check_no_open_jobs(rows, context, &session.id)?;
         Ok(Decision {
             answer: Answer::SessionDeleted {
                 existed: true,

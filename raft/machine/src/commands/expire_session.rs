@@ -21,7 +21,10 @@ impl CommandBody for ExpireSession {
 
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.session(&self.session_id)? {
-            Some(session) if context.time_ms < session.listed_deadline_ms() => {
+            Some(session)
+                if context.time_ms < session.listed_deadline_ms()
+                    || rows.has_open_jobs(&session.id)? =>
+            {
                 Ok(Decision::unchanged(NOT_EXPIRED))
             }
             Some(session) if rows.is_alive(&*session, context.time_ms)? => Ok(Decision {

@@ -65,7 +65,8 @@ impl CommandBody for ImportSession {
         let mut sessions = rows.head()?.sessions;
         if let Some(session) = rows.session(&self.session_id)? {
             let is_replaced = context.version >= incomplete::SINCE
-                && incomplete::is_replaced(&session, self.ttl_ms);
+                && incomplete::is_replaced(&session, self.ttl_ms)
+                && !rows.has_open_jobs(&session.id)?;
             let is_alive = rows.is_alive(&*session, context.time_ms)?;
             if is_alive && !is_replaced {
                 return Err(Rejection::already_exists(format!(

@@ -22,6 +22,7 @@ mod hold_call_key;
 mod import_part;
 mod import_session;
 mod imported;
+mod jobs;
 mod log_backup;
 mod log_worker_control;
 mod put_chunks;
@@ -62,6 +63,8 @@ pub use commit::{
 };
 pub(crate) use imported::Imported;
 pub use imported::{ImportedProgram, ImportedVariable};
+pub(crate) use jobs::check_fence;
+pub use jobs::{EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob};
 pub use set_variables::SetVariable;
 
 /// What each command defines about itself.
@@ -180,6 +183,7 @@ macro_rules! commands {
         }
     };
     (@session_id session $body:ident) => { &$body.session_id };
+    (@session_id commit $body:ident) => { &$body.commit.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -248,6 +252,11 @@ commands! {
         cluster log_backup::LogBackup,
         session set_ttl::SetTtl,
         cluster log_worker_control::LogWorkerControl,
+        commit jobs::CommitJobs,
+        session jobs::StartJob,
+        session jobs::StopJobs,
+        session jobs::WakeJob,
+        cluster jobs::PauseJobs,
     }
 }
 
@@ -271,6 +280,8 @@ pub struct Context<'a> {
     pub time_ms: u64,
     /// Position that the command's first event will get.
     pub position: u64,
+    /// Term of the log entry, and so of the leader that has accepted the command.
+    pub term: u64,
     /// Version of the state machine that decides, see [`crate::VERSIONS`].
     pub version: u32,
     /// Limits that the leader added to the proposal.

@@ -1,6 +1,7 @@
 //! Applies events to rows. Nothing else changes rows. One file per family of events.
 
 mod dependency;
+mod job;
 mod list;
 mod log;
 mod node;
@@ -16,6 +17,7 @@ mod user;
 mod variable;
 mod worker;
 
+pub use job::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
 pub(crate) use requests::ended_session;
 pub use requests::{REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
 
@@ -23,8 +25,8 @@ use std::sync::Arc;
 
 use crate::rows::wrong_type;
 use crate::{
-    Event, HeadRow, Lifetime as _, Payload, Row, RowKey, RowsError, RowsMut, SessionRow, Value,
-    VariableRow,
+    Event, HeadRow, Lifetime as _, Payload, Row, RowKey, RowsError, RowsExt as _, RowsMut,
+    SessionRow, Value, VariableRow,
 };
 
 /// Apply one event to the rows.
@@ -88,6 +90,12 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
         Payload::UserRemoved(body) => user::removed(&mut fold, &body.name)?,
         // Only the new node is a member. The next change of the nodes begins with the members.
         Payload::ClusterRestored(_) => fold.rows.delete(RowKey::Nodes),
+        Payload::JobSubmitted(body) => job::change(&mut fold, |jobs| jobs.submitted(body))?,
+        Payload::JobDue(body) => job::change(&mut fold, |jobs| jobs.due(body))?,
+        Payload::JobStarted(body) => job::change(&mut fold, |jobs| jobs.started(body))?,
+        Payload::JobPostponed(body) => job::change(&mut fold, |jobs| jobs.postponed(body))?,
+        Payload::JobEnded(body) => job::change(&mut fold, |jobs| jobs.ended(body))?,
+        Payload::JobsPaused(body) => job::paused(&mut fold, body)?,
     }
     requests::keep(&mut fold)?;
     fold.end();
@@ -166,13 +174,34 @@ impl<'a, R: RowsMut> Fold<'a, R> {
         let session = self.session()?;
         session.revision = event.revision;
         if session.wants_touch(event.time_ms) {
-            let before = RowKey::Deadline(session.listed_deadline_ms(), session.id.clone());
-            session.touched_ms = event.time_ms;
-            let after = RowKey::Deadline(session.listed_deadline_ms(), session.id.clone());
+            let ttl_ms = session.ttl_ms;
+            self.renew(ttl_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Let the event's session live for this time from now on. While it has open jobs, no row lists its deadline.
+    fn renew(&mut self, ttl_ms: u64) -> Result<(), RowsError> {
+        let event = self.event;
+        let before = self.deadline_key()?;
+        let session = self.session()?;
+        session.ttl_ms = ttl_ms;
+        session.touched_ms = event.time_ms;
+        if !self.rows.has_open_jobs(&event.session_id)? {
+            let after = self.deadline_key()?;
             self.rows.delete(before);
             self.rows.put(after, Row::Deadline);
         }
         Ok(())
+    }
+
+    /// The key that lists the deadline of the event's session.
+    fn deadline_key(&mut self) -> Result<RowKey, RowsError> {
+        let session = self.session()?;
+        Ok(RowKey::Deadline(
+            session.listed_deadline_ms(),
+            session.id.clone(),
+        ))
     }
 
     /// Take a variable of the event's session, which must exist, to write it again.

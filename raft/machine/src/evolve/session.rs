@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Fold, requests};
+use super::{Fold, job, requests};
 use crate::{
     Kept, Lifetime as _, Row, RowKey, RowPrefix, RowsError, RowsMut, SessionConfig, SessionRow,
     stored,
@@ -44,16 +44,8 @@ pub(super) fn created<R: RowsMut>(
 
 /// The session gets another time to live, which begins now.
 pub(super) fn ttl_set<R: RowsMut>(fold: &mut Fold<'_, R>, ttl_ms: u64) -> Result<(), RowsError> {
-    let event = fold.event;
-    let session = fold.session()?;
-    let before = RowKey::Deadline(session.listed_deadline_ms(), session.id.clone());
-    session.revision = event.revision;
-    session.ttl_ms = ttl_ms;
-    session.touched_ms = event.time_ms;
-    let after = RowKey::Deadline(session.listed_deadline_ms(), session.id.clone());
-    fold.rows.delete(before);
-    fold.rows.put(after, Row::Deadline);
-    Ok(())
+    fold.session()?.revision = fold.event.revision;
+    fold.renew(ttl_ms)
 }
 
 pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
@@ -69,6 +61,7 @@ pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError>
     fold.rows.clear(RowPrefix::Programs(session.id.clone()));
     fold.rows.clear(RowPrefix::Tools(session.id.clone()));
     fold.rows.clear(RowPrefix::Lists(session.id.clone()));
+    job::session_ended(fold)?;
     if session.answers.count > 0 {
         requests::session_ended(fold)?;
     }

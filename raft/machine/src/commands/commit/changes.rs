@@ -13,7 +13,7 @@ use crate::{ChangedList, Payload, Rejection, Rows, RowsExt, Value, VariableVersi
 pub(super) struct Changes<'a> {
     pub session_id: &'a str,
     pub seal: Seal,
-    pub work: Work,
+    pub work: &'a mut Work,
     /// Names of the changed variables, except deleted ones.
     names: BTreeSet<&'a str>,
     pub changed: BTreeMap<String, VariableVersion>,
@@ -22,7 +22,7 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    pub(super) fn new(session_id: &'a str, seal: Seal, work: Work) -> Self {
+    pub(super) fn new(session_id: &'a str, seal: Seal, work: &'a mut Work) -> Self {
         Self {
             session_id,
             seal,
@@ -140,7 +140,7 @@ impl<'a> Changes<'a> {
         let variable = variable.ok_or_else(|| Rejection::no_variable(&change.name))?;
         self.work.change(variable.documents_bytes())?;
         let event =
-            delete_variable::deletion(rows, context, self.session_id, &variable, &mut self.work)?;
+            delete_variable::deletion(rows, context, self.session_id, &variable, self.work)?;
         Ok(Payload::VariableDeleted(event))
     }
 }

@@ -11,7 +11,7 @@ use crate::{Cause, Event, Overlay, Payload, Principal, Row, RowKey, Rows, RowsEr
 ///
 /// Events are applied to its rows only when a read may depend on them. Most commits only set variables that exist, and
 /// never need this.
-pub(super) struct Draft<'a, R> {
+pub(in crate::commands) struct Draft<'a, R> {
     base: &'a R,
     context: Context<'a>,
     session_id: &'a str,
@@ -29,7 +29,7 @@ struct State<'a, R> {
 }
 
 impl<'a, R: Rows> Draft<'a, R> {
-    pub(super) fn new(rows: &'a R, context: Context<'a>, session_id: &'a str) -> Self {
+    pub(in crate::commands) fn new(rows: &'a R, context: Context<'a>, session_id: &'a str) -> Self {
         Self {
             base: rows,
             context,
@@ -44,7 +44,7 @@ impl<'a, R: Rows> Draft<'a, R> {
     }
 
     /// The context for the next event.
-    pub(super) fn context(&self) -> Context<'a> {
+    pub(in crate::commands) fn context(&self) -> Context<'a> {
         let state = self.state.borrow();
         let events = state.applied.len() + state.pending.len();
         Context {
@@ -54,7 +54,7 @@ impl<'a, R: Rows> Draft<'a, R> {
     }
 
     /// Add the event of a change of this variable.
-    pub(super) fn push(&mut self, name: &'a str, event: Payload) {
+    pub(in crate::commands) fn push(&mut self, name: &'a str, event: Payload) {
         let state = self.state.get_mut();
         match (&event, &mut state.only_set) {
             (Payload::VariableSet(_), Some(names)) => {
@@ -65,7 +65,12 @@ impl<'a, R: Rows> Draft<'a, R> {
         state.pending.push(event);
     }
 
-    pub(super) fn into_events(self) -> Vec<Payload> {
+    /// Add an event that is about no variable.
+    pub(in crate::commands) fn push_other(&mut self, event: Payload) {
+        self.push("", event);
+    }
+
+    pub(in crate::commands) fn into_events(self) -> Vec<Payload> {
         let mut state = self.state.into_inner();
         if state.applied.is_empty() {
             return state.pending;

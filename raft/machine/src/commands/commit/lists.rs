@@ -174,7 +174,7 @@ impl Changes<'_> {
                     session_id: self.session_id,
                     name,
                 };
-                read_end(rows, key, *span, kept, &mut self.work)
+                read_end(rows, key, *span, kept, self.work)
             }
         }
     }

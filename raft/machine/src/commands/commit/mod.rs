@@ -11,7 +11,7 @@ mod lists;
 use serde::{Deserialize, Serialize};
 
 use self::changes::Changes;
-use self::draft::Draft;
+pub(super) use self::draft::Draft;
 use super::call::CALL_BYTES;
 use super::checks::{Work, live_session, value_bytes};
 use super::seal::Seal;
@@ -207,19 +207,31 @@ impl CommandBody for Commit {
     }
 
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+        self.decide_within(rows, context, &mut Work::new(context.limits))
+    }
+}
+
+impl Commit {
+    /// The changes without the conditions.
+    pub(super) fn to_make(&self) -> impl Iterator<Item = &VariableChange> {
+        let changes = self.changes.iter();
+        changes.filter(|change| !change.action.is_condition())
+    }
+
+    /// Decide the commit as a part of this work.
+    pub(super) fn decide_within<R: Rows>(
+        &self,
+        rows: &R,
+        context: Context<'_>,
+        work: &mut Work,
+    ) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
-        let mut work = Work::new(context.limits);
-        conflicts::check(self, rows, &session, &mut work)?;
-        let to_make = || {
-            self.changes
-                .iter()
-                .filter(|change| !change.action.is_condition())
-        };
-        check_count(to_make().count(), context.limits)?;
+        conflicts::check(self, rows, &session, work)?;
+        check_count(self.to_make().count(), context.limits)?;
         let mut draft = Draft::new(rows, context, &self.session_id);
         let seal = Seal::of_session(rows, &session)?;
         let mut changes = Changes::new(&self.session_id, seal, work);
-        for change in to_make() {
+        for change in self.to_make() {
             match changes.decide(&draft, draft.context(), change) {
                 Ok(Some(event)) => draft.push(&change.name, event),
                 Ok(None) => {}

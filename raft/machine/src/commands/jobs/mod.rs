@@ -1,0 +1,106 @@
+//! The commands of jobs, and what jobs forbid to other commands.
+//!
+//! All five are rejected with `Refused` before [`JOBS_SINCE`].
+
+mod commit;
+mod ending;
+mod pause;
+mod start;
+mod stop;
+mod submit;
+mod wake;
+
+pub use self::commit::{CommitJobs, EndAttempt};
+pub use self::pause::PauseJobs;
+pub use self::start::StartJob;
+pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
+pub use self::submit::{Replace, SubmitJob};
+pub use self::wake::WakeJob;
+
+use super::{Body, Context, DecideError};
+use crate::{
+    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOB_REASON_BYTES_MAX, JOB_RETRIES_MAX, JOBS_SINCE,
+    JobRows as _, Rejection, Rows, attempt_of,
+};
+
+/// The fence: refuse the command of an attempt that has ended, or of a call that it has made.
+pub(crate) fn check_fence<R: Rows>(
+    rows: &R,
+    context: Context<'_>,
+    body: &Body,
+) -> Result<(), DecideError> {
+    let Some(call_id) = attempt_of(&context.origin.call_id) else {
+        return Ok(());
+    };
+    // The journal must say how calls that have begun went on. And an attempt begins with `StartJob`.
+    let is_exempt = matches!(
+        body,
+        Body::EndCall(_)
+            | Body::PutChunks(_)
+            | Body::HoldCallKey(_)
+            | Body::RecordCalls(_)
+            | Body::StartJob(_)
+    );
+    if is_exempt
+        || context.version < JOBS_SINCE
+        || (call_id.len() <= ID_BYTES_MAX && rows.attempt(call_id)?.is_some())
+    {
+        return Ok(());
+    }
+    Err(Rejection::fenced(call_id).into())
+}
+
+/// Refuse to delete a session with open jobs, which would stay in the indexes.
+pub(super) fn check_no_open_jobs<R: Rows>(
+    rows: &R,
+    context: Context<'_>,
+    session_id: &str,
+) -> Result<(), DecideError> {
+    let open = rows.session_jobs(session_id)?.open;
+    if open == 0 {
+        return Ok(());
+    }
+    if let Some(call_id) = attempt_of(&context.origin.call_id)
+        && let Some(attempt) = rows.attempt(call_id)?
+        && attempt.session_id == session_id
+    {
+        return Err(Rejection::refused(format!(
+            "job {} cannot delete its own session {session_id}; hint: give the session a short time to live instead",
+            attempt.name
+        ))
+        .into());
+    }
+    Err(Rejection::conflict(format!(
+        "session {session_id} has open jobs ({open}); hint: cancel them, or wait for their end"
+    ))
+    .into())
+}
+
+fn check_version(context: Context<'_>) -> Result<(), Rejection> {
+    if context.version >= JOBS_SINCE {
+        return Ok(());
+    }
+    Err(Rejection::refused(format!(
+        "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {}; hint: upgrade all nodes",
+        context.version
+    )))
+}
+
+/// Check a name before it becomes a key. The store cannot read keys of any length.
+fn check_name_length(name: &str) -> Result<(), Rejection> {
+    super::check_length("the name of the job", name, JOB_NAME_BYTES_MAX)
+}
+
+fn check_retries(retries: u32) -> Result<(), Rejection> {
+    if retries <= JOB_RETRIES_MAX {
+        return Ok(());
+    }
+    Err(Rejection::invalid(format!(
+        "retries is {retries}, the limit is {JOB_RETRIES_MAX}; hint: use fewer, with a longer retry_delay_s"
+    )))
+}
+
+/// A reason for an event. It is cut, because its length must not prevent the end of a job.
+fn short_reason(reason: &str) -> String {
+    reason[..reason.floor_char_boundary(JOB_REASON_BYTES_MAX)].to_owned()
+}

@@ -1,0 +1,20 @@
+//! Jobs: tool calls that are written to their session first, and that any node runs later.
+//!
+//! An open job is in exactly one [`JobPlace`], and moves through them in this order: it awaits other jobs, its time, its
+//! turn and a node. Then an attempt runs it. The state machine cannot scan rows, so each place has an index, or is linked
+//! from other jobs.
+
+mod ids;
+mod read;
+mod rows;
+mod waiters;
+
+pub use self::ids::{ATTEMPT_PREFIX, attempt_id, attempt_node, attempt_of, check_job_name};
+pub use self::read::{JobRows, JobWait};
+pub use self::rows::{
+    AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, LineLinks,
+    PausesRow, Postponement, ReadyKey, SessionJobsRow, ToolJobsRow,
+};
+pub(crate) use self::waiters::Waiters;
+// Commands and rows contain these two, so they cannot get fields.
+pub use crate::stored::{JobOptions, JobRules};

@@ -1,0 +1,355 @@
+//! The rows of jobs. They hold positions of events instead of arguments and results, so that these are stored once.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::stored::{JobOptions, JobRules};
+use crate::{Kept, Principal};
+
+/// A job, open or ended. All times are milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRow {
+    /// Its session.
+    pub session_id: String,
+    /// Its name, unique in the session.
+    pub name: String,
+    /// Its tool.
+    pub tool: String,
+    /// The pool that the submit has named; empty if none.
+    pub pool: String,
+    /// Who has submitted it. The job acts for this principal.
+    pub principal: Principal,
+    /// The user whose rights it has; empty if none.
+    pub user: String,
+    /// See [`Self::idempotency_key`].
+    pub key: String,
+    /// [`SubmitJob::digest`](crate::SubmitJob).
+    pub digest: Vec<u8>,
+    /// What the submit overrides.
+    pub options: JobOptions,
+    /// Whether it joins the line of its session when it is due.
+    pub serial: bool,
+    /// Whether the tool gets no session.
+    pub without_session: bool,
+    /// The times of its runs; empty if it runs once.
+    pub cron: String,
+    /// Where it is.
+    pub place: JobPlace,
+    /// Position of its `JobSubmitted`, which has the arguments. It tells jobs with the same name apart.
+    pub submitted: u64,
+    /// Position of the event that moved it to its place, which can be the end of another job.
+    pub position: u64,
+    /// Position of its own last event. [`Payload::previous_of_job`](crate::Payload) leads to the earlier ones.
+    pub last_event: u64,
+    /// Its rank in its queue: the position at which it became ready. A lost attempt does not change it.
+    pub order: u64,
+    /// When it was submitted.
+    pub submitted_ms: u64,
+    /// When it is or was due. Retries do not change this, but each run of a cron job has its own time.
+    pub due_ms: u64,
+    /// When its last attempt began; 0 if it had none.
+    pub started_ms: u64,
+    /// When it came to its place. For an ended job, this is its end.
+    pub changed_ms: u64,
+    /// Number of attempts that have begun, without returned ones. This and the next two begin again in each run.
+    pub attempts: u32,
+    /// Number of retries that it has used.
+    pub failures: u32,
+    /// Number of lost attempts after which it became ready again.
+    pub losses: u32,
+    /// Number of finished runs of a cron job.
+    pub runs: u64,
+    /// How the job has ended. For an open job, how its last attempt has ended, unless that was returned.
+    pub ending: Option<JobEnding>,
+    /// Its neighbours, while it is in the line of its session. The first job keeps its turn between attempts.
+    pub line: Option<LineLinks>,
+    /// The jobs that wait for its end. Some of them may have been cancelled since.
+    pub dependents: Vec<Dependent>,
+}
+
+impl JobRow {
+    /// `NAME@SESSION`.
+    pub fn id(&self) -> String {
+        format!("{}@{}", self.name, self.session_id)
+    }
+
+    /// Its state for users.
+    pub fn state(&self) -> JobState {
+        match self.place {
+            JobPlace::Awaiting { .. } | JobPlace::Timer { .. } | JobPlace::Line => {
+                JobState::Waiting
+            }
+            JobPlace::Ready => JobState::Ready,
+            JobPlace::Running { .. } => JobState::Running,
+            JobPlace::Ended(outcome) => outcome.into(),
+        }
+    }
+
+    /// The call id of its running attempt.
+    pub fn attempt_id(&self) -> Option<&str> {
+        match &self.place {
+            JobPlace::Running { call_id } => Some(call_id),
+            _ => None,
+        }
+    }
+
+    /// The key for effects outside. It is the same in all attempts, and new in each run of a cron job.
+    pub fn idempotency_key(&self) -> String {
+        match self.cron.as_str() {
+            "" => self.key.clone(),
+            _ => format!("{}-{}", self.key, self.due_ms),
+        }
+    }
+
+    /// Its key in its queue, while it is ready.
+    pub fn ready_key(&self) -> ReadyKey {
+        ReadyKey {
+            queue: JobQueue {
+                tool: self.tool.clone(),
+                pool: self.pool.clone(),
+                principal: self.principal.name.clone(),
+            },
+            order: self.order,
+            session_id: self.session_id.clone(),
+            name: self.name.clone(),
+        }
+    }
+}
+
+/// Where a job is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobPlace {
+    /// Among the [`JobRow::dependents`] of open jobs.
+    Awaiting {
+        /// Their number, at least 1.
+        jobs: u32,
+    },
+    /// Under [`RowKey::JobTimer`](crate::RowKey).
+    Timer {
+        /// When its delay, its pause or the wait for its next run ends, milliseconds since 1970.
+        wake_ms: u64,
+    },
+    /// In the line of its session, behind another job.
+    Line,
+    /// Under [`RowKey::Ready`](crate::RowKey).
+    #[default]
+    Ready,
+    /// Under [`RowKey::Attempt`](crate::RowKey).
+    Running {
+        /// Id of the attempt.
+        call_id: String,
+    },
+    /// Under [`RowKey::EndedJob`](crate::RowKey).
+    Ended(JobOutcome),
+}
+
+/// An enum whose variants have names in events or responses.
+macro_rules! named {
+    ($(#[$meta:meta])* $type:ident { $($(#[$doc:meta])* $variant:ident = $name:literal,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $type {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl $type {
+            /// All variants.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// Its name in events and responses.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+
+            /// The variant with this name.
+            pub fn from_name(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|variant| variant.name() == name)
+            }
+        }
+    };
+}
+
+named! {
+    /// The state of a job, as users see it.
+    JobState {
+        /// It waits for a time, for other jobs or for its turn.
+        Waiting = "waiting",
+        /// It waits for a node.
+        Ready = "ready",
+        /// An attempt runs.
+        Running = "running",
+        /// It has a result.
+        Succeeded = "succeeded",
+        /// It has an error.
+        Failed = "failed",
+        /// It was cancelled or replaced.
+        Cancelled = "cancelled",
+    }
+}
+
+impl JobState {
+    /// Whether the job has not ended.
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::Ready | Self::Running)
+    }
+}
+
+named! {
+    /// The state in which a job ends.
+    #[derive(Serialize, Deserialize)]
+    JobOutcome {
+        /// It has a result.
+        Succeeded = "succeeded",
+        /// It has an error.
+        Failed = "failed",
+        /// It was cancelled or replaced.
+        Cancelled = "cancelled",
+    }
+}
+
+impl From<JobOutcome> for JobState {
+    fn from(outcome: JobOutcome) -> Self {
+        match outcome {
+            JobOutcome::Succeeded => Self::Succeeded,
+            JobOutcome::Failed => Self::Failed,
+            JobOutcome::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
+named! {
+    /// Why a job stays open after an attempt.
+    Postponement {
+        /// The attempt has failed, which uses one retry.
+        Retry = "retry",
+        /// Its worker or its node is gone, which counts as a loss.
+        Lost = "lost",
+        /// Its node has stopped in order.
+        Interrupted = "interrupted",
+        /// The tool has not begun.
+        Returned = "returned",
+        /// A run of a cron job is over, with any outcome.
+        Cron = "cron",
+    }
+}
+
+/// How a job or an attempt has ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobEnding {
+    /// The attempt; empty if none was running.
+    pub call_id: String,
+    /// One of [`crate::CALL_OUTCOMES`]. `lost` means that the tool may have done its work.
+    pub call_outcome: String,
+    /// Position of the `CallEnded` with the result or the error; 0 if there is none.
+    pub call_position: u64,
+    /// The reason, for people.
+    pub reason: String,
+    /// When, milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+/// The neighbours of a job in the line of its session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LineLinks {
+    /// Name of the job ahead; empty for the first one, whose turn it is.
+    pub ahead: String,
+    /// Name of the job behind; empty for the last one.
+    pub behind: String,
+}
+
+/// A job that waits for the end of another one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Dependent {
+    /// Its name.
+    pub name: String,
+    /// Its [`JobRow::submitted`].
+    pub submitted: u64,
+}
+
+/// The jobs of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionJobsRow {
+    /// Number of open jobs.
+    pub open: u64,
+    /// Epochs of ended jobs.
+    pub ended: Kept,
+    /// Name of the serial job whose turn it is; empty if the line is empty.
+    pub first: String,
+    /// Name of the last job in the line; empty if the line is empty.
+    pub last: String,
+}
+
+/// The ready jobs with the same tool, pool and principal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct JobQueue {
+    /// The tool.
+    pub tool: String,
+    /// The pool that the submits have named; empty if none.
+    pub pool: String,
+    /// Name of the principal; may be empty.
+    pub principal: String,
+}
+
+/// Key of a ready job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ReadyKey {
+    /// Its queue.
+    pub queue: JobQueue,
+    /// [`JobRow::order`]. Jobs that one event has made ready have the same. A job that returns has an old one.
+    pub order: u64,
+    /// Its session.
+    pub session_id: String,
+    /// Its name.
+    pub name: String,
+}
+
+/// A running attempt. While this row exists, the attempt can write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptRow {
+    /// The session of its job.
+    pub session_id: String,
+    /// The name of its job.
+    pub name: String,
+    /// The node that runs it.
+    pub node: u64,
+    /// The pool that runs it.
+    pub pool: String,
+    /// Its rules.
+    pub rules: JobRules,
+    /// The time of the next run of a cron job, milliseconds since 1970; 0 if there is none.
+    pub next_ms: u64,
+    /// Position of its `JobStarted`.
+    pub position: u64,
+}
+
+/// The numbers of open jobs of a tool, in the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ToolJobsRow {
+    /// In [`JobState::Waiting`].
+    pub waiting: u64,
+    /// In [`JobState::Ready`].
+    pub ready: u64,
+    /// In [`JobState::Running`].
+    pub running: u64,
+}
+
+/// Where no jobs start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PausesRow {
+    /// Whether all nodes are paused.
+    pub all: bool,
+    /// Why all nodes are paused; may be empty.
+    pub reason: String,
+    /// The nodes that were paused one by one; at most [`crate::NODES_MAX`].
+    pub nodes: BTreeSet<u64>,
+}
+
+impl PausesRow {
+    /// Whether a node starts no jobs.
+    pub fn covers(&self, node: u64) -> bool {
+        self.all || self.nodes.contains(&node)
+    }
+}

@@ -19,6 +19,7 @@ PAGE = Path(__file__).parents[2] / "docs/python-api.md"
 SUBJECTS = {
     "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk ToolInfo",
     "Sessions and variables": "Session SessionInfo Transaction Variable Registered Versions Dependency",
+    "Jobs": "Job JobOptions JobStatus durable current_job CurrentJob",
     "Locks": "Optimization Lock _client._ops.locks.Lease",
     "Changes and the log": "Version Cause Watch Update Log LogEvent",
     "Programs and exports": "Programs Program read_document write_document",
@@ -143,7 +144,12 @@ def _list(names: Sequence[str]) -> str:
 
 
 def _public_methods(kind: Definition) -> dict[str, list[Definition]]:
-    return {name: forms for name, forms in source.methods(kind).items() if not name.startswith("_")}
+    """The methods of a class, except those of a base that the page lists by itself."""
+    assert isinstance(kind.node, ast.ClassDef)
+    bases = [name for name in map(ast.unparse, kind.node.bases) if name in source.public_names("snakepit")]
+    own = {node.name for node in kind.node.body if isinstance(node, Function)}
+    methods = source.methods(kind).items()
+    return {name: forms for name, forms in methods if not name.startswith("_") and (name in own or not bases)}
 
 
 def _function(path: str, forms: Sequence[Definition]) -> Iterator[str]:

@@ -3,8 +3,8 @@
 Write tools with `tool`, or as a class with `Adapter`. A node runs them in worker processes (`python -m
 snakepit.worker`). A parameter ``session: Session`` gives a tool the caller's session. With ``session:
 Transaction``, all its changes are written together when it returns. Call tools and use sessions through any
-node of the cluster with `connect`, or with `connect_async` for asyncio. Errors are in `snakepit.errors`,
-telemetry events in `snakepit.telemetry`.
+node of the cluster with `connect`, or with `connect_async` for asyncio. `submit` makes a call a job, which
+survives every failure. Errors are in `snakepit.errors`, telemetry events in `snakepit.telemetry`.
 """
 
 from snakepit import _hidden_modules
@@ -22,18 +22,22 @@ except (ImportError, AttributeError) as error:
 
 if TYPE_CHECKING:
     from snakepit._client._aio_client import AsyncClient, connect_async
+    from snakepit._client._aio_job import AsyncJob
     from snakepit._client._aio_optimization import AsyncOptimization
     from snakepit._client._aio_programs import AsyncPrograms
     from snakepit._client._aio_session import AsyncSession
     from snakepit._client._aio_tool_stream import AsyncToolStream
     from snakepit._client._client import Client, connect
+    from snakepit._client._job import Job
     from snakepit._client._ops.batches import Versions
     from snakepit._client._ops.catalog import ToolInfo
+    from snakepit._client._ops.jobs import JobStatus
     from snakepit._client._ops.log import LogEvent
     from snakepit._client._ops.pools import Pool, WorkerInfo
     from snakepit._client._ops.programs import Program
     from snakepit._client._ops.sessions import SessionInfo
     from snakepit._client._ops.subjects import Erasure, Subject
+    from snakepit._client._ops.submits import JobOptions
     from snakepit._client._ops.tools import CallOptions, CallResult, ToolChunk
     from snakepit._client._optimization import Optimization
     from snakepit._client._programs import Programs
@@ -45,6 +49,7 @@ if TYPE_CHECKING:
     from snakepit._local._script import run_as_script
     from snakepit._offers.service import AsyncService, Service, serve, serve_async
     from snakepit._tools._adapter import Adapter
+    from snakepit._tools._durable import CurrentJob, current_job, durable
     from snakepit._tools._tool import tool
     from snakepit._values._change import Cause, Update, Version
     from snakepit._values._chunks import StreamChunk
@@ -56,6 +61,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Adapter",
     "AsyncClient",
+    "AsyncJob",
     "AsyncLog",
     "AsyncOptimization",
     "AsyncPrograms",
@@ -69,8 +75,12 @@ __all__ = [
     "Cause",
     "Client",
     "Content",
+    "CurrentJob",
     "Dependency",
     "Erasure",
+    "Job",
+    "JobOptions",
+    "JobStatus",
     "LocalCluster",
     "Lock",
     "Log",
@@ -101,6 +111,8 @@ __all__ = [
     "WorkerInfo",
     "connect",
     "connect_async",
+    "current_job",
+    "durable",
     "errors",
     "read_document",
     "run_as_script",
@@ -113,18 +125,22 @@ __all__ = [
 # The names of each module. They are imported at first use, so that workers start faster.
 _NAMES = {
     "_client._aio_client": ["AsyncClient", "connect_async"],
+    "_client._aio_job": ["AsyncJob"],
     "_client._aio_optimization": ["AsyncOptimization"],
     "_client._aio_programs": ["AsyncPrograms"],
     "_client._aio_tool_stream": ["AsyncToolStream"],
     "_client._aio_session": ["AsyncSession"],
     "_client._client": ["Client", "connect"],
+    "_client._job": ["Job"],
     "_client._ops.batches": ["Versions"],
     "_client._ops.catalog": ["ToolInfo"],
+    "_client._ops.jobs": ["JobStatus"],
     "_client._ops.log": ["LogEvent"],
     "_client._ops.pools": ["Pool", "WorkerInfo"],
     "_client._ops.programs": ["Program"],
     "_client._ops.sessions": ["SessionInfo"],
     "_client._ops.subjects": ["Erasure", "Subject"],
+    "_client._ops.submits": ["JobOptions"],
     "_client._ops.tools": ["CallOptions", "CallResult", "ToolChunk"],
     "_client._optimization": ["Optimization"],
     "_client._programs": ["Programs"],
@@ -136,6 +152,7 @@ _NAMES = {
     "_local._script": ["run_as_script"],
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
     "_tools._adapter": ["Adapter"],
+    "_tools._durable": ["CurrentJob", "current_job", "durable"],
     "_tools._tool": ["tool"],
     "_values._change": ["Cause", "Update", "Version"],
     "_values._chunks": ["StreamChunk"],

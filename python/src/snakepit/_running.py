@@ -8,6 +8,15 @@ from typing import Final, Literal, Protocol
 Stream = Literal["stdout", "stderr"]
 
 
+class Attempt(Protocol):
+    """One start of a job."""
+
+    id: str
+    attempt: int
+    due_ms: int
+    idempotency_key: str
+
+
 class Running(Protocol):
     """What code inside a call can use."""
 
@@ -19,6 +28,11 @@ class Running(Protocol):
     @property
     def correlation_id(self) -> str:
         """The caller's id for this and related calls; empty if there is none."""
+        ...
+
+    @property
+    def job(self) -> Attempt | None:
+        """The job of the call, if it has one."""
         ...
 
     def write(self, stream: Stream, text: str) -> None:

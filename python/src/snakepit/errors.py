@@ -19,11 +19,14 @@
     │   └── CircuitOpen                      retry after `retry_after_s`
     ├── Unknown                              retry with the same request id
     │   └── Lost                             check whether it took effect; a retry gets the same error
+    ├── JobCancelled                         retry the job, or give up
+    ├── StillRunning (TimeoutError)          wait again; the job goes on
     ├── DataLoss                             stop, and repair the node
     └── ToolError                            an exception in the tool, not a failure of the connection
 
 Every error has `maybe_done` (False: nothing was changed; True: something may have been changed) and `hint`
-(what to do next, in a few words). Python prints the hint below the message of an uncaught error.
+(what to do next, in a few words). Python prints the hint below the message of an uncaught error. `job_id`
+names the job that an error is about, and is empty otherwise.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ class SnakepitError(Exception):
 
     default_hint: ClassVar[str] = "see the node's log"
     default_maybe_done: ClassVar[bool] = False
+    job_id: str = ""
 
     def __init__(self, message: str, *, maybe_done: bool | None = None, hint: str | None = None) -> None:
         super().__init__(message)
@@ -175,6 +179,20 @@ class Lost(Unknown):
     """
 
     default_hint = "check whether it took effect; use a new idempotency key to run it again"
+
+
+class JobCancelled(SnakepitError):
+    """The job was cancelled or replaced. If it had started, what it has done stays."""
+
+    default_hint = "call retry to run it again"
+    default_maybe_done = True
+
+
+class StillRunning(SnakepitError, TimeoutError):
+    """The job had not ended when the caller stopped waiting. It goes on."""
+
+    default_hint = "call result again, or cancel the job"
+    default_maybe_done = True
 
 
 class DataLoss(SnakepitError):

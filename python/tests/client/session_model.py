@@ -29,6 +29,7 @@ LIMITS = {
 }
 LISTS, NUMBERS, OTHERS = ("l1", "l2", "l3"), ("n1", "n2"), ("v1", "v2", "v3")
 NAMES = LISTS + NUMBERS + OTHERS
+JOBS = ("j1", "j2")
 MISSING = "<missing>"
 
 State = dict[str, Any]
@@ -197,6 +198,8 @@ class SessionMachine(RuleBasedStateMachine):
         self.state: State = {}
         # The values that each variable has had.
         self.past: dict[str, list[Any]] = {}
+        # The argument of each job, and whether it is open. No worker runs them.
+        self.jobs: dict[str, tuple[Any, bool]] = {}
 
     def teardown(self) -> None:
         self.session.close()
@@ -390,6 +393,54 @@ class SessionMachine(RuleBasedStateMachine):
             after = dict(self.state)
             deleted = [step[1] for step in own if on_model(after, step) and step[0] == "delete"]
             self.become(after, deleted)
+
+    @rule(step=writes, name=st.sampled_from(JOBS), argument=st.integers(0, 1) | texts, replace=st.booleans())
+    def submit_with_a_change(self, step: Any, name: str, argument: Any, replace: bool) -> None:
+        step, argument, after = self.allowed(build(step)), build(argument), dict(self.state)
+        deleted = [step[1]] if on_model(after, step) and step[0] == "delete" else []
+        is_other = name in self.jobs and self.jobs[name][0] != argument and not replace
+
+        def run() -> None:
+            block = self.session.transaction()
+            with Blocking(self.session._loop, block) if isinstance(self.session, Blocking) else block as t:
+                on_real(t, step)
+                t.submit("work", job_name=name, replace_job=replace, pool="nobody", argument=argument)
+
+        limits = near_limits(self.state, [step]) | near_limits({}, [("set", name, argument)])
+        if size(step) + size(argument) + 2_000 > LIMITS["message_bytes_max"]:
+            limits.add("message_bytes_max")
+        try:
+            has_worked, _ = self.attempt(run, limits)
+        except errors.AlreadyExists:
+            assert is_other
+            return
+        if has_worked:
+            assert not is_other
+            self.become(after, deleted)
+            if replace or name not in self.jobs:
+                self.jobs[name] = (argument, True)
+
+    @rule(name=st.sampled_from(JOBS), cancels=st.booleans())
+    def cancel_or_retry(self, name: str, cancels: bool) -> None:
+        argument, was_open = self.jobs.get(name, (None, None))
+        try:
+            if cancels:
+                assert self.session.job(name).cancel() == was_open
+            else:
+                self.session.job(name).retry()
+                assert was_open is False
+        except errors.NotFound:
+            assert was_open is None
+        except errors.Refused:
+            assert was_open
+            assert not cancels
+        else:
+            self.jobs[name] = (argument, not cancels)
+
+    @invariant()
+    def has_the_jobs_of_the_model(self) -> None:
+        listed = sorted((job.name, not job.has_ended) for job in self.session.jobs())
+        assert listed == sorted((name, is_open) for name, (_, is_open) in self.jobs.items())
 
     @invariant()
     def has_the_values_of_the_model(self) -> None:

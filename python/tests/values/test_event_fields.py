@@ -56,6 +56,21 @@ def test_array() -> None:
     assert (value.dtype, value.tolist()) == (np.float32, [[1.0], [2.0]])
 
 
+def test_jobs() -> None:
+    event = logged(job_submitted=events.JobSubmitted(name="j", options=events.JobOptions(retries=0)))
+    assert (event.kind, event.fields["name"], event.change["options"]) == (
+        "JobSubmitted",
+        "j",
+        {"retries": 0},
+    )
+    assert event.fields["options"] == {
+        "idempotent": None,
+        "retries": 0,
+        "retry_delay_ms": None,
+        "timeout_ms": None,
+    }
+
+
 def test_other_events() -> None:
     read = events.CallRead(session_id="s")
     ended = logged(call_ended=events.CallEnded(result=b"r", duration_us=5, reads=[read])).fields

@@ -7,15 +7,18 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Self, Unpack
 
+from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._aio_tool_stream import AsyncToolStream
-from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
+from snakepit._client._ops import catalog, exchange, jobs, pools, sessions, subjects, submits, tools
 from snakepit._client._ops.catalog import ToolInfo
+from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.log import LogQuery, LogState
 from snakepit._client._ops.pools import Action, Pool, WorkerInfo
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
+from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
@@ -148,6 +151,75 @@ class AsyncClient:
     async def ping(self, message: str = "") -> str:
         """Send a message to a node and return its response."""
         return await self._sender.send(tools.ping(message))
+
+    # --- jobs ---
+
+    async def submit(
+        self,
+        tool: str,
+        /,
+        session: AsyncSession | str | None = None,
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
+    ) -> AsyncJob:
+        """Submit a call of any tool as a job. Returns when a majority of the nodes has it on disk.
+
+        The job stays until it has ended, whoever dies. The log keeps its arguments and its result for ever.
+        Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
+        x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
+        apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
+        is no such tool.
+        """
+        options, arguments = submits.separate_options(options, arguments)
+        try:
+            return await self._submit_job(tool, arguments, session, submits.merge(options, {}))
+        except SessionNotFoundError as error:
+            raise tools.explain_missing_session(error, "submit_with") from error.__cause__
+
+    async def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        session: AsyncSession | str | None = None,
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> AsyncJob:
+        """Like `submit`, for arguments of any name."""
+        return await self._submit_job(tool, arguments, session, submits.merge(options, named))
+
+    async def _submit_job(
+        self, tool: str, arguments: Mapping[str, Any], session: AsyncSession | str | None, options: JobOptions
+    ) -> AsyncJob:
+        address = await self._sender.run(jobs.submit(_scope_for_jobs(session), tool, arguments, options))
+        return AsyncJob(self._sender, address)
+
+    def job(self, job_id: str) -> AsyncJob:
+        """The job with the id NAME@SESSION, or with this name if it has no session. Sends no request."""
+        return AsyncJob(self._sender, jobs.address(CLUSTER_SCOPE, job_id))
+
+    def jobs(
+        self,
+        *,
+        state: str | Sequence[str] = "",
+        tool: str = "",
+        session: AsyncSession | str | None = None,
+        page_size: int = jobs.PAGE,
+    ) -> AsyncIterator[JobStatus]:
+        """The jobs of all sessions or of one, read in pages while you iterate. The open ones come first.
+
+        `state` is one state or several. A job that ends meanwhile can occur twice.
+        """
+        return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
+
+    async def pause_jobs(self, *, node: int = 0) -> None:
+        """Start no more jobs on one node, or on all. Running jobs continue, and new ones are accepted."""
+        await self._sender.send(jobs.pause(node, paused=True))
+
+    async def resume_jobs(self, *, node: int = 0) -> None:
+        """End the pause of one node, or all pauses."""
+        await self._sender.send(jobs.pause(node, paused=False))
 
     # --- the log ---
 
@@ -358,3 +430,7 @@ def _id_of(session: AsyncSession | str | None) -> str:
 
 def _scope_of(session: AsyncSession | str | None) -> Scope:
     return session._scope if isinstance(session, AsyncSession) else CLUSTER_SCOPE
+
+
+def _scope_for_jobs(session: AsyncSession | str | None) -> Scope:
+    return session._scope if isinstance(session, AsyncSession) else Scope(session or "")

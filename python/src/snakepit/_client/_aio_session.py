@@ -3,16 +3,30 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from typing import Any, Literal, overload
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from typing import Any, Literal, Unpack, overload
 
+from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_optimization import AsyncOptimization
 from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._bases import AsyncSessionBase
-from snakepit._client._ops import batches, commits, exchange, history, locks, relations, sessions, variables
+from snakepit._client._ops import (
+    batches,
+    commits,
+    exchange,
+    history,
+    jobs,
+    locks,
+    relations,
+    sessions,
+    submits,
+    variables,
+)
 from snakepit._client._ops.batches import Versions
+from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
+from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.watches import WatchState
 from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
@@ -323,6 +337,40 @@ class AsyncSession(AsyncSessionBase):
         yield transaction
         await self._sender.run(commits.commit(transaction.draft))
 
+    # --- jobs ---
+
+    async def submit(
+        self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any
+    ) -> AsyncJob:
+        """Submit a call of a tool as a job of this session. See `Client.submit`."""
+        options, arguments = submits.separate_options(options, arguments)
+        return await self._submit_job(tool, arguments, submits.merge(options, {}))
+
+    async def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> AsyncJob:
+        """Like `submit`, for arguments of any name."""
+        return await self._submit_job(tool, arguments, submits.merge(options, named))
+
+    async def _submit_job(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> AsyncJob:
+        address = await self._sender.run(jobs.submit(jobs.of_session(self._scope), tool, arguments, options))
+        return AsyncJob(self._sender, address)
+
+    def job(self, name: str) -> AsyncJob:
+        """The session's job with this name. Sends no request."""
+        return AsyncJob(self._sender, jobs.address(jobs.of_session(self._scope), name))
+
+    def jobs(
+        self, *, state: str | Sequence[str] = "", tool: str = "", page_size: int = jobs.PAGE
+    ) -> AsyncIterator[JobStatus]:
+        """The session's jobs, read in pages while you iterate. See `Client.jobs`."""
+        return self._sender.pages(jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size))
+
     # --- history and watches ---
 
     def history(self, name: str, *, limit: int | None = None, before: int = 0) -> AsyncIterator[Version]:
@@ -435,7 +483,8 @@ class AsyncSession(AsyncSessionBase):
     async def close(self, *, force: bool = False) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
 
-        Without `force`, raises Refused while another client's optimization locks one of its variables.
+        Its open jobs are cancelled. Without `force`, raises Refused while another client's optimization
+        locks one of its variables.
         """
         return await self._sender.send(sessions.close(self._scope, force=force))
 

@@ -8,12 +8,15 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Self, Unpack
 
-from snakepit._client._ops import catalog, exchange, pools, sessions, subjects, tools
+from snakepit._client._job import Job
+from snakepit._client._ops import catalog, exchange, jobs, pools, sessions, subjects, submits, tools
 from snakepit._client._ops.catalog import ToolInfo
+from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.log import LogQuery, LogState
 from snakepit._client._ops.pools import Action, Pool, WorkerInfo
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
+from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
 from snakepit._client._programs import Programs
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
@@ -147,6 +150,75 @@ class Client:
     def ping(self, message: str = "") -> str:
         """Send a message to a node and return its response."""
         return self._sender.send(tools.ping(message))
+
+    # --- jobs ---
+
+    def submit(
+        self,
+        tool: str,
+        /,
+        session: Session | str | None = None,
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
+    ) -> Job:
+        """Submit a call of any tool as a job. Returns when a majority of the nodes has it on disk.
+
+        The job stays until it has ended, whoever dies. The log keeps its arguments and its result for ever.
+        Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
+        x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
+        apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
+        is no such tool.
+        """
+        options, arguments = submits.separate_options(options, arguments)
+        try:
+            return self._submit_job(tool, arguments, session, submits.merge(options, {}))
+        except SessionNotFoundError as error:
+            raise tools.explain_missing_session(error, "submit_with") from error.__cause__
+
+    def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        session: Session | str | None = None,
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> Job:
+        """Like `submit`, for arguments of any name."""
+        return self._submit_job(tool, arguments, session, submits.merge(options, named))
+
+    def _submit_job(
+        self, tool: str, arguments: Mapping[str, Any], session: Session | str | None, options: JobOptions
+    ) -> Job:
+        address = self._sender.run(jobs.submit(_scope_for_jobs(session), tool, arguments, options))
+        return Job(self._sender, address)
+
+    def job(self, job_id: str) -> Job:
+        """The job with the id NAME@SESSION, or with this name if it has no session. Sends no request."""
+        return Job(self._sender, jobs.address(CLUSTER_SCOPE, job_id))
+
+    def jobs(
+        self,
+        *,
+        state: str | Sequence[str] = "",
+        tool: str = "",
+        session: Session | str | None = None,
+        page_size: int = jobs.PAGE,
+    ) -> Iterator[JobStatus]:
+        """The jobs of all sessions or of one, read in pages while you iterate. The open ones come first.
+
+        `state` is one state or several. A job that ends meanwhile can occur twice.
+        """
+        return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
+
+    def pause_jobs(self, *, node: int = 0) -> None:
+        """Start no more jobs on one node, or on all. Running jobs continue, and new ones are accepted."""
+        self._sender.send(jobs.pause(node, paused=True))
+
+    def resume_jobs(self, *, node: int = 0) -> None:
+        """End the pause of one node, or all pauses."""
+        self._sender.send(jobs.pause(node, paused=False))
 
     # --- the log ---
 
@@ -357,3 +429,7 @@ def _id_of(session: Session | str | None) -> str:
 
 def _scope_of(session: Session | str | None) -> Scope:
     return session._scope if isinstance(session, Session) else CLUSTER_SCOPE
+
+
+def _scope_for_jobs(session: Session | str | None) -> Scope:
+    return session._scope if isinstance(session, Session) else Scope(session or "")

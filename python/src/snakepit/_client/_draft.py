@@ -12,7 +12,8 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from snakepit._client import _lost_changes
-from snakepit._client._ops import batches
+from snakepit._client._ops import batches, jobs, submits
+from snakepit._client._ops.submits import JobOptions
 from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Scope, Steps
 from snakepit._client._sent_values import Sent
@@ -20,6 +21,7 @@ from snakepit._client._snapshot import Snapshot
 from snakepit._client._traces import is_ours
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._transport import _methods, _status
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
 
@@ -30,6 +32,7 @@ _MIXINS: Final = Mapping.items.__code__.co_filename
 _KEEP_MAX: Final = 2**62
 # Python can add to some of these, or iterate over them, but nodes take them neither for numbers nor lists.
 _OTHER_TYPES: Final = (type(None), bool, str, bytes, dict)
+_WAIT_FOR_THREADS: Final = "wait for threads and tasks before the function returns"
 
 
 # Once a draft has it, it is never changed. But a frozen one takes several times as long to create.
@@ -64,7 +67,16 @@ class Draft:
     The methods that return steps may send requests, and must run one after the other.
     """
 
-    __slots__ = ("_has_ended", "_scope", "_snapshot", "_written", "copies")
+    __slots__ = (
+        "_has_ended",
+        "_scope",
+        "_snapshot",
+        "_submits",
+        "_written",
+        "copies",
+        "is_sent",
+        "may_submit",
+    )
 
     def __init__(
         self, scope: Scope, values: Mapping[str, Any] | None = None, sent: Sent | None = None
@@ -73,7 +85,12 @@ class Draft:
         self._scope = scope
         self._snapshot = Snapshot(scope, values, sent)
         self._written: dict[str, Written] = {}
+        self._submits: list[sessions.Submit] = []
         self._has_ended = False
+        # Whether this process has sent the commit, so that its jobs may exist.
+        self.is_sent = False
+        # A node that does not know jobs would commit the changes of an atomic tool without them.
+        self.may_submit = True
         self.copies = _lost_changes.Copies()
 
     @property
@@ -255,12 +272,44 @@ class Draft:
         if self._has_ended:
             raise Refused(
                 f"variable {name} was not changed, because the transaction has ended",
-                hint="wait for threads and tasks before the function returns",
+                hint=_WAIT_FOR_THREADS,
             )
         change.at = _place()
         change.deleted |= self._written.get(name, _NOTHING).deleted
         self._written[name] = change
         self.copies.forget(name)
+
+    def submit(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> jobs.Address:
+        """Keep a job, which exists after the commit."""
+        scope = jobs.of_session(self._scope)
+        if not self.may_submit:
+            raise _status.too_old(_methods.COMMIT_JOBS.feature)
+        if options.principal not in ("", scope.principal):
+            raise Invalid(
+                "the jobs of a transaction act for its principal, and cannot have another one",
+                hint="begin the transaction with session.with_options(principal=…)",
+            )
+        job = submits.message(scope.session_id, tool, arguments, options)
+        if self._has_ended:
+            raise Refused(
+                f"{tool} was not submitted, because the transaction has ended", hint=_WAIT_FOR_THREADS
+            )
+        self._submits.append(job)
+        return jobs.Address(scope, job.name)
+
+    @property
+    def has_jobs(self) -> bool:
+        """Whether it submits jobs."""
+        return bool(self._submits)
+
+    def before_job_request(self, name: str) -> None:
+        """Note a request about a job. Raises Refused if it would find no job, or an older one."""
+        if not self.is_sent and any(job.name == name for job in self._submits):
+            raise Refused(
+                f"the job {name} does not exist, because its transaction is not committed",
+                hint="use it after the transaction, or submit the next step with when_ended",
+            )
+        self._snapshot.before_other_request()
 
     def changes(self) -> list[tuple[str, Written]]:
         """The changes by name."""
@@ -271,16 +320,18 @@ class Draft:
         return self._snapshot.request()
 
     def request(self) -> sessions.CommitRequest | None:
-        """End the transaction. Returns the request that writes all changes, or None if there are none.
+        """End the transaction. Returns the request with all changes and jobs, or None if there are none.
 
         Raises Conflict if the transaction is outdated.
         """
         self._has_ended = True
         if self.is_outdated:
             raise self._snapshot.outdated("the session")
-        if not self._written:
+        if not self._written and not self._submits:
             return None
         request = self._snapshot.request()
+        if self._submits:
+            request.submits.extend(self._submits)
         add = request.changes.add
         for name, written in self.changes():
             if written.deleted:

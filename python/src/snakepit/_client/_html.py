@@ -45,6 +45,14 @@ _COLUMNS: Final[dict[str, dict[str, str]]] = {
         "tool": "cause.tool",
         "fields": "fields",
     },
+    "JobStatus": {
+        "id": "id",
+        "tool": "tool",
+        "state": "state",
+        "attempt": "attempt",
+        "submitted": "submitted_at",
+        "reason": "reason",
+    },
     "Program": {"id": "id", "value": "value", "version": "version"},
 }
 

@@ -4,14 +4,28 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Literal, overload
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Literal, Unpack, overload
 
 from snakepit._client._bases import SessionBase
-from snakepit._client._ops import batches, commits, exchange, history, locks, relations, sessions, variables
+from snakepit._client._job import Job
+from snakepit._client._ops import (
+    batches,
+    commits,
+    exchange,
+    history,
+    jobs,
+    locks,
+    relations,
+    sessions,
+    submits,
+    variables,
+)
 from snakepit._client._ops.batches import Versions
+from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
+from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.watches import WatchState
 from snakepit._client._optimization import Optimization
 from snakepit._client._programs import Programs
@@ -316,6 +330,38 @@ class Session(SessionBase):
         yield transaction
         self._sender.run(commits.commit(transaction.draft))
 
+    # --- jobs ---
+
+    def submit(self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any) -> Job:
+        """Submit a call of a tool as a job of this session. See `Client.submit`."""
+        options, arguments = submits.separate_options(options, arguments)
+        return self._submit_job(tool, arguments, submits.merge(options, {}))
+
+    def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> Job:
+        """Like `submit`, for arguments of any name."""
+        return self._submit_job(tool, arguments, submits.merge(options, named))
+
+    def _submit_job(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Job:
+        address = self._sender.run(jobs.submit(jobs.of_session(self._scope), tool, arguments, options))
+        return Job(self._sender, address)
+
+    def job(self, name: str) -> Job:
+        """The session's job with this name. Sends no request."""
+        return Job(self._sender, jobs.address(jobs.of_session(self._scope), name))
+
+    def jobs(
+        self, *, state: str | Sequence[str] = "", tool: str = "", page_size: int = jobs.PAGE
+    ) -> Iterator[JobStatus]:
+        """The session's jobs, read in pages while you iterate. See `Client.jobs`."""
+        return self._sender.pages(jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size))
+
     # --- history and watches ---
 
     def history(self, name: str, *, limit: int | None = None, before: int = 0) -> Iterator[Version]:
@@ -426,7 +472,8 @@ class Session(SessionBase):
     def close(self, *, force: bool = False) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
 
-        Without `force`, raises Refused while another client's optimization locks one of its variables.
+        Its open jobs are cancelled. Without `force`, raises Refused while another client's optimization
+        locks one of its variables.
         """
         return self._sender.send(sessions.close(self._scope, force=force))
 

@@ -157,6 +157,12 @@ class Snapshot:
             if self._sent.chained:
                 raise self.outdated("the session")
 
+    def before_other_request(self) -> None:
+        """The same for a request that is no read of variables. It can show a later moment."""
+        if self._sent is not None:
+            self._sent.is_void = True
+        self.before_request()
+
     def outdated(self, what: str) -> Conflict:
         """Note that the attempt cannot be committed. Returns the error."""
         self.is_outdated = True

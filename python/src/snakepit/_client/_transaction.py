@@ -6,10 +6,14 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, Unpack, overload
 
+from snakepit._client._aio_job import AsyncJob
 from snakepit._client._attributes import Attributes
 from snakepit._client._draft import Draft
+from snakepit._client._job import Job
+from snakepit._client._ops import jobs, submits
+from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Scope, Steps
 from snakepit._client._sender import AsyncSender, Sender
@@ -159,6 +163,32 @@ class Transaction(_Base, MutableMapping[str, Any]):
         self[values] = value
         return value
 
+    def submit(self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any) -> Job:
+        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+
+        If the job is refused, the changes are refused too. See `Client.submit`.
+        """
+        options, arguments = submits.separate_options(options, arguments)
+        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, {})))
+
+    def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> Job:
+        """Like `submit`, for arguments of any name."""
+        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
+
+    def job(self, name: str) -> Job:
+        """The session's job with this name. Its methods act at once, and are not part of the transaction."""
+        return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
+
+    def _job_at(self, address: jobs.Address) -> Job:
+        return Job(self._sender, address, self._draft.before_job_request)
+
     def __getitem__(self, name: str) -> Any:
         return self._get(name, NO_DEFAULT)
 
@@ -181,7 +211,7 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
 @short_traces
 class AsyncTransaction(_Base):
-    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` sends nothing.
+    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` and `submit` send nothing.
 
     Reads that begin at the same time run one after the other. `get_many` is faster.
     """
@@ -249,6 +279,34 @@ class AsyncTransaction(_Base):
     async def delete(self, name: str) -> None:
         """Delete a variable. Raises VariableNotFoundError if it does not exist."""
         await self._read(self._draft.delete(name))
+
+    def submit(
+        self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any
+    ) -> AsyncJob:
+        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+
+        If the job is refused, the changes are refused too. See `Client.submit`.
+        """
+        options, arguments = submits.separate_options(options, arguments)
+        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, {})))
+
+    def submit_with(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        *,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **named: Unpack[NamedJobOptions],
+    ) -> AsyncJob:
+        """Like `submit`, for arguments of any name."""
+        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
+
+    def job(self, name: str) -> AsyncJob:
+        """The session's job with this name. Its methods act at once, and are not part of the transaction."""
+        return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
+
+    def _job_at(self, address: jobs.Address) -> AsyncJob:
+        return AsyncJob(self._sender, address, self._draft.before_job_request)
 
     async def names(self) -> list[str]:
         """The names of all variables. Afterwards, every change of the session is a conflict."""

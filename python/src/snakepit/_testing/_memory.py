@@ -27,7 +27,8 @@ class Memory:
 
     def __init__(self) -> None:
         self._sessions: dict[str, Stored] = {}
-        self._lock = threading.RLock()
+        # Jobs share it, because they are written together with variables.
+        self.lock = threading.RLock()
         self._position = 0
         self._handlers: dict[str, Callable[[Any, pb.ChangeCause], Any]] = {
             "Ping": self._ping,
@@ -53,7 +54,7 @@ class Memory:
         handler = self._handlers.get(method.name)
         if handler is None:
             raise errors.Refused(f"snakepit.testing does not support {method.name}; {_HINT}", hint=_HINT)
-        with self._lock:
+        with self.lock:
             return handler(request, cause)
 
     def require(self, session_id: str) -> None:

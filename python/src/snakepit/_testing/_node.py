@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import itertools
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc.aio
 
+from snakepit import errors
 from snakepit._client._aio_session import AsyncSession
+from snakepit._client._ops import jobs, submits, tools
 from snakepit._client._session import Session
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
+from snakepit._proto.session_v1_pb2 import CommitRequest, GetJobRequest, Submit
+from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
+from snakepit._running import current
+from snakepit._testing._jobs import NODE_ID, Jobs
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
 from snakepit._transport import _methods
@@ -25,7 +32,8 @@ if TYPE_CHECKING:
 
 # The endpoint of all connections, which never open a socket.
 _TARGETS: Final = ("memory",)
-NODE_ID: Final = 1
+# The methods that an attempt of a job may still use after its end.
+_READS: Final = ("Get", "List", "Read", "Ping")
 
 
 class Node:
@@ -38,6 +46,7 @@ class Node:
         # For whom each call runs.
         self._callers: dict[str, str] = {}
         self._worker = Worker(source, self)
+        self.jobs = Jobs(self._memory, self._worker.find, self._run_attempt)
 
     def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:
         """The response to a request of a client, or of a tool."""
@@ -56,11 +65,67 @@ class Node:
                 worker=WORKER_ID,
                 node=NODE_ID,
             )
-        if not isinstance(request, pb.ExecuteToolRequest):
-            return self._memory.answer(method, request, cause)
-        response = self._worker.run(request, self._accept(method, request))
+        if isinstance(request, pb.ExecuteToolRequest):
+            spec = self._worker.find(request.tool_name)
+            if spec is not None and spec.HasField("durable"):
+                return self._call_durable(request, cause)
+            response = self._worker.run(request, self._accept(method, request))
+            response.node_id = NODE_ID
+            return response
+        if invocation is None or invocation.job is None or method.name.startswith(_READS):
+            return self._answer_about_state(method, request, cause)
+        with self._memory.lock:
+            job = self.jobs.running(invocation.job, invocation.call.call_id)
+            if isinstance(request, pb.CleanupSessionRequest) and request.session_id == job.shown.session_id:
+                raise errors.Refused("a job cannot delete its own session")
+            return self._answer_about_state(method, request, cause)
+
+    def _answer_about_state(self, method: Method[Q, A], request: Q, cause: pb.ChangeCause) -> Any:
+        if method.service == _methods.JOBS:
+            return self.jobs.answer(request, cause)
+        if isinstance(request, pb.CleanupSessionRequest):
+            self.jobs.delete_all(request.session_id)
+        return self._memory.answer(method, request, cause)
+
+    def _call_durable(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> pb.ExecuteToolResponse:
+        """Submit a call as a job, and wait for it."""
+        name, session_id = submits.random_name(), request.session_id
+        if key := request.metadata.get("idempotency_key"):
+            name = hashlib.sha256(repr((cause.principal, key)).encode()).hexdigest()
+        if current.get() is not None:
+            hint = "submit it, and the next step with when_ended"
+            raise errors.Refused(f"a tool cannot wait for the durable tool {request.tool_name}", hint=hint)
+        submit = Submit(
+            name=name,
+            tool=request.tool_name,
+            parameters=request.parameters,
+            binary_parameters=request.binary_parameters,
+            parameters_if_declared=request.parameters_if_declared,
+            metadata=request.metadata,
+        )
+        self.jobs.answer(CommitRequest(session_id=session_id, submits=[submit]), cause)
+        job = self.jobs.answer(GetJobRequest(session_id=session_id, name=name, wait_ms=1), cause)
+        if not job.HasField("result") and (error := jobs.error_of(job)) is not None:
+            raise error
+        response: pb.ExecuteToolResponse = job.result
+        response.metadata[tools.JOB_ID] = f"{name}@{job.session_id}"
+        response.attempts = job.attempt
+        return response
+
+    def _run_attempt(
+        self, request: pb.ExecuteToolRequest, call_id: str, principal: str, job: JobAttempt
+    ) -> pb.ExecuteToolResponse:
+        self._callers[call_id] = principal
+        response = self._worker.run(request, call_id, job)
         response.node_id = NODE_ID
         return response
+
+    def show_progress(self, invocation: Invocation, progress: Progress) -> None:
+        """Keep the newest item of a job. Raises Refused if its attempt has ended."""
+        with self._memory.lock:
+            shown = self.jobs.running(invocation.call.job, invocation.call.call_id).shown
+            shown.progress.CopyFrom(progress.value)
+            shown.binary_progress = progress.binary_value
 
     def stream(self, method: Method[Q, A], request: Q) -> ChunkStream:
         """The chunks of a streaming tool. Other streams, such as watches, are not supported."""
@@ -106,17 +171,17 @@ class MemoryEndpoints(Endpoints):
 
     def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
         super().__init__(_TARGETS)
-        self._node = node
+        self.node = node
         self._invocation = invocation
 
     def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. There are no time limits."""
-        response: A = self._node.answer(method, request, self._invocation)
+        response: A = self.node.answer(method, request, self._invocation)
         return response
 
     def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> Stream[A]:
         """The responses."""
-        return Stream(self._node.stream(method, request), _ignore)
+        return Stream(self.node.stream(method, request), _ignore)
 
     def unary_all(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Any:
         """The response of the only node."""
@@ -125,7 +190,7 @@ class MemoryEndpoints(Endpoints):
     def close(self) -> None:
         """Clean up the adapter, if this is the connection of a client."""
         if self._invocation is None and not self._closed:
-            self._node.close()
+            self.node.close()
         super().close()
 
 
@@ -134,21 +199,21 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
 
     def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
         super().__init__(_TARGETS)
-        self._node = node
+        self.node = node
         self._invocation = invocation
 
     async def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
         """The response. Tools run on another thread, because they may use an event loop of their own."""
         response: A
-        if method.runs_tool:
-            response = await asyncio.to_thread(self._node.answer, method, request, self._invocation)
+        if method.runs_tool or (isinstance(request, GetJobRequest) and request.wait_ms):
+            response = await asyncio.to_thread(self.node.answer, method, request, self._invocation)
         else:
-            response = self._node.answer(method, request, self._invocation)
+            response = self.node.answer(method, request, self._invocation)
         return response
 
     def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> AsyncStream[A]:
         """The responses."""
-        return AsyncStream(_AsyncChunks(self._node.stream(method, request)), _ignore)
+        return AsyncStream(_AsyncChunks(self.node.stream(method, request)), _ignore)
 
     async def unary_all(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Any:
         """The response of the only node."""
@@ -157,7 +222,7 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
     async def close(self) -> None:
         """Clean up the adapter, if this is the connection of a client."""
         if self._invocation is None and not self._closed:
-            await asyncio.to_thread(self._node.close)
+            await asyncio.to_thread(self.node.close)
         await super().close()
 
 

@@ -15,7 +15,7 @@ from snakepit._client._ops.commits import Attempts
 from snakepit._offers.source import Source, create_host
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
-from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
+from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Result
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
@@ -40,14 +40,26 @@ class Worker:
         self._runner = Runner(self._host, node, outbox, self._loop, MESSAGE_BYTES_MAX, one_slot=True)
         self._sequences = itertools.count(1)
         self._streams: dict[int, queue.SimpleQueue[Chunk | Result]] = {}
+        # The job that runs now. There is at most one.
+        self._attempt: Invocation | None = None
         self._runner.start_here()
 
-    def run(self, request: pb.ExecuteToolRequest, call_id: str) -> pb.ExecuteToolResponse:
+    def find(self, tool: str) -> pb.ToolSpec | None:
+        """The description of a tool; None if the adapter does not have it."""
+        own = next((spec for spec in self.specs if spec.name == tool), None)
+        return own or next((spec for spec in self.specs if spec.metadata.get("dispatch") == "any"), None)
+
+    def run(
+        self, request: pb.ExecuteToolRequest, call_id: str, job: JobAttempt | None = None
+    ) -> pb.ExecuteToolResponse:
         """Run a tool on this thread. An atomic one runs again after a conflict."""
         start, attempts = time.monotonic(), Attempts()
         while True:
             attempts.begin()
             invocation = self._invocation(request, call_id)
+            if job is not None:
+                invocation.call.job.CopyFrom(job)
+                self._attempt = invocation
             try:
                 result = self._commit(invocation, self._run(invocation))
                 break
@@ -69,6 +81,10 @@ class Worker:
         if not invocation.entry.supports_streaming:
             hint = "use call, or return a generator"
             raise errors.Invalid(f"tool {request.tool_name} does not stream; {hint}", hint=hint)
+        if invocation.entry.is_serial:
+            raise errors.Refused(
+                f"the serial tool {request.tool_name} cannot be a stream", hint="call or submit it"
+            )
         invocation.credits = SyncCredits(CHUNK_CREDITS_DEFAULT)
         received = self._streams[invocation.sequence] = queue.SimpleQueue()
 
@@ -83,6 +99,18 @@ class Worker:
     def post(self, chunk: Chunk) -> None:
         """Receive a chunk from the runner, in place of the connection to the node."""
         self._streams[chunk.sequence].put(chunk)
+
+    def show_progress(self, progress: Progress) -> None:
+        """Receive an item of a job from the runner. Stops its generator if the job has ended."""
+        attempt = self._attempt
+        assert attempt is not None  # noqa: S101
+        try:
+            self._node.show_progress(attempt, progress)
+        except errors.Refused as error:
+            attempt.stop_reason = (CANCELLED, error.message)
+
+    def end_progress(self, sequence: int) -> None:
+        """Does nothing, because no progress is held back."""
 
     def close(self) -> None:
         """Clean up the adapter."""
@@ -99,11 +127,15 @@ class Worker:
             raise errors.Conflict(f"the session has changed while the tool {invocation.call.tool} ran")
         if result.commit:
             try:
-                self._node.answer(_methods.COMMIT, CommitRequest.FromString(result.commit), invocation)
+                request = CommitRequest.FromString(result.commit)
+                self._node.answer(
+                    _methods.COMMIT_JOBS if request.submits else _methods.COMMIT, request, invocation
+                )
             except errors.Conflict:
                 raise
             except errors.SnakepitError as error:
-                return _outcome.exception_result(invocation.sequence, error, 0)
+                result = _outcome.exception_result(invocation.sequence, error, 0)
+                result.error.no_retry = isinstance(error, errors.Invalid)
         return result
 
     def _invocation(self, request: pb.ExecuteToolRequest, call_id: str) -> Invocation:
@@ -120,6 +152,7 @@ class Worker:
             metadata=request.metadata,
             stream=request.stream,
             atomic=bool(request.session_id),
+            may_submit=True,
         )
         return Invocation(call, self._host.find(request.tool_name), time.monotonic())
 

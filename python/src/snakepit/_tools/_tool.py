@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, NoReturn, TypeVar, overload
 from uuid import UUID
 
 from snakepit._stored_paths import keep_stored_path
@@ -78,35 +78,69 @@ def tool(
 
     The default name is that of the function, or of its variable if the function has none. The default
     description is its docstring. A section such as `Args:` there describes the parameters. Generators and
-    iterators support streaming by default. Other keywords become the tool's metadata, as text. MCP clients
-    get `annotations`, such as ``{"readOnlyHint": True}``. Raises Invalid if a parameter is positional-only,
-    because callers pass arguments by name.
+    iterators support streaming by default. Other keywords become the tool's metadata, as text. The worker
+    warns of those that look like options, such as `retries`; see `durable`. MCP clients get `annotations`,
+    such as ``{"readOnlyHint": True}``. Raises Invalid if a parameter is positional-only, because callers pass
+    arguments by name.
     """
 
     def mark(function: F) -> F:
-        _refuse_uncallable(function)
-        # For Python, a class method is not callable outside of its class.
-        callable_function = getattr(function, "__func__", function)
-        _refuse_positional_only(callable_function)
-        marked = ToolMetadata(
-            name=name or name_of(function),
-            description=text or doc_of(callable_function),
-            supports_streaming=(
-                is_stream(callable_function) if supports_streaming is None else supports_streaming
-            ),
-            required_variables=tuple(required_variables),
+        marked = describe(
+            function,
+            text or "",
+            name=name,
+            supports_streaming=supports_streaming,
+            required_variables=required_variables,
             thread_sensitive=thread_sensitive,
             idempotent=idempotent,
-            metadata=_annotations(metadata.get("annotations"))
-            | {key: str(value) for key, value in metadata.items()},
+            metadata=metadata,
         )
-        return _attach(function, marked)
+        earlier = metadata_of(getattr(function, "__func__", function))
+        if earlier is not None and type(earlier) is not ToolMetadata:
+            refuse_second_mark(marked.name)
+        return attach(function, marked)
 
     if isinstance(description, str) or description is None:
         text = description
         return mark
     text = ""
     return mark(description)
+
+
+def describe(
+    function: Callable[..., Any],
+    description: str,
+    *,
+    name: str,
+    supports_streaming: bool | None,
+    required_variables: Sequence[str],
+    thread_sensitive: bool,
+    idempotent: bool,
+    metadata: Mapping[str, object],
+) -> ToolMetadata:
+    """The metadata for the arguments of a decorator. Raises Invalid if the function cannot be a tool."""
+    _refuse_uncallable(function)
+    # For Python, a class method is not callable outside of its class.
+    callable_function = getattr(function, "__func__", function)
+    _refuse_positional_only(callable_function)
+    return ToolMetadata(
+        name=name or name_of(function),
+        description=description or doc_of(callable_function),
+        supports_streaming=is_stream(callable_function) if supports_streaming is None else supports_streaming,
+        required_variables=tuple(required_variables),
+        thread_sensitive=thread_sensitive,
+        idempotent=idempotent,
+        metadata=_annotations(metadata.get("annotations"))
+        | {key: str(value) for key, value in metadata.items()},
+    )
+
+
+def refuse_second_mark(name: str) -> NoReturn:
+    """Refuse a function with both decorators, because the outer one would drop the options of the other."""
+    raise Invalid(
+        f"{name or 'the function'} is marked twice, once with @durable",
+        hint="use @durable in place of @tool; it takes the same arguments",
+    )
 
 
 def _annotations(given: Any) -> dict[str, str]:
@@ -134,7 +168,7 @@ def _refuse_uncallable(function: object) -> None:
     )
 
 
-def _attach(function: F, marked: ToolMetadata) -> F:
+def attach(function: F, marked: ToolMetadata) -> F:
     """Store the metadata on a function. Objects that take no attributes, such as methods, are wrapped."""
     # Access through the class returns the inner function of a static or class method.
     holder = function.__func__ if isinstance(function, (staticmethod, classmethod)) else function

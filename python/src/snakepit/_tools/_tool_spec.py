@@ -10,6 +10,7 @@ from typing import Any, Final
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._tools import _docstrings, _mcp_context, _pydantic_fields
 from snakepit._tools._callables import BOUND, doc_of, is_stream, parameters_of
+from snakepit._tools._durable import DurableMetadata
 from snakepit._tools._schemas import members
 from snakepit._tools._schemas.builder import schema_of_arguments
 from snakepit._tools._tool import (
@@ -51,6 +52,17 @@ def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> pb.ToolSpec
         input_schema_json=json.dumps(schema, ensure_ascii=False, separators=(",", ":")),
         session=_session_use(function, marked, session_name),
         atomic=is_atomic(function),
+        durable=_durable(marked) if isinstance(marked, DurableMetadata) else None,
+    )
+
+
+def _durable(marked: DurableMetadata) -> pb.Durable:
+    return pb.Durable(
+        serial=marked.serial,
+        running_max=marked.running_max,
+        retries=marked.retries,
+        retry_delay_ms=marked.retry_delay_ms,
+        timeout_ms=marked.timeout_ms,
     )
 
 

@@ -109,6 +109,7 @@ class Attempts:
         "_attempt_timeout_s",
         "_broken",
         "_clock",
+        "_feature",
         "_is_deduplicated",
         "_maybe_done",
         "_patience",
@@ -131,6 +132,7 @@ class Attempts:
         deduplicated: bool,
         repeatable: bool = False,
         runs_tool: bool = False,
+        feature: str = "",
         request: Message | None = None,
         absence: Absence | None = None,
         add_targets: Callable[[], None] | None = None,
@@ -145,6 +147,7 @@ class Attempts:
             _status.RETRYABLE_CODES if self._at_most_once else _status.RETRYABLE_IF_DEDUPLICATED
         )
         self._is_deduplicated = deduplicated
+        self._feature = feature
         self._request = request
         self._attempt = self._broken = 0
         self._maybe_done = self._was_late = False
@@ -179,7 +182,9 @@ class Attempts:
 
         Raises the error if a retry cannot help or the time is over. Its `maybe_done` covers all attempts.
         """
-        exception = _status.from_rpc_error(error)
+        exception, code = _status.from_rpc_error(error), _status.status_code(error)
+        if self._feature and code is grpc.StatusCode.UNIMPLEMENTED and type(exception) is SnakepitError:
+            exception = _status.too_old(self._feature)
         self._maybe_done = self._maybe_done or exception.maybe_done
         if self._patience is not None and _status.is_busy(exception):
             pause_s = self._patience.pause_s()
@@ -194,7 +199,6 @@ class Attempts:
         depends_on_node = isinstance(exception, CircuitOpen) or _status.is_untrusted(exception)
         tried_all_nodes = depends_on_node and self._attempt >= len(self._targets)
         has_outcome = tried_all_nodes or isinstance(exception, _status.OUTCOMES)
-        code = _status.status_code(error)
         is_unanswered = exception.maybe_done and _status.DONE not in _status.read_trailers(error)
         # A proxy resets the stream if its node dies within the response.
         is_broken = is_unanswered and code is grpc.StatusCode.INTERNAL

@@ -86,6 +86,7 @@ class BaseEndpoints(ABC):
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
             runs_tool=method.runs_tool and method.waits,
+            feature=method.feature,
             absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
             add_targets=self._nodes.add_named,
             request=request,

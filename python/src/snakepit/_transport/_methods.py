@@ -31,6 +31,7 @@ HISTORY: Final = "x-snakepit-history"
 
 BRIDGE: Final = "snakepit.bridge.BridgeService"
 SESSIONS: Final = "snakepit.session.v1.Sessions"
+JOBS: Final = "snakepit.session.v1.Jobs"
 CLUSTER: Final = "snakepit.cluster.v1.Cluster"
 AUDIT: Final = "snakepit.cluster.v1.Audit"
 
@@ -53,6 +54,7 @@ class Method(Generic[Q, A]):
     If it is not `deduplicated`, a request is repeated only if it has certainly not begun, or if the method is
     `repeatable`. `metadata` is sent with each request, on any transport. `runs_tool`: if the client sets no
     time limit, the pool has one. `waits`: such a request is repeated while no worker is free.
+    `feature` is what a node lacks if it does not know the method.
     """
 
     name: str
@@ -64,6 +66,7 @@ class Method(Generic[Q, A]):
     repeatable: bool = False
     runs_tool: bool = False
     waits: bool = True
+    feature: str = ""
 
     @property
     def path(self) -> str:
@@ -160,6 +163,23 @@ ERASE_SUBJECT: Final = Method(
 )
 LIST_SUBJECTS: Final = Method(
     "ListSubjects", sessions.ListSubjectsRequest, sessions.ListSubjectsResponse, service=SESSIONS
+)
+
+COMMIT_JOBS: Final = Method(
+    "CommitJobs", sessions.CommitRequest, sessions.CommitJobsResponse, service=JOBS, feature="jobs"
+)
+GET_JOB: Final = Method("GetJob", sessions.GetJobRequest, sessions.Job, service=JOBS, feature="jobs")
+LIST_JOBS: Final = Method(
+    "ListJobs", sessions.ListJobsRequest, sessions.ListJobsResponse, service=JOBS, feature="jobs"
+)
+RETRY_JOB: Final = Method(
+    "RetryJob", sessions.RetryJobRequest, sessions.RetryJobResponse, service=JOBS, feature="jobs"
+)
+CANCEL_JOBS: Final = Method(
+    "CancelJobs", sessions.CancelJobsRequest, sessions.CancelJobsResponse, service=JOBS, feature="jobs"
+)
+PAUSE_JOBS: Final = Method(
+    "PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse, service=JOBS, feature="jobs"
 )
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import binascii
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -20,6 +21,8 @@ LEADER: Final = "x-snakepit-leader"
 MISSING: Final = "x-snakepit-missing"
 LIMIT: Final = "x-snakepit-limit"
 RETRY_AFTER_MS: Final = "x-snakepit-retry-after-ms"
+# The job of a call of a durable tool.
+JOB: Final = "x-snakepit-job"
 
 _KINDS: dict[grpc.StatusCode, type[errors.SnakepitError]] = {
     grpc.StatusCode.INVALID_ARGUMENT: errors.Invalid,
@@ -77,7 +80,7 @@ RESUMABLE_CODES = frozenset(
 )
 
 # Errors that a repeated request would get again.
-OUTCOMES: Final = (errors.ToolError, errors.Lost)
+OUTCOMES: Final = (errors.ToolError, errors.Lost, errors.JobCancelled)
 
 _MISSING_KINDS: Final[dict[str, type[errors.NotFound]]] = {
     "variable": errors.VariableNotFoundError,
@@ -107,6 +110,11 @@ def is_resumable(error: errors.SnakepitError) -> bool:
     if isinstance(error, (errors.CircuitOpen, *OUTCOMES)):
         return False
     return status_code(error.__cause__) in RESUMABLE_CODES
+
+
+def too_old(feature: str) -> errors.Refused:
+    """The error for a node from a release that lacks a feature."""
+    return errors.Refused(f"this cluster cannot run {feature} yet", hint="upgrade all nodes of the cluster")
 
 
 def is_busy(error: errors.SnakepitError) -> bool:
@@ -140,8 +148,21 @@ def has_begun_response(error: grpc.RpcError) -> bool:
 def read_trailers(error: grpc.RpcError) -> dict[str, str]:
     """The trailing metadata of an error; empty for errors that gRPC raised locally."""
     read_metadata: Any = getattr(error, "trailing_metadata", None)
-    metadata = read_metadata() if callable(read_metadata) else None
-    return {str(key): value for key, value in metadata or () if isinstance(value, str)}
+    trailers: dict[str, str] = {}
+    for key, value in (read_metadata() if callable(read_metadata) else None) or ():
+        if key == f"{JOB}-bin":
+            trailers[JOB] = _binary_text(value)
+        elif isinstance(value, str):
+            trailers[str(key)] = value
+    return trailers
+
+
+def _binary_text(value: str | bytes) -> str:
+    """The text in a binary header. grpcio has decoded its Base64, but our own HTTP/2 has not."""
+    try:
+        return (value if isinstance(value, bytes) else binascii.a2b_base64(f"{value}==")).decode()
+    except ValueError:
+        return ""
 
 
 def from_status(
@@ -169,7 +190,11 @@ def from_status(
     if code is grpc.StatusCode.UNAVAILABLE and maybe_done is None:
         # The connection broke, or a proxy answered instead of the node, maybe after the node got the request.
         maybe_done = not _wording.was_not_connected(text)
+    if name == "cancelled" and JOB in trailers:
+        kind = errors.JobCancelled
     failure = kind(text, maybe_done=maybe_done, hint=_wording.split_hint(text)[1])
+    if JOB in trailers:
+        failure.job_id = trailers[JOB]
     if LIMIT in trailers:
         vars(failure)["_limit"] = trailers[LIMIT]
     if isinstance(failure, errors.CircuitOpen):

@@ -16,6 +16,10 @@ _LINKS: Final = frozenset({"past"})
 
 def fields_of(message: Message) -> dict[str, Any]:
     """All fields of a message by name, except links. Fields that contain JSON are decoded."""
+    if isinstance(message, events.JobOptions):
+        # An option that is not set differs from 0: the tool decides.
+        given = {field.name: value for field, value in message.ListFields()}
+        return {field.name: given.get(field.name) for field in message.DESCRIPTOR.fields}
     return {
         field.name.removesuffix(_JSON): _decode(field, getattr(message, field.name))
         for field in message.DESCRIPTOR.fields

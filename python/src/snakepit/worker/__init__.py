@@ -12,6 +12,8 @@ The path of a call:
 4. `_runner` calls the tool. `_interface` decodes its arguments and encodes its result.
 5. `_outbox` collects results, and `_connection` writes them to the node.
 
+A call can be an attempt of a job. `_jobs` has what differs then.
+
 If a worker has one slot and its tools are quick, the slot's thread does all of this itself: `_inline_reader`.
 
 The same modules run the tools that other processes offer to nodes; see `snakepit._offers`.

@@ -28,6 +28,7 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
         session = invocation.callbacks.session(invocation)
         transaction = Transaction._of(session._sender, Draft(session._scope, None, invocation.sent))
     invocation.draft = transaction.draft
+    invocation.draft.may_submit = invocation.call.may_submit
     return transaction
 
 

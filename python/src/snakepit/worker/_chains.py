@@ -88,7 +88,8 @@ class Chains:
         chain.links += 1
         if sent is None or sent.has_requested or result.outdated or invocation.stop_reason is not None:
             return
-        if chain.links >= _LINKS_MAX:
+        # A job can be refused, and with it the changes that later links would rely on.
+        if chain.links >= _LINKS_MAX or (draft is not None and draft.has_jobs):
             return
         if result.success and draft is not None and not chain.add(sent, draft.changes()):
             return

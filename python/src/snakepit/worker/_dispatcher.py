@@ -220,7 +220,7 @@ class Dispatcher:
         return invocation
 
     def cancel(self, sequences: Iterable[int], reason: str, *, unless_begun: bool = False) -> None:
-        """Cancel calls that have not started, async calls and streams. Other sync tools continue to run.
+        """Cancel calls that have not started, async calls and generators. Other sync tools continue to run.
 
         `unless_begun` cancels only calls that have not started.
         """
@@ -364,6 +364,8 @@ class Dispatcher:
         elif invocation.credits is not None:
             invocation.stop_reason = (kind, reason)
             invocation.credits.stop()
+        else:
+            invocation.requested_stop = (kind, reason)
 
     def _stop_unstarted(self, sequence: int, kind: str, reason: str) -> bool:
         """Answer a call that has not started, which then never runs. Returns False if it has started."""

@@ -15,6 +15,8 @@ from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._tools._annotations import parameter_readers
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
+from snakepit._tools._durable import DurableMetadata
+from snakepit._tools._false_options import warnings_for
 from snakepit._tools._returns import misfit_of
 from snakepit._tools._tool import (
     ToolMetadata,
@@ -59,6 +61,9 @@ class Entry:
     dispatches: bool = False
     # Gets None as its session if the caller gives none.
     accepts_no_session: bool = False
+    # Runs only in jobs, but also as a stream unless it is serial.
+    is_durable: bool = False
+    is_serial: bool = False
 
     @property
     def is_atomic(self) -> bool:
@@ -186,6 +191,10 @@ def _entry(marked: _Marked) -> Entry:
     _check_transaction(marked)
     _warn_of_result(marked)
     function, metadata = marked.function, marked.metadata
+    if not isinstance(metadata, DurableMetadata):
+        # This is no `warnings.warn`, which ends programs that treat warnings as errors.
+        for warning in warnings_for(metadata.name or marked.attribute, metadata.metadata):
+            logger.warning("%s", warning)
     return Entry(
         function=function,
         attribute=marked.attribute,
@@ -198,6 +207,8 @@ def _entry(marked: _Marked) -> Entry:
         readers=parameter_readers(function),
         places=places_of(function),
         accepts_no_session=accepts_no_session(function),
+        is_durable=isinstance(metadata, DurableMetadata),
+        is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
     )
 
 

@@ -15,7 +15,7 @@ from snakepit.worker._settings import Concurrency
 
 PROTOCOL: Final = 1
 # The additions to the protocol that this package supports; see `Hello.revision`.
-REVISION: Final = 2
+REVISION: Final = 3
 
 
 def hello(host: Host, *, slots: int, credits: int, concurrency: Concurrency | None = None) -> Hello:

@@ -27,7 +27,7 @@ class InlineReader:
     receives cancellations and drains. Tools always run on the same thread.
 
     `lock` protects the dispatcher's tables, which the current reader changes. `accept` adds calls to them,
-    while the lock is held. For a single call it can return a call, which the thread then runs immediately.
+    while the lock is held. For a single call it can return its state, and the thread then runs it at once.
     `can_run_inline` returns whether a call can run without the loop. The thread waits for the stream within
     `waiting`. While the loop reads, the thread still writes a single result, if `can_finish` allows it.
     """

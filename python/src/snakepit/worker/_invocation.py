@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from snakepit._client._draft import Draft
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
-from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
 from snakepit._running import Stream
 from snakepit._transport._methods import AsyncTransport, Method, Transport
 from snakepit.telemetry import Sink
@@ -54,6 +54,7 @@ class Invocation:
         "entry",
         "executor",
         "output",
+        "requested_stop",
         "sent",
         "sequence",
         "stop_reason",
@@ -77,6 +78,8 @@ class Invocation:
         self.executor = WAITING
         self.credits: SyncCredits | AsyncCredits | None = None
         self.stop_reason: tuple[str, str] | None = None
+        # Why a sync tool of a job should stop. It does so only if it is a generator.
+        self.requested_stop: tuple[str, str] | None = None
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.callbacks: Callbacks
@@ -88,6 +91,11 @@ class Invocation:
         self.sent: Sent | None = None
         # Created for the first printed text.
         self.output: CallOutput | None = None
+
+    @property
+    def job(self) -> JobAttempt | None:
+        """The job of the call, if it is an attempt of one."""
+        return self.call.job if self.call.HasField("job") else None
 
     @property
     def session(self) -> Session:

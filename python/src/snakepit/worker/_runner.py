@@ -14,8 +14,8 @@ from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
 from snakepit._running import current
 from snakepit._tools._callables import take_places
-from snakepit.errors import Exhausted
-from snakepit.worker import _atomic, _children, _outcome, _stop_iteration
+from snakepit.errors import Exhausted, Invalid
+from snakepit.worker import _atomic, _children, _jobs, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._chains import Chain, Chains
 from snakepit.worker._constructor import Creations
@@ -123,7 +123,7 @@ class Runner:
             _children.end_if_child()
         except BaseException as error:
             _children.end_if_child(error)
-            result = _outcome.exception_result(invocation.sequence, error, start_ns)
+            result = _exception_result(invocation, error, start_ns)
         return self._end(invocation, chain, result, start_ns)
 
     def _run_with_instance(self, invocation: Invocation, context: Any) -> Any:
@@ -157,6 +157,11 @@ class Runner:
 
     def _stream(self, invocation: Invocation, items: Iterator[Any]) -> Any:
         """Send a generator's items as the node has room. The result is the generator's return value."""
+        if invocation.job is not None:
+            try:
+                return _jobs.Items(invocation, self._outbox, self._interface.encode).run(items)
+            finally:
+                _close(items)
         if not invocation.call.stream:
             _close(items)
             return self._interface.unexpected_stream(_explain_stream(invocation.entry))
@@ -200,12 +205,12 @@ class Runner:
         except asyncio.CancelledError as error:
             _children.end_if_child(error)
             if invocation.stop_reason is None:
-                result = _outcome.exception_result(invocation.sequence, error, start_ns)
+                result = _exception_result(invocation, error, start_ns)
             else:
                 result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
         except BaseException as error:
             _children.end_if_child(error)
-            result = _outcome.exception_result(invocation.sequence, error, start_ns)
+            result = _exception_result(invocation, error, start_ns)
         _children.end_if_child()
         return self._end(invocation, chain, result, start_ns)
 
@@ -236,6 +241,11 @@ class Runner:
         return value
 
     async def _stream_async(self, invocation: Invocation, items: AsyncIterator[Any]) -> Any:
+        if invocation.job is not None:
+            try:
+                return await _jobs.Items(invocation, self._outbox, self._interface.encode).run_async(items)
+            finally:
+                await _aclose(items)
         if not invocation.call.stream:
             await _aclose(items)
             return self._interface.unexpected_stream(_explain_stream(invocation.entry))
@@ -278,10 +288,17 @@ class Runner:
         current.set(invocation)
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
-        encode = self._interface.encode
-        result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
-        if invocation.draft is not None:
-            _atomic.add_changes(result, invocation.draft, self._bytes_max)
+        encode: Callable[[Any], Any] = tuple if type(value) is _jobs.Encoded else self._interface.encode
+        try:
+            result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
+            if invocation.draft is not None:
+                _atomic.add_changes(result, invocation.draft, self._bytes_max)
+        except (Invalid, Exhausted) as error:
+            _jobs.mark_final(error)
+            raise
+        if not result.success and invocation.job is not None:
+            # It is too large.
+            result.error.no_retry = True
         return result
 
     def _end(self, invocation: Invocation, chain: Chain | None, result: Result, start_ns: int) -> Result:
@@ -300,16 +317,28 @@ class Runner:
 
     def _call(self, invocation: Invocation, instance: Any, context: Any) -> Any:
         entry, call = invocation.entry, invocation.call
-        arguments = self._interface.arguments(call, entry)
+        if entry.is_durable:
+            _jobs.require_job(invocation)
+        try:
+            arguments = self._interface.arguments(call, entry)
+        except Invalid as error:
+            _jobs.mark_final(error)
+            raise
         if entry.dispatches:
             return instance.execute_tool(tool_name=call.tool, arguments=arguments, context=context)
         if entry.session_parameter is not None:
             arguments[entry.session_parameter] = _session_of(invocation)
         # Use the instance, so that static and class methods are bound correctly.
         function = getattr(instance, entry.attribute) if self._host.is_class else entry.function
-        if entry.places:
-            return function(*take_places(arguments, entry.places), **arguments)
-        return function(**arguments)
+        try:
+            if entry.places:
+                return function(*take_places(arguments, entry.places), **arguments)
+            return function(**arguments)
+        except TypeError as error:
+            # Without a frame of the tool, an argument is missing or unknown.
+            if error.__traceback__ is not None and error.__traceback__.tb_next is None:
+                _jobs.mark_final(error)
+            raise
 
     def _chunk(self, call: Call, number: int, item: object) -> Chunk:
         data, is_final, metadata = self._interface.encode_chunk(item)
@@ -322,6 +351,13 @@ class Runner:
             metadata=metadata,
             is_final=is_final,
         )
+
+
+def _exception_result(invocation: Invocation, error: BaseException, start_ns: int) -> Result:
+    result = _outcome.exception_result(invocation.sequence, error, start_ns)
+    if invocation.job is not None:
+        _jobs.add_wishes(result.error, error, invocation)
+    return result
 
 
 def _returned_link(invocation: Invocation) -> Result:

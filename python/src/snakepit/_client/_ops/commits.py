@@ -45,8 +45,13 @@ def commit(draft: Draft) -> Steps[None]:
     request = draft.request()
     draft.copies.warn()
     if request is not None:
+        draft.is_sent = True
         try:
-            yield draft.scope.call(_methods.COMMIT, request, lambda response: response)
+            if draft.has_jobs:
+                # Older nodes would ignore the jobs of a `Commit`, but they refuse this method.
+                yield draft.scope.call(_methods.COMMIT_JOBS, request, lambda _: None)
+            else:
+                yield draft.scope.call(_methods.COMMIT, request, lambda response: response)
         except Conflict:
             draft.is_outdated = True
             raise

@@ -8,6 +8,7 @@ from typing import Any, Final, TypedDict
 
 from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
 from snakepit._transport._methods import A, Method, Q
@@ -18,6 +19,8 @@ from snakepit.errors import Invalid, SessionNotFoundError, ToolError
 ERROR_TYPE: Final = "error_type"
 ERROR_MESSAGE: Final = "error_message"
 ERROR_TRACEBACK: Final = "error_traceback"
+# Metadata of the response of a durable tool.
+JOB_ID: Final = "job_id"
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +103,7 @@ class ToolChunk:
     metadata: Mapping[str, str]
 
 
-class _Arguments(dict[str, Any]):
+class Arguments(dict[str, Any]):
     """The arguments of a tool, and further ones that it gets only if it has parameters with their names."""
 
     if_declared: dict[str, Any]
@@ -146,7 +149,7 @@ def separate_options(
         return options, arguments
     if not all(_can_be_option(name, arguments[name]) for name in names):
         return options, arguments
-    separated = _Arguments(arguments)
+    separated = Arguments(arguments)
     given = {name: separated.pop(name) for name in names}
     # None stands for an option that is not set, so the tool keeps its default.
     named = separated.if_declared = {name: value for name, value in given.items() if value is not None}
@@ -225,6 +228,12 @@ def _request(
     request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool)
     if options is not DEFAULT_OPTIONS:
         request.metadata.update(options.as_metadata())
+    add_arguments(request, arguments)
+    return request
+
+
+def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[str, Any]) -> None:
+    """Encode the arguments of a call or a job."""
     for name, value in arguments.items():
         encoded, payload = _tool_values.encode(value, name=f"argument {name}")
         request.parameters[name].CopyFrom(encoded)
@@ -232,10 +241,9 @@ def _request(
             request.binary_parameters[name] = payload
         if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
-    if isinstance(arguments, _Arguments):
+    if isinstance(arguments, Arguments):
         for name, value in arguments.if_declared.items():
             request.parameters_if_declared[name].CopyFrom(_tool_values.encode(value, name=name)[0])
-    return request
 
 
 def _require_type(name: str, value: object, kind: type, hint: str) -> None:
@@ -245,11 +253,20 @@ def _require_type(name: str, value: object, kind: type, hint: str) -> None:
         raise Invalid(f"{name} is a {type(value).__name__}; {hint}", hint=hint)
 
 
+def error_of(response: pb.ExecuteToolResponse) -> ToolError:
+    """The exception of a call that has not succeeded."""
+    has_details = response.HasField("error")
+    error = (
+        _tool_errors.read(response.error) if has_details else ToolError("ToolError", response.error_message)
+    )
+    if JOB_ID in response.metadata:
+        error.job_id = response.metadata[JOB_ID]
+    return error
+
+
 def _result(response: pb.ExecuteToolResponse) -> CallResult:
     if not response.success:
-        if response.HasField("error"):
-            raise _tool_errors.read(response.error)
-        raise ToolError("ToolError", response.error_message)
+        raise error_of(response)
     return CallResult(
         value=_tool_values.decode(response.result, response.binary_result or None),
         node_id=response.node_id,

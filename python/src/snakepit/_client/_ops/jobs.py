@@ -1,0 +1,294 @@
+"""Requests about jobs, and the state of a job."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from snakepit._client._ops import submits, tools
+from snakepit._client._ops.submits import JobOptions
+from snakepit._client._scope import Call, Page, Pause, Scope, Steps, principal_metadata
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._running import current
+from snakepit._transport import _attempts, _methods, _status, _wording
+from snakepit._values import _tool_values
+from snakepit.errors import (
+    Exhausted,
+    Invalid,
+    JobCancelled,
+    Lost,
+    Refused,
+    SnakepitError,
+    StillRunning,
+    ToolError,
+)
+
+OPEN: Final = ("waiting", "ready", "running")
+STATES: Final = (*OPEN, "succeeded", "failed", "cancelled")
+PAGE: Final = 500
+# One request waits this long. It must end before its attempt does, which is how a frozen node is noticed.
+_WAIT_S: Final = 0.6 * _attempts.ATTEMPT_TIMEOUT_S
+# The pause between requests if the node does not let them wait.
+_POLL_S: Final = 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class JobStatus:
+    """A job at one moment.
+
+    `state` is waiting (for a time, other jobs or its turn), ready, running, succeeded, failed or cancelled.
+    `reason` tells people why it does not run, or why it has not succeeded. `attempt` is the number of the
+    latest attempt, or 0. `started_at`, `node_id` and `call_id` belong to this attempt. `due_at` is when the
+    job may start.
+
+    `progress` is the last item that its running generator has yielded. `value` is its result, and `error` is
+    what `Job.result` raises instead. While a job waits for a retry or for its next time, these two are from
+    its last run. Lists of jobs have None for all three.
+    """
+
+    id: str
+    name: str
+    session_id: str
+    tool: str
+    state: str
+    reason: str
+    attempt: int
+    due_at: datetime | None
+    progress: Any
+    value: Any
+    error: SnakepitError | None
+    principal: str
+    pool: str
+    cron: str
+    submitted_at: datetime | None
+    started_at: datetime | None
+    ended_at: datetime | None
+    node_id: int
+    call_id: str
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the job has succeeded, has failed, or is cancelled."""
+        return self.state not in OPEN
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """Which job is meant, and who asks. Without a session, it is among the caller's jobs that have none."""
+
+    scope: Scope
+    name: str
+
+    @property
+    def id(self) -> str:
+        """NAME@SESSION."""
+        return f"{self.name}@{self.scope.session_id}" if self.scope.session_id else self.name
+
+
+def of_session(scope: Scope) -> Scope:
+    """The scope of a session. Raises Invalid in a call without one, where it would mean other jobs."""
+    if not scope.session_id:
+        raise Invalid("this call has no session, so it has no jobs", hint="call with a session")
+    return scope
+
+
+def address(scope: Scope, job_id: str) -> Address:
+    """The job with this id, or with this name in the scope's session."""
+    if not isinstance(job_id, str):
+        raise Invalid(f"the id of the job is a {type(job_id).__name__}", hint="give a text: job.id")
+    # The id of a session can contain this sign too.
+    name, _, session_id = job_id.partition("@")
+    if session_id and scope.session_id not in ("", session_id):
+        raise Invalid(
+            f"the job {job_id} does not belong to the session {scope.session_id}", hint="use client.job"
+        )
+    return Address(replace(scope, session_id=session_id) if session_id else scope, name)
+
+
+def submit(scope: Scope, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Steps[Address]:
+    """Submit a job to the scope's session, if it has one."""
+    job = submits.message(scope.session_id, tool, arguments, options)
+    scope = scope.with_metadata(principal_metadata(options.principal))
+    request = pb.CommitRequest(session_id=scope.session_id, submits=[job])
+    try:
+        session_id = yield (scope.call(_methods.COMMIT_JOBS, request, lambda done: done.session_id))
+    except SnakepitError as error:
+        if error.maybe_done:
+            error.job_id = Address(scope, job.name).id
+            error.add_note(f"The job may exist. Its id is {error.job_id}.")
+        raise
+    return Address(scope if scope.session_id else replace(scope, session_id=session_id), job.name)
+
+
+def status(job: Address) -> Steps[JobStatus]:
+    """The state of a job."""
+    return _whole((yield _get(job)))
+
+
+def cancel(job: Address) -> Call[bool]:
+    """End a job. False if it had ended before."""
+    request = pb.CancelJobsRequest(session_id=job.scope.session_id, names=[job.name])
+    return job.scope.call(_methods.CANCEL_JOBS, request, lambda response: bool(response.cancelled))
+
+
+def retry(job: Address) -> Call[None]:
+    """Submit a failed or cancelled job again."""
+    request = pb.RetryJobRequest(session_id=job.scope.session_id, name=job.name)
+    return job.scope.call(_methods.RETRY_JOB, request, lambda _: None)
+
+
+def pause(node: int, *, paused: bool) -> Call[None]:
+    """Start no more jobs on a node, or on all for 0. Or start them again."""
+    return Scope().call(_methods.PAUSE_JOBS, pb.PauseJobsRequest(node=node, paused=paused), lambda _: None)
+
+
+def list_jobs(scope: Scope, state: str | Sequence[str], tool: str, page_size: int) -> Call[Page[JobStatus]]:
+    """The jobs of the scope's session, or of all sessions."""
+    states = ([state] if state else []) if isinstance(state, str) else list(state)
+    if unknown := [name for name in states if name not in STATES]:
+        raise Invalid(f"{unknown[0]!r} is no state of a job", hint=f"use one of {', '.join(STATES)}")
+    request = pb.ListJobsRequest(session_id=scope.session_id, states=states, tool=tool, page_size=page_size)
+    return scope.pages(_methods.LIST_JOBS, request, lambda page: [_listed(job) for job in page.jobs])
+
+
+class Waiting:
+    """Waits for the end of a job with short requests, each of which any node can answer."""
+
+    def __init__(
+        self, job: Address, timeout_s: float | None, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._job = job
+        self._clock = clock
+        self._deadline = math.inf if timeout_s is None else clock() + timeout_s
+        self._is_in_tool = current.get() is not None
+
+    def limit_s(self) -> float:
+        """How long the next request may look for a node. The last one gets the time for an answer too."""
+        if math.isinf(self._deadline):
+            return _attempts.TIMEOUT_S + _WAIT_S
+        return self._remaining_s() + _attempts.ATTEMPT_TIMEOUT_S
+
+    def ask(self) -> Steps[JobStatus | None]:
+        """The ended job, or None to ask again. Raises StillRunning if the time is over."""
+        began, remaining_s = self._clock(), self._remaining_s()
+        wait_s = 0.0 if self._is_in_tool else min(_WAIT_S, remaining_s)
+        try:
+            job = yield _get(self._job, wait_s)
+        except Exhausted:
+            # Waiting requests have a limit of their own.
+            job = yield _get(self._job)
+        if job.state not in OPEN:
+            return _whole(job)
+        if self._is_in_tool and remaining_s:
+            raise waiting_in_tool(_id(job))
+        if not self._remaining_s():
+            raise still_running(job)
+        if self._clock() - began < min(wait_s, _POLL_S):
+            yield Pause(min(_POLL_S, self._remaining_s()))
+        return None
+
+    def _remaining_s(self) -> float:
+        return max(0.0, self._deadline - self._clock())
+
+
+def waiting_in_tool(job_id: str) -> Refused:
+    """The error for a tool that would wait for a job."""
+    return Refused(
+        f"a tool cannot wait for the job {job_id}, because it may hold the slot or turn that the job needs",
+        hint="submit the next step as a job with when_ended",
+    )
+
+
+def still_running(job: pb.Job, hint: str | None = None) -> StillRunning:
+    """The error for a job that is open when its caller stops waiting."""
+    reason, own_hint = _wording.split_hint(job.reason)
+    text = f"the job {_id(job)} is still {job.state}{f': {reason}' if reason else ''}"
+    error = StillRunning(text, hint=hint or own_hint)
+    error.job_id = _id(job)
+    return error
+
+
+def _get(job: Address, wait_s: float = 0) -> Call[pb.Job]:
+    request = pb.GetJobRequest(
+        session_id=job.scope.session_id, name=job.name, wait_ms=math.ceil(wait_s * 1000)
+    )
+    return job.scope.call(_methods.GET_JOB, request, lambda response: response)
+
+
+def _whole(job: pb.Job) -> JobStatus:
+    error = error_of(job)
+    has_value = error is None and job.result.success
+    progress = (
+        _tool_values.decode(job.progress, job.binary_progress or None) if job.HasField("progress") else None
+    )
+    return _listed(
+        job,
+        progress=progress,
+        value=_tool_values.decode(job.result.result, job.result.binary_result or None) if has_value else None,
+        error=error,
+    )
+
+
+def error_of(job: pb.Job) -> SnakepitError | None:
+    """Why a job, or its last run, has no value for the caller."""
+    reason, hint = _wording.split_hint(job.reason)
+    subject, why = f"the job {_id(job)}", f": {reason}" if reason else ""
+    error: SnakepitError
+    if job.state == "cancelled":
+        error = JobCancelled(f"{subject} was cancelled{why}", maybe_done=job.attempt > 0, hint=hint)
+    elif job.state in OPEN and job.outcome not in ("ok", "raised", "lost", "deadline"):
+        return None
+    elif job.refusal:
+        error = _status.from_refusal(job.refusal, job.refusal_kind or "refused")
+    elif job.state == "succeeded" or (job.state in OPEN and job.outcome == "ok"):
+        return None
+    elif job.outcome == "lost":
+        error = Lost(f"{subject} was lost{why}", hint=hint or "check what it has done, and then call retry")
+    elif job.outcome == "deadline":
+        # `Unknown` would look like a request that has failed, after which the caller may ask again.
+        error = ToolError("DeadlineExceeded", reason, hint=hint or "give the job a longer timeout_s")
+    elif job.HasField("result") and not job.result.success:
+        error = tools.error_of(job.result)
+    else:
+        hint = hint or "remove the cause, and then call retry"
+        error = Refused(f"{subject} has failed{why}", maybe_done=job.attempt > 0, hint=hint)
+    error.job_id = _id(job)
+    return error
+
+
+def _listed(
+    job: pb.Job, *, progress: Any = None, value: Any = None, error: SnakepitError | None = None
+) -> JobStatus:
+    return JobStatus(
+        id=_id(job),
+        name=job.name,
+        session_id=job.session_id,
+        tool=job.tool,
+        state=job.state,
+        reason=job.reason,
+        attempt=job.attempt,
+        due_at=_time(job.due_ms),
+        progress=progress,
+        value=value,
+        error=error,
+        principal=job.principal,
+        pool=job.pool,
+        cron=job.cron,
+        submitted_at=_time(job.submitted_ms),
+        started_at=_time(job.started_ms),
+        ended_at=_time(job.ended_ms),
+        node_id=job.node,
+        call_id=job.call_id,
+    )
+
+
+def _id(job: pb.Job) -> str:
+    return f"{job.name}@{job.session_id}"
+
+
+def _time(ms: int) -> datetime | None:
+    return datetime.fromtimestamp(ms / 1000, UTC) if ms else None

@@ -1,0 +1,176 @@
+"""The options of jobs, and the messages that submit them."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+from datetime import datetime
+from typing import Any, Final, Protocol, TypedDict
+
+from snakepit._client._ops import tools
+from snakepit._proto.session_v1_pb2 import Submit
+from snakepit._values._durations import to_count, to_ms
+from snakepit.errors import Invalid
+
+# The ids of the sessions for jobs without one begin with this.
+OWN_SESSIONS: Final = "jobs:"
+
+
+class Identified(Protocol):
+    """A job or its status."""
+
+    @property
+    def id(self) -> str:
+        """NAME@SESSION."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobOptions:
+    """Options of a job. One object can be used for many jobs.
+
+    The default of `job_name` is random. If the session has a job with this name, also an ended one, `submit`
+    returns that job, or raises AlreadyExists if it has other arguments or options. With `replace_job`, that
+    job is cancelled instead, and the new one takes its name. An equal cron job that is open is left alone.
+
+    The job starts after `delay_s`, or at `start_at`, which needs a time zone. It also waits until the jobs
+    in `when_ended` have ended, in any way. These are jobs of the same session, or their names. With `cron`,
+    such as ``"30 2 * * * Europe/Berlin"``, it runs again and again until it is cancelled. This needs a
+    `job_name`, and is in UTC without a zone.
+
+    An `idempotent` job starts again if its worker or node is lost, as do atomic tools and jobs with
+    `retries`. Other jobs fail then. `retries` are further attempts after an exception or a time limit. The
+    pause before them begins at `retry_delay_s` (1 s), and doubles up to 10 minutes. `timeout_s` limits one
+    attempt (24 hours). If these four are None, the tool's decorator decides.
+
+    Only `pool` may run the tool. `principal` is for whom the job acts, instead of the client's own.
+    """
+
+    job_name: str = ""
+    replace_job: bool = False
+    delay_s: float | None = None
+    start_at: datetime | None = None
+    when_ended: Sequence[Identified | str] = ()
+    cron: str = ""
+    idempotent: bool | None = None
+    retries: int | None = None
+    retry_delay_s: float | None = None
+    timeout_s: float | None = None
+    pool: str = ""
+    principal: str = ""
+
+
+class NamedJobOptions(TypedDict, total=False):
+    """The options of `JobOptions`, as arguments of `submit_with`."""
+
+    job_name: str
+    replace_job: bool
+    delay_s: float | None
+    start_at: datetime | None
+    when_ended: Sequence[Identified | str]
+    cron: str
+    idempotent: bool | None
+    retries: int | None
+    retry_delay_s: float | None
+    timeout_s: float | None
+    pool: str
+    principal: str
+
+
+DEFAULT_JOB_OPTIONS: Final = JobOptions()
+# As in calls, `principal` is an argument of the tool.
+_BY_NAME: Final = frozenset(field.name for field in fields(JobOptions)) - {"principal"}
+_OR_ARGUMENT: Final = "if it is an argument of the tool, use submit_with"
+
+
+def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[JobOptions, dict[str, Any]]:
+    """Separate options that are given by name from the arguments. With `options`, all are arguments.
+
+    As in calls, a tool that has a parameter with the name of an option gets its value too.
+    """
+    if options is not DEFAULT_JOB_OPTIONS or _BY_NAME.isdisjoint(arguments):
+        return options, arguments
+    named = {name: value for name, value in arguments.items() if name in _BY_NAME and value is not None}
+    separated = tools.Arguments({name: value for name, value in arguments.items() if name not in _BY_NAME})
+    separated.if_declared = {name: value for name, value in named.items() if name != "when_ended"}
+    return JobOptions(**named), separated
+
+
+def merge(options: JobOptions, named: NamedJobOptions) -> JobOptions:
+    """The options, with those that are given by name."""
+    _require("options", options, JobOptions)
+    return replace(options, **named) if named else options
+
+
+def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Submit:
+    """The message for a job. It has a name, so that a repeated request cannot submit a second job."""
+    _require("session", session_id, str)
+    if not isinstance(tool, str):
+        raise Invalid(f"the tool is a {type(tool).__name__}", hint='give its name, as in submit("train")')
+    submit = Submit(tool=tool)
+    if options is not DEFAULT_JOB_OPTIONS:
+        _add_options(submit, options, session_id)
+    submit.name = submit.name or random_name()
+    tools.add_arguments(submit, arguments)
+    return submit
+
+
+def random_name() -> str:
+    """A name that no other job has. It begins with the time, because lists are sorted by name."""
+    return f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
+
+
+def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
+    for name, kind in (("job_name", str), ("cron", str), ("pool", str), ("replace_job", bool)):
+        _require(name, getattr(options, name), kind)
+    if not options.job_name and (options.cron or options.replace_job):
+        raise Invalid(
+            f"{'cron' if options.cron else 'replace_job'} needs a job_name",
+            hint="give one, so that a later submit finds this job",
+        )
+    if (options.delay_s is not None) + (options.start_at is not None) + bool(options.cron) > 1:
+        raise Invalid("only one of delay_s, start_at and cron can say when a job starts")
+    submit.name, submit.replace = options.job_name, options.replace_job
+    submit.cron, submit.pool = options.cron, options.pool
+    submit.when_ended.extend(_names(options.when_ended, session_id))
+    if options.delay_s is not None:
+        submit.delay_ms = to_ms("delay_s", options.delay_s)
+    if options.start_at is not None:
+        _require("start_at", options.start_at, datetime)
+        if options.start_at.utcoffset() is None:
+            raise Invalid("start_at has no time zone", hint="give one, for example datetime.now(UTC)")
+        submit.start_at_ms = max(1, to_ms("start_at", max(0.0, options.start_at.timestamp())))
+    if options.idempotent is not None:
+        _require("idempotent", options.idempotent, bool)
+        submit.idempotent = options.idempotent
+    if options.retries is not None:
+        submit.retries = to_count("retries", options.retries)
+    if options.retry_delay_s is not None:
+        submit.retry_delay_ms = to_ms("retry_delay_s", options.retry_delay_s)
+    if options.timeout_s is not None:
+        submit.timeout_ms = to_ms("timeout_s", options.timeout_s, above_zero=True)
+
+
+def _names(jobs: object, session_id: str) -> list[str]:
+    """The names of the jobs in `when_ended`. Raises Invalid if one belongs to another session."""
+    names: dict[str, None] = {}
+    is_one = isinstance(jobs, str) or hasattr(jobs, "id")
+    for job in jobs if isinstance(jobs, Iterable) and not is_one else (jobs,):
+        job_id = getattr(job, "id", job)
+        if not isinstance(job_id, str):
+            raise Invalid(f"when_ended has a {type(job).__name__}", hint="give jobs or their names")
+        name, _, other = job_id.partition("@")
+        if other and not (other == session_id if session_id else other.startswith(OWN_SESSIONS)):
+            raise Invalid(
+                f"when_ended has the job {job_id}, which belongs to another session",
+                hint="submit both jobs to the same session",
+            )
+        names[name] = None
+    return list(names)
+
+
+def _require(name: str, value: object, kind: type) -> None:
+    if not isinstance(value, kind):
+        raise Invalid(f"{name} is a {type(value).__name__}, not a {kind.__name__}", hint=_OR_ARGUMENT)

@@ -1,0 +1,370 @@
+"""Jobs in memory. They have their own clock, and run only while a test waits for them."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from snakepit import errors
+from snakepit._client._ops import jobs as ops
+from snakepit._client._ops.submits import OWN_SESSIONS, random_name
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.worker_v1_pb2 import JobAttempt
+from snakepit._running import current
+from snakepit._testing._memory import Memory
+from snakepit._transport import _methods
+from snakepit._values._durations import to_ms
+
+NODE_ID: Final = 1
+OWN_SESSION: Final = f"{OWN_SESSIONS}local"
+_NAME_BYTES_MAX: Final = 128
+_RETRIES_MAX: Final = 1000
+_RETRY_DELAY_MS: Final = 1000
+_RETRY_DELAY_MAX_MS: Final = 600_000
+# Jobs that submit each other without an end must not hang a test.
+_ATTEMPTS_MAX: Final = 100_000
+
+
+@dataclass(eq=False)
+class Stored:
+    """A job. `shown` has all that nodes tell about it, except why it waits."""
+
+    submit: sessions.Submit
+    shown: sessions.Job
+    key: str
+    # By the clock of the jobs.
+    due_ms: int
+    awaited: list[Stored] = field(default_factory=list)
+    failures: int = 0
+    # When it was first found due. A serial job keeps this turn between its attempts.
+    turn: int = 0
+
+    @property
+    def id(self) -> str:
+        """NAME@SESSION."""
+        return f"{self.shown.name}@{self.shown.session_id}"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it has not ended."""
+        return self.shown.state in ops.OPEN
+
+
+# Runs one attempt for a principal, and returns the answer of its tool.
+Run = Callable[[pb.ExecuteToolRequest, str, str, JobAttempt], pb.ExecuteToolResponse]
+
+
+class Jobs:
+    """The jobs of all sessions of one client. They run one at a time. Safe to share between threads."""
+
+    def __init__(self, memory: Memory, find_tool: Callable[[str], pb.ToolSpec | None], run: Run) -> None:
+        self._memory = memory
+        self._lock = memory.lock
+        self._find_tool = find_tool
+        self._run = run
+        self._slot = threading.Lock()
+        self._jobs: dict[tuple[str, str], Stored] = {}
+        self._open: dict[Stored, None] = {}
+        self._numbers = itertools.count(1)
+        # The clock begins at 0, and only `run_due` moves it.
+        self._now_ms = 0
+        self._is_paused = False
+
+    # --- requests ---
+
+    def answer(self, request: Any, cause: pb.ChangeCause) -> Any:
+        """The response to a request of the service for jobs."""
+        if isinstance(request, sessions.GetJobRequest) and request.wait_ms:
+            self.wait(request.session_id, request.name)
+        with self._lock:
+            match request:
+                case sessions.CommitRequest():
+                    return self._commit(request, cause)
+                case sessions.GetJobRequest():
+                    return self._show(self._find(request.session_id, request.name))
+                case sessions.ListJobsRequest():
+                    return self._list(request)
+                case sessions.CancelJobsRequest():
+                    found = [self._find(request.session_id, name) for name in request.names]
+                    cancelled = [job.shown.name for job in found if self._cancel(job, "")]
+                    return sessions.CancelJobsResponse(cancelled=cancelled)
+                case sessions.RetryJobRequest():
+                    self._retry(self._find(request.session_id, request.name), cause)
+                    return sessions.RetryJobResponse()
+                case _:
+                    if request.node in (0, NODE_ID):
+                        self._is_paused = request.paused
+                    return sessions.PauseJobsResponse(all_paused=self._is_paused)
+
+    def running(self, attempt: JobAttempt, call_id: str) -> Stored:
+        """The job of an attempt. Raises Refused if the attempt has ended. Hold the lock while it is used."""
+        name, _, session_id = attempt.id.partition("@")
+        job = self._jobs.get((session_id, name))
+        if job is None or job.shown.state != "running" or job.shown.call_id != call_id:
+            raise errors.Refused(f"this attempt of the job {attempt.id} has ended, so it cannot write")
+        return job
+
+    def delete_all(self, session_id: str) -> None:
+        """Cancel and forget the jobs of a session that is deleted."""
+        with self._lock:
+            for key in [key for key in self._jobs if key[0] == session_id]:
+                self._cancel(self._jobs.pop(key), "its session was deleted")
+
+    def _commit(self, request: sessions.CommitRequest, cause: pb.ChangeCause) -> sessions.CommitJobsResponse:
+        session_id = request.session_id or OWN_SESSION
+        if not request.session_id:
+            self._memory.answer(
+                _methods.INITIALIZE_SESSION, pb.InitializeSessionRequest(session_id=session_id), cause
+            )
+        self._memory.require(session_id)
+        accepted = list(self._accept(session_id, request))
+        changed = self._memory.answer(_methods.COMMIT, request, cause).changed if request.session_id else {}
+        for submit in accepted:
+            awaited = [self._jobs[session_id, name] for name in submit.when_ended]
+            due_ms = self._now_ms + submit.delay_ms
+            if submit.start_at_ms:
+                due_ms = max(self._now_ms, submit.start_at_ms - _real_ms())
+            self._add(session_id, submit, cause, random_name(), due_ms).awaited = awaited
+        return sessions.CommitJobsResponse(session_id=session_id, changed=changed)
+
+    def _accept(self, session_id: str, request: sessions.CommitRequest) -> Iterator[sessions.Submit]:
+        """The submits that add a job. Raises the error of the first one that is refused."""
+        new: dict[str, sessions.Submit] = {}
+        for submit in request.submits:
+            self._check(submit)
+            for name in submit.when_ended:
+                if name not in new:
+                    self._find(session_id, name)
+            stored = self._jobs.get((session_id, submit.name))
+            earlier = new.get(submit.name, None if stored is None else stored.submit)
+            if earlier is None or submit.replace:
+                new[submit.name] = submit
+                yield submit
+            elif _identity(earlier) != _identity(submit):
+                raise errors.AlreadyExists(
+                    f"the job {submit.name} exists with other arguments or options",
+                    hint="choose another job_name, or give replace_job=True",
+                )
+
+    def _check(self, submit: sessions.Submit) -> None:
+        if submit.cron:
+            hint = "test this with snakepit.LocalCluster"
+            raise errors.Refused(f"snakepit.testing does not support cron; {hint}", hint=hint)
+        if "@" in submit.name or len(submit.name.encode()) > _NAME_BYTES_MAX:
+            raise errors.Invalid(f"the name of a job has at most {_NAME_BYTES_MAX} bytes, and no @")
+        if submit.retries > _RETRIES_MAX:
+            raise errors.Invalid(f"a job has at most {_RETRIES_MAX} retries")
+        if self._find_tool(submit.tool) is None and not submit.pool:
+            raise errors.NotFound(f"tool not found: {submit.tool}")
+
+    def _add(
+        self, session_id: str, submit: sessions.Submit, cause: pb.ChangeCause, key: str, due_ms: int
+    ) -> Stored:
+        if (replaced := self._jobs.get((session_id, submit.name))) is not None:
+            self._cancel(replaced, "it was replaced")
+        shown = sessions.Job(
+            session_id=session_id,
+            name=submit.name,
+            tool=submit.tool,
+            pool=submit.pool,
+            state="waiting",
+            principal=cause.principal,
+            submitted_ms=_real_ms() + self._now_ms,
+            due_ms=_real_ms() + due_ms,
+        )
+        job = self._jobs[session_id, submit.name] = Stored(submit, shown, key, due_ms)
+        self._open[job] = None
+        return job
+
+    def _retry(self, job: Stored, cause: pb.ChangeCause) -> None:
+        if job.shown.state not in ("failed", "cancelled"):
+            hint = "only failed and cancelled jobs can be retried"
+            raise errors.Refused(f"the job {job.id} is {self._show(job).state}", hint=hint)
+        self._add(job.shown.session_id, job.submit, cause, job.key, self._now_ms)
+
+    def _cancel(self, job: Stored, reason: str) -> bool:
+        was_open = job.is_open
+        if was_open:
+            job.shown.reason, job.shown.outcome = reason, "cancelled"
+            job.shown.ClearField("result")
+            self._end(job, "cancelled")
+        return was_open
+
+    def _end(self, job: Stored, state: str) -> None:
+        job.shown.state, job.shown.ended_ms = state, _real_ms() + self._now_ms
+        job.shown.ClearField("progress")
+        del self._open[job]
+
+    def _find(self, session_id: str, name: str) -> Stored:
+        if session_id:
+            self._memory.require(session_id)
+        job = self._jobs.get((session_id or OWN_SESSION, name))
+        if job is None:
+            raise errors.NotFound(f"job not found: {name}@{session_id or OWN_SESSION}")
+        return job
+
+    def _list(self, request: sessions.ListJobsRequest) -> sessions.ListJobsResponse:
+        if request.session_id:
+            self._memory.require(request.session_id)
+        response = sessions.ListJobsResponse()
+        for key in sorted(self._jobs, key=lambda key: (not self._jobs[key].is_open, key)):
+            job = self._show(self._jobs[key])
+            is_selected = request.session_id in ("", job.session_id) and request.tool in ("", job.tool)
+            if is_selected and (not request.states or job.state in request.states):
+                response.jobs.append(job)
+        return response
+
+    def _show(self, job: Stored) -> sessions.Job:
+        shown = sessions.Job()
+        shown.CopyFrom(job.shown)
+        if shown.state == "waiting":
+            self._give_turns()
+            shown.reason = self._why_waiting(job)
+            if not shown.reason:
+                shown.state, shown.reason = "ready", self._why_not_started(job)
+        return shown
+
+    # --- running ---
+
+    def wait(self, session_id: str, name: str) -> None:
+        """Run what is due until this job has ended. Raises StillRunning if it waits for something else."""
+        for _ in self._attempts():
+            with self._lock:
+                job = self._find(session_id, name)
+                if not job.is_open:
+                    return
+            if current.get() is not None:
+                raise ops.waiting_in_tool(job.id)
+            if not self._run_next() and job.is_open:
+                with self._lock:
+                    hint = "in snakepit.testing, client.run_jobs(advance_s=…) moves the clock"
+                    raise ops.still_running(self._show(job), hint)
+
+    def run_due(self, advance_s: float) -> int:
+        """Move the clock, and run each job when it is due. Returns the number of attempts."""
+        if current.get() is not None:
+            raise errors.Refused("a tool cannot run jobs", hint="call run_jobs in the test")
+        end_ms, attempts = self._now_ms + to_ms("advance_s", advance_s), 0
+        for _ in self._attempts():
+            if self._run_next():
+                attempts += 1
+                continue
+            with self._lock:
+                if self._now_ms >= end_ms:
+                    break
+                self._now_ms = min([end_ms, *(job.due_ms for job in self._open if job.due_ms > self._now_ms)])
+        return attempts
+
+    def _attempts(self) -> Iterator[int]:
+        yield from range(_ATTEMPTS_MAX)
+        hint = "check whether jobs submit each other without an end"
+        raise errors.Exhausted(f"there are still jobs to run after {_ATTEMPTS_MAX} steps", hint=hint)
+
+    def _give_turns(self) -> None:
+        for job in self._open:
+            if (
+                not job.turn
+                and job.due_ms <= self._now_ms
+                and not any(other.is_open for other in job.awaited)
+            ):
+                job.turn = next(self._numbers)
+
+    def _why_waiting(self, job: Stored) -> str:
+        if job.due_ms > self._now_ms:
+            return f"it is due in {(job.due_ms - self._now_ms) / 1000:g} s"
+        if awaited := next((other for other in job.awaited if other.is_open), None):
+            return f"it waits for the end of {awaited.shown.name}"
+        if self._is_serial(job):
+            for other in self._open:
+                is_ahead = 0 < other.turn < job.turn and other.shown.session_id == job.shown.session_id
+                if is_ahead and self._is_serial(other):
+                    return f"it waits for its turn behind {other.shown.name}"
+        return ""
+
+    def _why_not_started(self, job: Stored) -> str:
+        if self._is_paused:
+            return "jobs are paused"
+        return f"no worker offers {job.submit.tool}" if self._find_tool(job.submit.tool) is None else ""
+
+    def _is_serial(self, job: Stored) -> bool:
+        spec = self._find_tool(job.submit.tool)
+        return job.shown.session_id != OWN_SESSION and (spec is None or spec.durable.serial)
+
+    def _run_next(self) -> bool:
+        """Run one attempt of the job that is due longest. False if none can start."""
+        with self._slot:
+            with self._lock:
+                self._give_turns()
+                due = sorted((job for job in self._open if job.turn), key=lambda job: job.turn)
+                job = next(
+                    (job for job in due if not self._why_waiting(job) + self._why_not_started(job)), None
+                )
+                if job is None:
+                    return False
+                shown = job.shown
+                shown.state, shown.outcome, shown.reason = "running", "", ""
+                shown.attempt += 1
+                shown.node, shown.call_id = NODE_ID, f"job:{NODE_ID}:{next(self._numbers)}"
+                shown.started_ms = _real_ms() + self._now_ms
+                shown.ClearField("result")
+            attempt = JobAttempt(
+                id=job.id, attempt=shown.attempt, due_ms=shown.due_ms, idempotency_key=job.key
+            )
+            try:
+                response = self._run(_request(job), shown.call_id, shown.principal, attempt)
+            except errors.Conflict as conflict:
+                error = pb.ToolError(type="Conflict", message=conflict.message)
+                response = pb.ExecuteToolResponse(error=error)
+            with self._lock:
+                if job.is_open:
+                    self._record(job, response)
+            return True
+
+    def _record(self, job: Stored, response: pb.ExecuteToolResponse) -> None:
+        shown, submit, error = job.shown, job.submit, response.error
+        shown.result.CopyFrom(response)
+        shown.outcome = "ok" if response.success else "raised"
+        rules = (self._find_tool(submit.tool) or pb.ToolSpec()).durable
+        retries = submit.retries if submit.HasField("retries") else rules.retries
+        if response.success or error.no_retry or job.failures >= retries:
+            shown.reason = "" if response.success else f"the tool raised {error.type}"
+            self._end(job, "succeeded" if response.success else "failed")
+            return
+        given = (options.retry_delay_ms for options in (submit, rules) if options.HasField("retry_delay_ms"))
+        first_ms = next(given, _RETRY_DELAY_MS)
+        pause_ms = min(first_ms << job.failures, max(first_ms, _RETRY_DELAY_MAX_MS))
+        job.failures += 1
+        job.due_ms = self._now_ms + (error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms)
+        shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
+        shown.ClearField("progress")
+
+
+def _request(job: Stored) -> pb.ExecuteToolRequest:
+    submit, session_id = job.submit, job.shown.session_id
+    return pb.ExecuteToolRequest(
+        session_id="" if session_id == OWN_SESSION else session_id,
+        tool_name=submit.tool,
+        parameters=submit.parameters,
+        binary_parameters=submit.binary_parameters,
+        parameters_if_declared=submit.parameters_if_declared,
+        metadata=submit.metadata,
+    )
+
+
+def _identity(submit: sessions.Submit) -> sessions.Submit:
+    """What two submits of the same job have in common."""
+    identity = sessions.Submit()
+    identity.CopyFrom(submit)
+    identity.replace = False
+    identity.ClearField("parameters_if_declared")
+    return identity
+
+
+def _real_ms() -> int:
+    # Rounded up, so that `start_at=datetime.now(UTC)` is due at once.
+    return -(-time.time_ns() // 1_000_000)

@@ -1,0 +1,137 @@
+"""The `durable` decorator, and the job that a tool runs in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, fields
+from datetime import UTC, datetime
+from typing import Any, Final, TypeVar, overload
+
+from snakepit._running import current
+from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
+from snakepit._values._durations import to_count, to_ms
+from snakepit.errors import Refused
+
+T = TypeVar("T")
+
+_NO_DEFAULT: Final[Any] = object()
+
+
+@dataclass(frozen=True, slots=True)
+class DurableMetadata(ToolMetadata):
+    """The arguments of `durable`. It is a class of its own, because pickles of other tools lack them."""
+
+    serial: bool = False
+    running_max: int = 0
+    retries: int = 0
+    retry_delay_ms: int | None = None
+    timeout_ms: int = 0
+
+
+@overload
+def durable(function: F, /) -> F: ...
+@overload
+def durable(
+    description: str = "",
+    *,
+    serial: bool = False,
+    running_max: int = 0,
+    retries: int = 0,
+    retry_delay_s: float | None = None,
+    timeout_s: float | None = None,
+    idempotent: bool = False,
+    name: str = "",
+    supports_streaming: bool | None = None,
+    required_variables: Sequence[str] = (),
+    thread_sensitive: bool = False,
+    annotations: object = None,
+    metadata: Mapping[str, object] | None = None,
+) -> Callable[[F], F]: ...
+
+
+def durable(
+    description: Any = "",
+    *,
+    serial: bool = False,
+    running_max: int = 0,
+    retries: int = 0,
+    retry_delay_s: float | None = None,
+    timeout_s: float | None = None,
+    idempotent: bool = False,
+    name: str = "",
+    supports_streaming: bool | None = None,
+    required_variables: Sequence[str] = (),
+    thread_sensitive: bool = False,
+    annotations: object = None,
+    metadata: Mapping[str, object] | None = None,
+) -> Any:
+    """Mark a function as a tool whose ordinary calls become jobs too. Use it in place of `tool`.
+
+    All `serial` tools of one session run one at a time, in order. At most `running_max` jobs of the tool run
+    in the whole cluster; 0 is no limit. `retries`, `retry_delay_s`, `timeout_s` and `idempotent` are as in
+    `JobOptions`, which override them. An exception with the attribute ``retry = False`` ends the job at once,
+    and one with `retry_after_s` chooses the pause. The other arguments are those of `tool`, but further
+    keywords belong into `metadata`.
+    """
+    rules: dict[str, Any] = {
+        "serial": bool(serial),
+        "running_max": to_count("running_max", running_max),
+        "retries": to_count("retries", retries),
+        "retry_delay_ms": None if retry_delay_s is None else to_ms("retry_delay_s", retry_delay_s),
+        "timeout_ms": 0 if timeout_s is None else to_ms("timeout_s", timeout_s, above_zero=True),
+    }
+    is_bare = not isinstance(description, str) and description is not None
+
+    def mark(function: F) -> F:
+        plain = describe(
+            function,
+            "" if is_bare else description,
+            name=name,
+            supports_streaming=supports_streaming,
+            required_variables=required_variables,
+            thread_sensitive=thread_sensitive,
+            idempotent=idempotent,
+            metadata={**(metadata or {}), **({} if annotations is None else {"annotations": annotations})},
+        )
+        if metadata_of(getattr(function, "__func__", function)) is not None:
+            refuse_second_mark(plain.name)
+        shared = {field.name: getattr(plain, field.name) for field in fields(plain)}
+        return attach(function, DurableMetadata(**shared, **rules))
+
+    return mark(description) if is_bare else mark
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentJob:
+    """The job that a tool runs in. `attempt` counts from 1, and `due_at` is when the job became due.
+
+    Give `idempotency_key` to other systems, so that they notice a repeated effect. It stays the same in all
+    attempts and after `Job.retry`, and is new for each time of a cron job.
+    """
+
+    id: str
+    attempt: int
+    due_at: datetime
+    idempotency_key: str
+
+
+@overload
+def current_job() -> CurrentJob: ...
+@overload
+def current_job(default: T) -> CurrentJob | T: ...
+def current_job(default: Any = _NO_DEFAULT) -> Any:
+    """In a tool: its job. In an ordinary call, returns `default`, or raises Refused if there is none."""
+    call = current.get()
+    job = None if call is None else call.job
+    if job is not None:
+        due_at = datetime.fromtimestamp(job.due_ms / 1000, UTC)
+        return CurrentJob(job.id, job.attempt, due_at, job.idempotency_key)
+    if default is not _NO_DEFAULT:
+        return default
+    if call is None:
+        hint = "use it inside a tool; for a thread that the tool starts, store the job before"
+        raise Refused("there is no job, because no call is running in this thread", hint=hint)
+    raise Refused(
+        "there is no job, because this is an ordinary call",
+        hint="submit the tool, mark it with @durable, or use current_job(default=None)",
+    )

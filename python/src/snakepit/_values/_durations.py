@@ -1,0 +1,32 @@
+"""Converts the times that programs give to the milliseconds of messages."""
+
+from __future__ import annotations
+
+import math
+from numbers import Integral, Real
+from typing import Final
+
+from snakepit.errors import Invalid
+
+# Nodes have lower limits, and name them. These numbers only fit into the fields.
+_MS_MAX: Final = 2**53
+_COUNT_MAX: Final = 2**32 - 1
+
+
+def to_ms(name: str, seconds: object, *, above_zero: bool = False) -> int:
+    """A duration in milliseconds, rounded up, so that nothing happens early. Raises Invalid if it is none."""
+    if isinstance(seconds, bool) or not isinstance(seconds, Real):
+        raise Invalid(f"{name} is a {type(seconds).__name__}", hint="give a number of seconds")
+    ms = float(seconds) * 1000
+    if not math.isfinite(ms) or ms < 0 or (above_zero and not ms):
+        least = "above 0" if above_zero else "that is 0 or more"
+        raise Invalid(f"{name} is {seconds}", hint=f"give a number of seconds {least}")
+    # 1.1 s are a little more than 1100 ms as a float.
+    return min(max(math.ceil(round(ms, 3)), int(above_zero)), _MS_MAX)
+
+
+def to_count(name: str, count: object) -> int:
+    """A number of attempts or jobs. Raises Invalid if it is none."""
+    if isinstance(count, bool) or not isinstance(count, Integral) or int(count) < 0:
+        raise Invalid(f"{name} is {count!r}", hint="give a whole number that is 0 or more")
+    return min(int(count), _COUNT_MAX)

@@ -1,0 +1,123 @@
+"""What differs if a call is an attempt of a job: its generator shows progress, and its error can be final."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.any_pb2 import Any as WireAny
+
+from snakepit._proto.snakepit_bridge_pb2 import ToolError
+from snakepit._proto.worker_v1_pb2 import Progress
+from snakepit._values import _chunks
+from snakepit._values._durations import to_ms
+from snakepit.errors import CircuitOpen, Invalid, Refused
+from snakepit.worker._invocation import Invocation
+from snakepit.worker._outbox import Outbox
+from snakepit.worker._outcome import DEADLINE
+
+# Nodes ignore larger items.
+PROGRESS_BYTES_MAX: Final = 64 << 10
+
+
+class Encoded(NamedTuple):
+    """An item as it was when it was yielded. The generator may change the object afterwards."""
+
+    value: WireAny
+    payload: bytes | None
+
+
+def require_job(invocation: Invocation) -> None:
+    """Raise Refused if a durable tool would run without the guarantees that its author relies on."""
+    call = invocation.call
+    if call.HasField("job") or (call.stream and not invocation.entry.is_serial):
+        return
+    if call.stream:
+        raise Refused(f"the serial tool {call.tool} cannot be a stream", hint="call or submit it")
+    raise Refused(
+        f"the durable tool {call.tool} did not run, because its node has not made the call a job",
+        hint="call it again" if call.may_submit else "upgrade all nodes of the cluster",
+    )
+
+
+class Items:
+    """Runs the generator of a job to its end. Its result is what it returns, or else its last item."""
+
+    def __init__(
+        self, invocation: Invocation, outbox: Outbox, encode: Callable[[Any], tuple[WireAny, bytes | None]]
+    ) -> None:
+        self._invocation = invocation
+        self._outbox = outbox
+        self._encode = encode
+        self._last: Encoded | None = None
+
+    def run(self, items: Iterator[Any]) -> Any:
+        """Take all items. The caller closes the generator."""
+        try:
+            while not self._must_stop():
+                try:
+                    item = next(items)
+                except StopIteration as end:
+                    return self._last if end.value is None else end.value
+                self._show(item)
+        finally:
+            self._outbox.end_progress(self._invocation.sequence)
+        return None
+
+    async def run_async(self, items: AsyncIterator[Any]) -> Any:
+        """The same for an async generator."""
+        try:
+            async for item in items:
+                if self._must_stop():
+                    if not self._invocation.entry.is_async:
+                        return None
+                    # A generator that never awaits gives its cancellation no chance to arrive. It must arrive
+                    # now, and not during the generator's cleanup.
+                    await asyncio.sleep(0)
+                    raise asyncio.CancelledError
+                self._show(item)
+        finally:
+            self._outbox.end_progress(self._invocation.sequence)
+        return self._last
+
+    def _must_stop(self) -> bool:
+        invocation = self._invocation
+        # The dispatcher stops async tools by itself.
+        if invocation.stop_reason is None and not invocation.entry.is_async:
+            is_late = invocation.deadline is not None and time.monotonic() >= invocation.deadline
+            late = (DEADLINE, f"the job's time limit of {invocation.timeout_ms} ms has passed")
+            invocation.stop_reason = late if is_late else invocation.requested_stop
+        return invocation.stop_reason is not None
+
+    def _show(self, item: Any) -> None:
+        try:
+            value, payload = self._last = Encoded(*self._encode(_chunks.parts(item)[0]))
+        except Invalid as error:
+            mark_final(error)
+            raise
+        if len(value.value) + len(payload or b"") <= PROGRESS_BYTES_MAX:
+            sequence = self._invocation.sequence
+            self._outbox.show_progress(Progress(sequence=sequence, value=value, binary_value=payload or b""))
+
+
+def mark_final(error: BaseException) -> None:
+    """Note that another attempt would raise the same exception."""
+    vars(error)["retry"] = False
+
+
+def add_wishes(message: ToolError, error: BaseException, invocation: Invocation) -> None:
+    """Tell the node whether and when the exception wants another attempt."""
+    entry = invocation.entry
+    needs_session = entry.session_parameter is not None and not entry.accepts_no_session
+    message.no_retry = isinstance(error, Invalid) and needs_session and not invocation.call.session_id
+    # The attributes can be properties that raise, or mean something else.
+    with contextlib.suppress(Exception):
+        message.no_retry |= getattr(error, "retry", None) is False
+    with contextlib.suppress(Exception):
+        after_s = getattr(error, "retry_after_s", None)
+        # For an open circuit, 0 means that the time is not known.
+        if after_s is not None and (after_s or not isinstance(error, CircuitOpen)):
+            message.retry_after_ms = to_ms("retry_after_s", after_s)

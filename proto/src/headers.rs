@@ -30,8 +30,10 @@ pub const HISTORY: &str = "x-snakepit-history";
 pub const LEADER: &str = "x-snakepit-leader";
 /// On errors: the kind, one word.
 pub const ERROR_KIND: &str = "x-snakepit-error-kind";
-/// On errors of the kind `not_found`: `session`, `variable` or `program`, if one of these is missing.
+/// On errors of the kind `not_found`: `session`, `variable`, `program` or `job`, if one of these is missing.
 pub const MISSING: &str = "x-snakepit-missing";
+/// On errors of a call of a durable tool: the id of its job.
+pub const JOB: &str = "x-snakepit-job";
 /// On errors: the name of the setting whose limit is reached, without its section.
 pub const LIMIT: &str = "x-snakepit-limit";
 /// On errors of the kind `circuit_open`: the time until the node accepts a call of the tool again.

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use snakepit_machine::{NodesRow, Outcome};
+use snakepit_machine::{JobQueue, NodesRow, Outcome, ReadyKey, Row, RowKey};
 use snakepit_proto::history::HistoryRank;
 
 use crate::records::{
@@ -17,6 +17,10 @@ use crate::snapshot::SnapshotManifest;
 
 /// Called once when a write is on disk or has failed.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// Gets the rows of queues, timers, attempts and pauses that one write has changed; `None` for deleted ones. It must not
+/// call the store.
+pub type JobListener = Box<dyn Fn(&[(RowKey, Option<Row>)]) + Send + Sync>;
 
 /// The Raft log with its vote and its marks. Writes are queued in order and flushed in groups. Appended entries can
 /// be read at once.
@@ -73,6 +77,85 @@ pub trait StateStorage: Send + Sync + 'static {
     /// Ids of sessions and of global programs whose deadline is at or before `now_ms`, the earliest first, at most
     /// `limit` each, and fewer sessions if they are large.
     fn due(&self, now_ms: u64, limit: usize) -> io::Result<(Vec<String>, Vec<String>)>;
+    /// A row of the latest state.
+    fn row(&self, key: &RowKey) -> io::Result<Option<Row>>;
+    /// The first `limit` rows in a range of the latest state. Its ends must be keys from [`RowKey::Ready`] to
+    /// [`RowKey::Pauses`]. RocksDB steps over each deleted key up to the last of these rows, so keep the range small.
+    fn job_index(&self, range: Range<RowKey>, limit: usize) -> io::Result<Vec<(RowKey, Row)>>;
+    /// Replace the listener. It is called after each write that concerns it, but not after a snapshot was installed.
+    fn on_job_rows(&self, listener: JobListener);
+
+    /// The first jobs of a queue whose [`ReadyKey::order`] is at least `from_order`: order, session and name.
+    fn ready_jobs(
+        &self,
+        tool: &str,
+        pool: &str,
+        principal: &str,
+        from_order: u64,
+        limit: usize,
+    ) -> io::Result<Vec<(u64, String, String)>> {
+        let start = queue_start(tool, pool, principal, from_order);
+        let end = queue_start(tool, pool, &successor(principal), 0);
+        let rows = self.job_index(start..end, limit)?.into_iter();
+        let jobs = rows.filter_map(|(key, _)| match key {
+            RowKey::Ready(key) => Some((key.order, key.session_id, key.name)),
+            _ => None,
+        });
+        Ok(jobs.collect())
+    }
+    /// The first queue of a tool and a pool that has jobs, and whose principal comes after `after`: its principal, and the
+    /// order of its first job.
+    fn next_queue(
+        &self,
+        tool: &str,
+        pool: &str,
+        after: Option<&str>,
+    ) -> io::Result<Option<(String, u64)>> {
+        let start = queue_start(tool, pool, &after.map(successor).unwrap_or_default(), 0);
+        let end = queue_start(tool, &successor(pool), "", 0);
+        Ok(match self.job_index(start..end, 1)?.pop() {
+            Some((RowKey::Ready(key), _)) => Some((key.queue.principal, key.order)),
+            _ => None,
+        })
+    }
+    /// Whether any job is ready. This reads one row for each tool with open jobs, and no queue.
+    fn has_ready_jobs(&self) -> io::Result<bool> {
+        let tools = self.job_index(RowKey::ToolJobs(String::new())..RowKey::Pauses, usize::MAX)?;
+        let has_ready = |row: &Row| matches!(row, Row::ToolJobs(jobs) if jobs.ready > 0);
+        Ok(tools.iter().any(|(_, row)| has_ready(row)))
+    }
+    /// The first timers from `from` on that end at or before `until_ms`: time, session and name.
+    fn job_timers(
+        &self,
+        from: &(u64, String, String),
+        until_ms: u64,
+        limit: usize,
+    ) -> io::Result<Vec<(u64, String, String)>> {
+        let start = RowKey::JobTimer(from.0, from.1.clone(), from.2.clone());
+        let end = match until_ms.checked_add(1) {
+            Some(later_ms) => RowKey::JobTimer(later_ms, String::new(), String::new()),
+            None => RowKey::Attempt(String::new()),
+        };
+        let rows = self.job_index(start..end, limit)?.into_iter();
+        let timers = rows.filter_map(|(key, _)| match key {
+            RowKey::JobTimer(time_ms, session_id, name) => Some((time_ms, session_id, name)),
+            _ => None,
+        });
+        Ok(timers.collect())
+    }
+    /// All running attempts: call id, session and name. This steps over the keys of recently ended ones, so it is slow.
+    fn attempts(&self) -> io::Result<Vec<(String, String, String)>> {
+        let all = RowKey::Attempt(String::new())..RowKey::ToolJobs(String::new());
+        let rows = self.job_index(all, usize::MAX)?.into_iter();
+        let attempts = rows.filter_map(|row| match row {
+            (RowKey::Attempt(call_id), Row::Attempt(job)) => {
+                Some((call_id, job.session_id.clone(), job.name.clone()))
+            }
+            _ => None,
+        });
+        Ok(attempts.collect())
+    }
+
     /// Apply entries in order, in one atomic write. Returns one list of outcomes per entry.
     fn apply(&self, entries: Vec<ApplyEntry>) -> io::Result<Vec<Vec<Outcome>>>;
     /// Like [`Self::apply`], but returns `None` and changes nothing if it would have to wait for a disk or a lock.
@@ -89,4 +172,22 @@ pub trait StateStorage: Send + Sync + 'static {
     fn staging(&self, snapshot_id: &str) -> io::Result<PathBuf>;
     /// Check a received folder against its manifest, and replace the state with it.
     fn install_snapshot(&self, staged: &Path) -> io::Result<SnapshotRef>;
+}
+
+/// The lowest key with this order in a queue.
+fn queue_start(tool: &str, pool: &str, principal: &str, order: u64) -> RowKey {
+    RowKey::Ready(Box::new(ReadyKey {
+        queue: JobQueue {
+            tool: tool.to_owned(),
+            pool: pool.to_owned(),
+            principal: principal.to_owned(),
+        },
+        order,
+        ..ReadyKey::default()
+    }))
+}
+
+/// The first text that comes after another one.
+pub(crate) fn successor(text: &str) -> String {
+    format!("{text}\0")
 }

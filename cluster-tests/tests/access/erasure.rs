@@ -16,7 +16,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
 const SEALED: &str = "sealed:ada-1";
 /// A text that no file may contain. It is short and has no repetitions, so that compression does not change it.
-const SECRET: &str = "Zq7XvPl2";
+pub(super) const SECRET: &str = "Zq7XvPl2";
 /// A text that files must contain, to verify the search.
 const PLAIN: &str = "Yw3KdRt9";
 
@@ -36,7 +36,7 @@ fn files(dir: &Path, paths: &mut Vec<PathBuf>) {
 }
 
 /// The files in a folder that contain some bytes.
-fn files_with(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
+pub(super) fn files_with(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     files(dir, &mut paths);
     let contains_pattern = |path: &PathBuf| {
@@ -47,7 +47,7 @@ fn files_with(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
 }
 
 /// The bytes of all events and rows of a node.
-async fn all_bytes(client: &Client) -> Vec<u8> {
+pub(super) async fn all_bytes(client: &Client) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut events = client.read_events(Default::default());
     while let Some(event) = events.next().await {
@@ -60,13 +60,13 @@ async fn all_bytes(client: &Client) -> Vec<u8> {
     bytes
 }
 
-fn contains(bytes: &[u8], text: &str) -> bool {
+pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
     bytes
         .windows(text.len())
         .any(|window| window == text.as_bytes())
 }
 
-async fn open_session(cluster: &Cluster, id: &str, subject: &str) {
+pub(super) async fn open_session(cluster: &Cluster, id: &str, subject: &str) {
     let session = NewSession {
         subject: subject.into(),
         ..NewSession::default()

@@ -3,6 +3,8 @@
 mod encryption;
 mod erasure;
 mod hidden_values;
+mod job_requests;
+mod jobs;
 mod local_users;
 mod login;
 mod rights;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value as Json;
 use snakepit_proto::bridge::{self, SessionState};
 use snakepit_proto::session::change::Change as Action;
+use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::sessions_client::SessionsClient as Sessions;
 use snakepit_proto::session::{self, Change, CommitRequest, ReadListRequest, Seen};
 use snakepit_proto::values::from_item_text;
@@ -13,7 +14,7 @@ use crate::call::rpc;
 use crate::error::Result;
 use crate::json::{any_from_json, any_to_json};
 use crate::variable::{request_version, version};
-use crate::{Client, Indexed, Session, Variable};
+use crate::{Client, Indexed, JobRequest, Session, Variable};
 
 /// Changes that are made together or not at all, and what they depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,6 +23,7 @@ pub struct Commit {
     seen: Vec<Seen>,
     /// The session, if the commit depends on all its values.
     session: Option<SessionState>,
+    submits: Vec<session::Submit>,
 }
 
 /// A variable after a commit.
@@ -131,6 +133,12 @@ impl Commit {
         self
     }
 
+    /// Submit a job together with the changes. It belongs to the session of the commit, whichever session it names.
+    pub fn submit(mut self, job: JobRequest) -> Result<Self> {
+        self.submits.push(job.into_message()?);
+        Ok(self)
+    }
+
     /// Refuse the commit if a variable has changed since it was read.
     pub fn if_unchanged(mut self, variable: &Variable) -> Result<Self> {
         self.seen.push(Seen {
@@ -189,10 +197,17 @@ impl Client {
             whole: commit.session.is_some(),
             state: commit.session,
             changes: commit.changes,
+            submits: commit.submits,
         };
-        let answer = self.write(request, rpc!(Sessions::commit)).await?;
-        answer.try_map(|answer| {
-            let changed = answer.changed.into_iter().map(|(name, changed)| {
+        let changed = if request.submits.is_empty() {
+            let answer = self.write(request, rpc!(Sessions::commit)).await?;
+            answer.map(|answer| answer.changed)
+        } else {
+            let answer = self.write(request, rpc!(Jobs::commit_jobs)).await?;
+            answer.map(|answer| answer.changed)
+        };
+        changed.try_map(|changed| {
+            let changed = changed.into_iter().map(|(name, changed)| {
                 let sum = changed.sum.map(|sum| any_to_json(Some(&sum), &[]));
                 let removed = changed.removed.iter();
                 let removed = removed.map(|item| any_to_json(Some(item), &[]));

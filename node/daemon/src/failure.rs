@@ -101,6 +101,19 @@ impl Failure {
         Self::Remote(marked_status(Code::Unknown, kind, true, message))
     }
 
+    /// The same failure after an earlier step of the request has taken effect. `message` makes the new text from the old.
+    pub(crate) fn partly_done(self, message: impl FnOnce(&str) -> String) -> Self {
+        let status = self.into_status();
+        Self::Remote(maybe_done_with(&status, message(status.message())))
+    }
+
+    /// The same failure for a call that has become the job with this id.
+    pub(crate) fn of_job(self, id: &str) -> Self {
+        let mut status = self.into_status();
+        headers::insert_text(status.metadata_mut(), headers::JOB, id);
+        Self::Remote(status)
+    }
+
     /// Whether the request may have taken effect.
     pub(crate) fn maybe_done(&self) -> bool {
         match self {
@@ -212,7 +225,7 @@ fn rejection_class(kind: RejectionKind) -> (ErrorKind, Code) {
         RejectionKind::AlreadyExists => (ErrorKind::AlreadyExists, Code::AlreadyExists),
         RejectionKind::Conflict => (ErrorKind::Conflict, Code::Aborted),
         RejectionKind::Outdated => (ErrorKind::Outdated, Code::Aborted),
-        RejectionKind::Refused => (ErrorKind::Refused, Code::FailedPrecondition),
+        RejectionKind::Refused | RejectionKind::Fenced => (ErrorKind::Refused, Code::FailedPrecondition),
         RejectionKind::Exhausted => (ErrorKind::Exhausted, Code::ResourceExhausted),
         RejectionKind::Denied => (ErrorKind::Denied, Code::PermissionDenied),
         RejectionKind::Lost => (ErrorKind::Lost, Code::Unknown),
@@ -321,7 +334,12 @@ pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     let message = format!(
         "{reason}; an earlier attempt of the call may have run; hint: check whether it has, or retry if this does no harm"
     );
-    let mut status = Status::with_metadata(last.code(), message, last.metadata().clone());
+    maybe_done_with(last, message)
+}
+
+/// A status with another message, which says that the request may have taken effect.
+fn maybe_done_with(old: &Status, message: String) -> Status {
+    let mut status = Status::with_metadata(old.code(), message, old.metadata().clone());
     let done = MetadataValue::from_static("maybe");
     status.metadata_mut().insert(headers::DONE, done);
     status

@@ -240,6 +240,37 @@ mod tests {
     }
 
     #[test]
+    fn options_that_a_submit_leaves_to_the_tool_are_null() {
+        let submitted = Payload::JobSubmitted(stored::JobSubmitted {
+            digest: vec![0xab, 1],
+            options: Some(stored::JobOptions {
+                idempotent: Some(false),
+                retries: Some(0),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        let json = serde_json::to_value(payload::Change(&submitted)).unwrap();
+        let options =
+            json!({"idempotent": false, "retries": 0, "retry_delay_ms": null, "timeout_ms": null});
+        assert_eq!((&json["options"], &json["digest"]), (&options, &json!("ab01")));
+    }
+
+    #[test]
+    fn a_long_name_does_not_hide_the_end_of_its_job() {
+        let ended = Payload::JobEnded(stored::JobEnded {
+            name: "n".repeat(128),
+            tool: "train".into(),
+            outcome: "cancelled".into(),
+            reason: "it was replaced".into(),
+            ..Default::default()
+        });
+        let text = change(&ended);
+        assert!(text.ends_with("n: train cancelled: it was replaced"), "{text}");
+        assert!(text.chars().count() < 80, "{text}");
+    }
+
+    #[test]
     fn changes_are_formatted_as_text() {
         let created = Payload::SessionCreated(stored::SessionCreated {
             metadata: [("a".into(), "b".into())].into(),

@@ -48,6 +48,7 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         request_id,
     } = filter;
     let cause = &event.cause;
+    let (job_tool, attempt) = tool_and_attempt(&event.payload);
     let unset = |field: &str| field.is_empty();
     (events.is_empty() || events.iter().any(|kind| kind == event.payload.name()))
         && event.time_ms >= *since_ms
@@ -58,6 +59,7 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
             || concerns_call(&event.payload, |call| call.principal == principal))
         && (unset(tool)
             || cause.tool == *tool
+            || job_tool == tool
             || concerns_call(&event.payload, |call| call.tool == tool))
         && (unset(worker)
             || cause.worker == *worker
@@ -65,8 +67,19 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         && (*node == 0 || cause.node == *node)
         && (unset(call_id)
             || cause.call_id == *call_id
+            || attempt == call_id
             || concerns_call(&event.payload, |call| call.id == call_id))
         && (unset(request_id) || cause.request_id == *request_id)
+}
+
+/// The tool and the call id that the event of a job names, also if it is not in the index of calls. Both may be empty.
+fn tool_and_attempt(payload: &Payload) -> (&str, &str) {
+    match payload {
+        Payload::JobSubmitted(body) => (&body.tool, ""),
+        Payload::JobPostponed(body) => (&body.tool, &body.call_id),
+        Payload::JobEnded(body) => (&body.tool, &body.call_id),
+        _ => ("", ""),
+    }
 }
 
 fn concerns_call(payload: &Payload, matches: impl Fn(&EventCall<'_>) -> bool) -> bool {
@@ -205,6 +218,32 @@ mod tests {
         ] {
             assert!(passes(&filter, &recorded), "{filter:?}");
         }
+    }
+
+    #[test]
+    fn jobs_match_by_their_tool_and_their_attempt() {
+        let submitted = event(Payload::JobSubmitted(stored::JobSubmitted {
+            tool: "score".into(),
+            ..Default::default()
+        }));
+        let ended = event(Payload::JobEnded(stored::JobEnded {
+            tool: "score".into(),
+            call_id: "job:1:a".into(),
+            call_position: 7,
+            ..Default::default()
+        }));
+        let matches = |tool: &str, call_id: &str| {
+            let filter = EventFilter {
+                tool: tool.into(),
+                call_id: call_id.into(),
+                ..Default::default()
+            };
+            [&submitted, &ended].map(|event| passes(&filter, event))
+        };
+        assert_eq!(matches("score", ""), [true, true]);
+        assert_eq!(matches("", "job:1:a"), [false, true]);
+        assert_eq!(matches("other", ""), [false, false]);
+        assert_eq!(matches("", "job:1:b"), [false, false]);
     }
 
     #[test]

@@ -1,9 +1,11 @@
-//! What the log says about a tool call. It has either the start and the end of a call, or a single record.
+//! What the log says about a tool call. It has either the start and the end of a call, or a single record. The attempt of a job
+//! has its arguments in the submit of the job.
 
 use futures_util::StreamExt as _;
+use prost::Message as _;
 use serde_json::{Map, Value as Json};
 use snakepit_client::{Client, EventQuery};
-use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX};
+use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX, stored};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::values;
 
@@ -31,6 +33,21 @@ pub struct Journal {
     pub result: Vec<u8>,
     /// Number of chunks of a stream.
     pub chunks: u64,
+    /// The job whose attempt the call is.
+    pub job: Option<JournalJob>,
+}
+
+/// The job of an attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JournalJob {
+    /// `NAME@SESSION`.
+    pub id: String,
+    /// Number of the attempt, from 1.
+    pub attempt: u32,
+    /// Position of the event with the submit.
+    pub submit_position: u64,
+    /// The call that has submitted the job; empty if no tool has.
+    pub submit_call_id: String,
 }
 
 /// The arguments of a recorded request, by name.
@@ -52,6 +69,25 @@ pub fn arguments_text(arguments: &Map<String, Json>) -> String {
 }
 
 impl Journal {
+    /// The kinds of events that [`Self::add`] reads among those of a call.
+    pub const EVENTS: [&str; 6] = [
+        "CallStarted",
+        "CallEnded",
+        "CallsRecorded",
+        "JobStarted",
+        "JobPostponed",
+        "JobEnded",
+    ];
+
+    /// If the call is the attempt of a job, the query for its submit. Add this event too, after those of the call.
+    pub fn submit_query(&self) -> Option<EventQuery> {
+        self.job.as_ref().map(|job| EventQuery {
+            from: job.submit_position,
+            to: job.submit_position,
+            ..Default::default()
+        })
+    }
+
     /// The encoded request, if the log has it and it is not encrypted.
     pub fn request(&self) -> Option<&[u8]> {
         let is_sealed = self.call.session_id.starts_with(SEALED_PREFIX);
@@ -97,9 +133,58 @@ impl Journal {
                     (self.end_position, self.origin) = (event.position, event.cause.node);
                 }
             }
+            Payload::JobStarted(start) => {
+                self.job = Some(JournalJob {
+                    id: format!("{}@{}", start.name, event.session_id),
+                    attempt: start.attempt,
+                    submit_position: start.submitted,
+                    submit_call_id: String::new(),
+                });
+                (call.call_id, call.session_id) = (start.call_id, event.session_id);
+                (call.pool, call.tool, call.node) = (start.pool, start.tool, start.node);
+                call.started_ms = event.time_ms;
+                self.start_position = event.position;
+            }
+            // Without a `CallEnded`, only these say how an attempt has ended.
+            Payload::JobPostponed(stored::JobPostponed { call_outcome, .. })
+            | Payload::JobEnded(stored::JobEnded { call_outcome, .. })
+                if self.end_position == 0 =>
+            {
+                call.outcome = call_outcome;
+                call.duration_us = event.time_ms.saturating_sub(call.started_ms) * 1_000;
+                self.end_position = event.position;
+            }
+            Payload::JobSubmitted(submit) => {
+                let Some(job) = &mut self.job else { return };
+                job.submit_call_id = event.cause.call_id;
+                (call.principal, self.is_verified) = (event.principal.name, event.principal.verified);
+                self.origin = event.cause.node;
+                if submit.without_session {
+                    call.session_id.clear();
+                }
+                self.arguments = job_request(submit, &call.session_id);
+            }
             _ => {}
         }
     }
+}
+
+/// The encoded request of an ordinary call that does what a job does. Encrypted arguments stay as they are.
+fn job_request(submit: stored::JobSubmitted, session_id: &str) -> Vec<u8> {
+    if session_id.starts_with(SEALED_PREFIX) {
+        return submit.arguments;
+    }
+    let mut rest = ExecuteToolRequest {
+        session_id: session_id.to_owned(),
+        tool_name: submit.tool,
+        metadata: submit.metadata,
+        ..Default::default()
+    };
+    if !submit.pool.is_empty() {
+        rest.metadata.insert("pool".into(), submit.pool);
+    }
+    // Protobuf merges messages that follow each other.
+    [submit.arguments, rest.encode_to_vec()].concat()
 }
 
 /// Read the journal of a call. It is empty if there was no call, or if it was not journaled.
@@ -115,5 +200,107 @@ pub async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
     while let Some(stored) = events.next().await {
         journal.add(call_id, decode(&stored?)?);
     }
+    if let Some(query) = journal.submit_query()
+        && let Some(stored) = online(client.read_events(query)).next().await
+    {
+        journal.add(call_id, decode(&stored?)?);
+    }
     Ok(journal)
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::{Cause, Principal};
+
+    use super::*;
+
+    const ATTEMPT: &str = "job:2:a";
+
+    fn event(session_id: &str, position: u64, payload: Payload) -> Event {
+        Event {
+            position,
+            session_id: session_id.into(),
+            revision: position,
+            raft_index: position,
+            raft_term: 1,
+            time_ms: 1_000 * position,
+            principal: Principal::default(),
+            cause: Cause::default(),
+            answer: None,
+            payload,
+        }
+    }
+
+    /// The journal of an attempt that was lost.
+    fn lost_attempt(session_id: &str, without_session: bool) -> Journal {
+        let started = Payload::JobStarted(stored::JobStarted {
+            name: "first".into(),
+            submitted: 3,
+            tool: "train".into(),
+            call_id: ATTEMPT.into(),
+            node: 2,
+            attempt: 1,
+            ..Default::default()
+        });
+        let postponed = Payload::JobPostponed(stored::JobPostponed {
+            call_outcome: "lost".into(),
+            ..Default::default()
+        });
+        let arguments = ExecuteToolRequest {
+            binary_parameters: [("data".to_owned(), vec![1, 2].into())].into(),
+            metadata: [("a".to_owned(), "b".to_owned())].into(),
+            ..Default::default()
+        };
+        let submitted = Payload::JobSubmitted(stored::JobSubmitted {
+            tool: "train".into(),
+            pool: "gpu".into(),
+            arguments: arguments.encode_to_vec(),
+            without_session,
+            ..Default::default()
+        });
+        let mut submitted = event(session_id, 3, submitted);
+        submitted.principal.name = "ada".into();
+        submitted.cause.call_id = "c-1".into();
+        let mut journal = Journal::default();
+        journal.add(ATTEMPT, event(session_id, 5, started));
+        journal.add(ATTEMPT, event(session_id, 7, postponed));
+        let query = journal.submit_query().unwrap();
+        assert_eq!((query.from, query.to), (3, 3));
+        journal.add(ATTEMPT, submitted);
+        journal
+    }
+
+    #[test]
+    fn an_attempt_leads_to_its_job_and_its_submit() {
+        let journal = lost_attempt("s", false);
+        let job = JournalJob {
+            id: "first@s".into(),
+            attempt: 1,
+            submit_position: 3,
+            submit_call_id: "c-1".into(),
+        };
+        assert_eq!(journal.job, Some(job));
+        assert_eq!((journal.start_position, journal.end_position), (5, 7));
+        let call = &journal.call;
+        assert_eq!((&*call.principal, &*call.outcome), ("ada", "lost"));
+        assert_eq!((call.node, call.duration_us), (2, 2_000_000));
+        let request = ExecuteToolRequest::decode(journal.request().unwrap()).unwrap();
+        assert_eq!((&*request.session_id, &*request.tool_name), ("s", "train"));
+        assert_eq!(request.binary_parameters["data"], [1, 2][..]);
+        assert_eq!(Vec::from_iter(request.metadata.values()), ["b", "gpu"]);
+    }
+
+    #[test]
+    fn a_request_has_a_session_only_if_its_tool_had_one() {
+        let journal = lost_attempt("jobs:ada", true);
+        let request = ExecuteToolRequest::decode(journal.request().unwrap()).unwrap();
+        assert_eq!(request.session_id, "");
+        assert_eq!(journal.job.unwrap().id, "first@jobs:ada");
+    }
+
+    #[test]
+    fn sealed_arguments_are_no_request() {
+        let session_id = format!("{SEALED_PREFIX}s");
+        assert_eq!(lost_attempt(&session_id, false).request(), None);
+    }
 }

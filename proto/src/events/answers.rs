@@ -51,6 +51,7 @@ answers! {
         CallEnded(CallEndedAnswer) { outcome, result, position }
         CallChunksPut(CallChunksPutAnswer) { position, first, count }
         UserPut(UserPutAnswer) { expires_ms }
+        JobsStopped(JobsStoppedAnswer) { names }
         VariableDeleted(VariableDeletedAnswer) {}
     }
 

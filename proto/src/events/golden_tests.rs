@@ -10,6 +10,7 @@
 mod committed;
 mod earlier;
 mod full;
+mod jobs;
 mod least;
 
 use std::collections::BTreeSet;

@@ -30,6 +30,8 @@ pub struct Field {
     pub is_map: bool,
     /// Whether it can occur several times.
     pub repeated: bool,
+    /// Whether its absence differs from its default value.
+    pub optional: bool,
     /// Index of its oneof, if it belongs to one.
     pub oneof: Option<i32>,
 }
@@ -126,7 +128,9 @@ fn insert(shapes: &mut BTreeMap<String, Shape>, scope: &str, message: &Descripto
             message: field.type_name().to_owned(),
             is_map: is_entry(field.type_name()),
             repeated: field.label() == Label::Repeated,
-            oneof: field.oneof_index,
+            optional: field.proto3_optional(),
+            // The descriptor gives each optional field a oneof of its own, which may be empty.
+            oneof: field.oneof_index.filter(|_| !field.proto3_optional()),
         };
         (u32::try_from(field.number()).unwrap_or(0), known)
     });

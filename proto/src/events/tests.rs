@@ -60,6 +60,7 @@ fn answer() -> impl Strategy<Value = Answer> {
                 Answer::VariablesSet { versions, refused }
             }),
         Just(Answer::VariableDeleted),
+        proptest::collection::vec(".{0,8}", 0..3).prop_map(|names| Answer::JobsStopped { names }),
         any::<bool>().prop_map(|existed| Answer::Done { existed }),
         (".{0,8}", any::<u64>()).prop_map(|(optimization_id, expires_ms)| {
             Answer::OptimizationStarted {

@@ -4,6 +4,7 @@
 
 mod commands;
 mod commit;
+mod jobs;
 mod outcomes;
 mod rows;
 
@@ -122,14 +123,16 @@ fn golden_payloads() {
             ..first.clone()
         })
     };
-    // It has fewer limits than today's entries.
-    let earlier = golden_bytes("payload_proposal_3");
-    assert_eq!(payload::decode(&earlier).unwrap(), with_limit_list(3));
-    let latest = with_limit_list(4);
+    // They have fewer limits than today's entries.
+    for version in [3, 4] {
+        let earlier = golden_bytes(&format!("payload_proposal_{version}"));
+        assert_eq!(payload::decode(&earlier).unwrap(), with_limit_list(version));
+    }
+    let latest = with_limit_list(9);
     for (name, payload) in [
         ("payload_blank", EntryPayload::Blank),
         ("payload_proposal", EntryPayload::Proposal(first)),
-        ("payload_proposal_4", latest),
+        ("payload_proposal_9", latest),
         ("payload_membership", EntryPayload::Membership(membership())),
     ] {
         let encode = |payload: &EntryPayload| match payload {
@@ -163,7 +166,7 @@ fn golden_commands_and_outcomes() {
 
 #[test]
 fn golden_rows() {
-    for (name, row) in rows().into_iter().chain(commit::rows()) {
+    for (name, row) in rows().into_iter().chain(commit::rows()).chain(jobs::rows()) {
         golden_frame(&format!("row_{name}"), &row);
     }
 }
@@ -191,7 +194,7 @@ fn golden_keys() {
         ("backup", RowKey::Backup),
         ("chunk", RowKey::Chunk(id(), "chat".into(), 258)),
     ];
-    for (name, key) in keys {
+    for (name, key) in keys.into_iter().chain(jobs::keys()) {
         let (column, _) = keys::row_key(&key).unwrap();
         let encode = |key: &RowKey| keys::row_key(key).unwrap().1;
         let decode = |bytes: &[u8]| keys::decode_row_key(column, bytes).unwrap();

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use snakepit_machine::{Changes, MemoryRows, NodesRow, Outcome, Row, RowKey, RowsExt};
+use snakepit_machine::{Changes, MemoryRows, NodesRow, Outcome, Row, RowKey, Rows as _, RowsExt};
 use snakepit_proto::files::file_error;
 
 use crate::codec::stored_event::GENESIS;
@@ -13,13 +14,14 @@ use crate::codec::{self, segment};
 use crate::error::{damaged, rows_error};
 use crate::fold::compute_effects;
 use crate::head::{Head, StateSummary};
+use crate::job_listener::{ListenerSlot, watched_rows};
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
 use crate::replay::{Replay, ReplayedRows};
 use crate::snapshot::{self, SnapshotFile, SnapshotManifest, hash_file, verify};
 use crate::state_store::RowsDigest;
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
-use crate::traits::StateStorage;
+use crate::traits::{JobListener, StateStorage};
 
 const EVENTS_NAME: &str = "events";
 
@@ -30,6 +32,7 @@ pub struct MemoryStateStore {
     inner: Mutex<Inner>,
     /// The state after a power failure.
     durable: Mutex<Inner>,
+    job_listener: ListenerSlot,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -47,6 +50,7 @@ impl MemoryStateStore {
             dir: snapshots.into(),
             inner: Mutex::default(),
             durable: Mutex::default(),
+            job_listener: ListenerSlot::default(),
         }
     }
 
@@ -63,6 +67,7 @@ impl MemoryStateStore {
             dir: self.dir.clone(),
             inner: Mutex::new(durable.clone()),
             durable: Mutex::new(durable),
+            job_listener: ListenerSlot::default(),
         }
     }
 
@@ -124,10 +129,26 @@ impl StateStorage for MemoryStateStore {
         Ok((sessions, programs))
     }
 
+    fn row(&self, key: &RowKey) -> io::Result<Option<Row>> {
+        self.read(|rows| rows.get(key)).map_err(rows_error)
+    }
+
+    fn job_index(&self, range: Range<RowKey>, limit: usize) -> io::Result<Vec<(RowKey, Row)>> {
+        let inner = lock(&self.inner);
+        let rows = inner.rows.iter_from(&range.start);
+        let rows = rows.take_while(|(key, _)| **key < range.end).take(limit);
+        Ok(rows.map(|(key, row)| (key.clone(), row.clone())).collect())
+    }
+
+    fn on_job_rows(&self, listener: JobListener) {
+        self.job_listener.set(listener);
+    }
+
     fn apply(&self, entries: Vec<ApplyEntry>) -> io::Result<Vec<Vec<Outcome>>> {
         let mut inner = lock(&self.inner);
         let effects = compute_effects(&inner.rows, &inner.summary, &entries)?;
         check_rows(&effects.changes)?;
+        let job_rows = watched_rows(&effects.changes);
         inner.rows.commit(effects.changes);
         let events = effects.events.into_iter().map(|event| event.stored);
         inner.events.extend(events);
@@ -137,6 +158,8 @@ impl StateStorage for MemoryStateStore {
             row: inner.rows.head().map_err(rows_error)?,
             nodes: inner.rows.nodes().map_err(rows_error)?,
         };
+        drop(inner);
+        self.job_listener.tell(&job_rows);
         Ok(effects.outcomes)
     }
 

@@ -14,7 +14,8 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    Body, Cause, Event, Payload, RemovePool, RestoreCluster, RowsExt as _, stored,
+    Body, Cause, Event, JOBS_SINCE, Payload, PauseJobs, RemovePool, RestoreCluster, RowKey,
+    RowsExt as _, stored,
 };
 
 pub use self::founding::{Founding, Step, restores_before};
@@ -32,6 +33,9 @@ use crate::traits::StateStorage as _;
 
 /// Number of events that are written at once.
 const BATCH_EVENTS: usize = 1_024;
+
+/// What `snakepit job show` says about the ready jobs of a restored cluster.
+const PAUSE_REASON: &str = "the cluster was restored, and the job may have run in the old one; hint: cancel the jobs that must not run again, and then use snakepit job resume";
 
 /// The node with which the restored cluster begins.
 #[derive(Clone, Debug)]
@@ -85,6 +89,8 @@ pub struct Restored {
     pub time_ms: u64,
     /// Number of sessions.
     pub sessions: u64,
+    /// Number of open jobs. If there are any, jobs are paused on all nodes.
+    pub open_jobs: u64,
     /// Number of later events that were left out.
     pub left_out: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given.
@@ -111,7 +117,8 @@ pub fn restore(
     options: RestoreOptions,
     on_step: OnStep<'_>,
 ) -> io::Result<Restored> {
-    check_version(node)?;
+    let needed = Body::RestoreCluster(RestoreCluster::default()).since();
+    check_version(node, needed, "a restored cluster")?;
     let _lock = DataLock::acquire(&node.dir)?;
     let last = match options.until {
         Some(moment) => source.position_at(moment)?,
@@ -127,10 +134,14 @@ pub fn restore(
         nodes.check_history(&state)?;
         restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
     }
+    if has_jobs(&state)? {
+        check_version(node, JOBS_SINCE, "a cluster with jobs")?;
+    }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();
     (restored.events, restored.time_ms) = (head.position, head.time_ms);
     restored.sessions = head.sessions;
+    restored.open_jobs = count_open_jobs(&state)?;
     restored.left_out = source.position() - last;
     restored.unread = std::mem::take(&mut later.unread);
     let first = first_event(source, node, &options, &identity, &restored)?;
@@ -145,7 +156,7 @@ pub fn restore(
         },
         machine_version: node.machine_version,
         random: uuid::Uuid::new_v4().as_u64_pair().1,
-        commands: first_commands(&options, &state)?,
+        commands: first_commands(&options, &restored, &state)?,
     };
     let log = LogStore::open(&node.dir)?;
     founding.write(&state, &log, |step| {
@@ -159,13 +170,12 @@ pub fn restore(
     Ok(restored)
 }
 
-fn check_version(node: &FirstNode) -> io::Result<()> {
-    let needed = Body::RestoreCluster(RestoreCluster::default()).since();
+fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()> {
     if node.machine_version >= needed {
         return Ok(());
     }
     Err(invalid_input(format_args!(
-        "a restored cluster uses version {needed} of the state machine, but the node may only use version {}; \
+        "{cluster} uses version {needed} of the state machine, but the node may only use version {}; \
          hint: raise raft.machine_version_max",
         node.machine_version
     )))
@@ -279,11 +289,37 @@ fn append(state: &StateStore, node: u64, payloads: Vec<Payload>) -> io::Result<(
 }
 
 /// The first commands of the restored cluster.
-fn first_commands(options: &RestoreOptions, state: &StateStore) -> io::Result<Vec<Body>> {
-    if !options.without_pools {
-        return Ok(Vec::new());
+fn first_commands(
+    options: &RestoreOptions,
+    restored: &Restored,
+    state: &StateStore,
+) -> io::Result<Vec<Body>> {
+    let mut commands = Vec::new();
+    if options.without_pools {
+        let pools = state.with_view(|view| view.list_pools())?.into_iter();
+        commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));
     }
-    let pools = state.with_view(|view| view.list_pools())?.into_iter();
-    let commands = pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name }));
-    Ok(commands.collect())
+    // The old cluster may have run them since, and a copy must have no effects outside.
+    if restored.open_jobs > 0 {
+        commands.push(Body::PauseJobs(PauseJobs {
+            node: 0,
+            paused: true,
+            reason: PAUSE_REASON.into(),
+        }));
+    }
+    Ok(commands)
+}
+
+fn count_open_jobs(state: &StateStore) -> io::Result<u64> {
+    state.with_view(|view| {
+        let tools = view.tools_with_jobs()?;
+        let counts = tools.map(|tool| tool.map(|(_, jobs)| jobs.waiting + jobs.ready + jobs.running));
+        counts.sum()
+    })
+}
+
+/// Whether the state has rows of jobs. Nodes that only know earlier versions must not get them.
+fn has_jobs(state: &StateStore) -> io::Result<bool> {
+    let ended = state.with_view(|view| view.ended_jobs(None, None)?.next().transpose())?;
+    Ok(ended.is_some() || count_open_jobs(state)? > 0 || state.row(&RowKey::Pauses)?.is_some())
 }

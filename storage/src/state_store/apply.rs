@@ -13,6 +13,7 @@ use super::{StateStore, commit};
 use crate::error::rows_error;
 use crate::fold::{self, Effects};
 use crate::head::StateSummary;
+use crate::job_listener::watched_rows;
 use crate::records::ApplyEntry;
 use crate::stored_event::StoredEvent;
 use crate::sync::{lock, try_lock, write};
@@ -125,6 +126,7 @@ impl StateStore {
             Some(_) => None,
             None => self.summary().nodes.clone(),
         };
+        let job_rows = watched_rows(&effects.changes);
         cache.write(effects.changes);
         let row = if effects.events.is_empty() {
             self.summary().row.clone()
@@ -138,6 +140,8 @@ impl StateStore {
             row,
             nodes,
         });
+        drop(cache);
+        self.shared.job_listener.tell(&job_rows);
         Ok(effects.outcomes)
     }
 }

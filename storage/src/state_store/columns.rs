@@ -91,7 +91,9 @@ fn column(name: &str, cache: &Cache) -> io::Result<Options> {
         table.set_block_size(EVENT_BLOCK_BYTES);
     }
     let is = |column: RowColumn| name == column.family();
-    if is(RowColumn::Sessions) || is(RowColumn::Variables) || is(RowColumn::Requests) {
+    // Names of new jobs and ids of new attempts are searched too.
+    let has_jobs = is(RowColumn::Programs) || is(RowColumn::Tools);
+    if is(RowColumn::Sessions) || is(RowColumn::Variables) || is(RowColumn::Requests) || has_jobs {
         table.set_bloom_filter(BLOOM_BITS, false);
     }
     let mut options = Options::default();

@@ -46,6 +46,7 @@ fn size_on_disk(db: &StateDb, session_id: &str) -> io::Result<u64> {
         RowPrefix::Requests(session_id.to_owned()),
         RowPrefix::Programs(session_id.to_owned()),
         RowPrefix::Tools(session_id.to_owned()),
+        RowPrefix::EndedJobs(session_id.to_owned()),
     ] {
         let (column, start) = keys::row_prefix(&prefix)?;
         let Some(end) = keys::prefix_end(&start) else {

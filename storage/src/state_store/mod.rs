@@ -13,6 +13,7 @@ mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
 pub(crate) mod history;
+mod jobs;
 mod lists;
 pub(crate) mod past;
 mod rows;
@@ -22,25 +23,29 @@ mod tree;
 mod view;
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use snakepit_machine::{NodesRow, Outcome};
+use rocksdb::ReadOptions;
+use snakepit_machine::{NodesRow, Outcome, Row, RowKey, Rows as _};
 use snakepit_proto::history::HistoryRank;
 
 use self::apply::ApplyContext;
 use self::configs::SessionConfigs;
 use self::db::StateDb;
 use self::generation::Generation;
+use crate::error::rows_error;
 use crate::fold;
 use crate::head::{Head, StateSummary};
 use crate::history::History;
 use crate::identity::{DataDir, DataLock};
+use crate::job_listener::ListenerSlot;
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
 use crate::segment::SegmentFolder;
 use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
 use crate::sync::{lock, read};
-use crate::traits::StateStorage;
+use crate::traits::{JobListener, StateStorage};
 
 pub use self::archive::{ArchivedSegment, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
@@ -65,6 +70,7 @@ pub(crate) struct Shared {
     summary: RwLock<Arc<StateSummary>>,
     configs: SessionConfigs,
     history: OnceLock<History>,
+    job_listener: ListenerSlot,
     /// Locked while entries are applied or a generation is replaced.
     apply: Mutex<ApplyContext>,
     /// Locked while a snapshot is built or installed, and before `apply` if both are needed; `None` if the store is
@@ -133,6 +139,7 @@ impl StateStore {
                 summary: RwLock::new(Arc::new(summary)),
                 configs: SessionConfigs::default(),
                 history: OnceLock::new(),
+                job_listener: ListenerSlot::default(),
                 apply: Mutex::default(),
                 snapshots: Mutex::new(snapshots),
                 read_only_lock: data_lock,
@@ -215,6 +222,20 @@ impl StateStorage for StateStore {
 
     fn due(&self, now_ms: u64, limit: usize) -> io::Result<(Vec<String>, Vec<String>)> {
         due::due(&self.db(), now_ms, limit)
+    }
+
+    fn row(&self, key: &RowKey) -> io::Result<Option<Row>> {
+        self.rows().get(key).map_err(rows_error)
+    }
+
+    fn job_index(&self, range: Range<RowKey>, limit: usize) -> io::Result<Vec<(RowKey, Row)>> {
+        let db = self.db();
+        let rows = jobs::read_range(&db, ReadOptions::default(), range)?;
+        rows.take(limit).collect()
+    }
+
+    fn on_job_rows(&self, listener: JobListener) {
+        self.shared.job_listener.set(listener);
     }
 
     fn apply(&self, entries: Vec<ApplyEntry>) -> io::Result<Vec<Vec<Outcome>>> {

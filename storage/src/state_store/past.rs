@@ -33,7 +33,7 @@ const READ_EVENTS: usize = 1_024;
 #[derive(Clone, Debug, Default)]
 pub struct PastSession {
     /// Its rows, without the items of lists, whose rows have only a valid length. [`StateStore::list_items_back`] reads the
-    /// items. If the session did not exist, there is no session row.
+    /// items. There are no rows of jobs. If the session did not exist, there is no session row.
     pub rows: MemoryRows,
     /// Position of its last event at that time; 0 if there is none.
     pub position: u64,
@@ -50,7 +50,7 @@ impl PastSession {
     }
 }
 
-/// Rows in which lists have no items, because lists have no limit in bytes.
+/// Rows in which lists have no items, because lists have no limit in bytes. Jobs have no rows either.
 struct WithoutItems<'a>(&'a mut MemoryRows);
 
 impl Rows for WithoutItems<'_> {
@@ -73,6 +73,10 @@ impl RowsMut for WithoutItems<'_> {
     }
 
     fn keeps_items(&self) -> bool {
+        false
+    }
+
+    fn keeps_jobs(&self) -> bool {
         false
     }
 }

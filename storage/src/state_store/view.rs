@@ -34,6 +34,13 @@ impl<'a> StateView<'a> {
         }
     }
 
+    /// The instance, and options that read it as of this view.
+    pub(super) fn reader(&self) -> (&StateDb, ReadOptions) {
+        let mut options = ReadOptions::default();
+        options.set_snapshot(&self.snapshot);
+        (self.db, options)
+    }
+
     /// The last applied entry and the membership.
     pub fn applied(&self) -> io::Result<AppliedState> {
         decode_or_default(self.mark(meta::APPLIED_KEY)?)

@@ -180,6 +180,13 @@ fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
             some_of(&restored.users)
         );
     }
+    if restored.open_jobs > 0 {
+        tell!(
+            notes,
+            "warning: jobs are paused, because the old cluster may have run the {} since the restored moment\nhint: see `snakepit job ls`, cancel those that must not run again, and then run `snakepit job resume`",
+            counted(restored.open_jobs, "open job")
+        );
+    }
     if restored.may_lack_writes {
         tell!(
             notes,

@@ -32,7 +32,7 @@ pub use members::Member;
 pub use paths::expand_home;
 pub(crate) use paths::expand_home_in_pool;
 pub use sections::{
-    AdvertiseSettings, AuditSettings, LimitSettings, ListenSettings, LogFormat, LogSettings,
+    AdvertiseSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings, LogFormat, LogSettings,
     NodeSettings, RaftSettings, SessionSettings, TelemetrySettings,
 };
 pub use sources::{Flags, environment};
@@ -56,6 +56,8 @@ pub struct Settings {
     pub limits: LimitSettings,
     /// Defaults for new sessions.
     pub session: SessionSettings,
+    /// Jobs that run on this node.
+    pub jobs: JobSettings,
     /// Log records on standard error.
     pub log: LogSettings,
     /// Spans of requests.

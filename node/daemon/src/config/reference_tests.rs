@@ -18,7 +18,7 @@ const SOURCES: &str = concat!(
     include_str!("../../../pool/src/settings.rs"),
 );
 /// Each section, and the line with which its declaration begins.
-const SECTIONS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 12] = [
     ("node", "    NodeSettings {"),
     ("listen", "    ListenSettings {"),
     ("advertise", "    AdvertiseSettings {"),
@@ -27,6 +27,7 @@ const SECTIONS: [(&str, &str); 11] = [
     ("audit", "    AuditSettings {"),
     ("limits", "    LimitSettings {"),
     ("session", "    SessionSettings {"),
+    ("jobs", "    JobSettings {"),
     ("log", "    LogSettings {"),
     ("telemetry", "    TelemetrySettings {"),
     ("pool", "pool_settings! {"),

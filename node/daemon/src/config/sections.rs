@@ -179,7 +179,9 @@ settings_struct! {
         subjects_max: u64 = 1_000_000, 1..=1_000_000_000;
         /// Maximum number of items in a list whose end is changed.
         list_items_max: u64 = 1_000_000, 1..=1_000_000_000;
-        /// Maximum number of watches that the node serves at the same time.
+        /// Maximum number of open jobs in one session.
+        jobs_per_session_max: u64 = 1_000_000, 0..=1_000_000_000;
+        /// Maximum number of watches that the node serves at the same time. A request that waits for a job counts as one.
         watches_max: usize = 10_000, 0..=1_000_000;
         /// Maximum number of updates that wait for one watcher. With more, the watch ends, and its error says where to
         /// resume.
@@ -233,6 +235,7 @@ impl LimitSettings {
             pool_bytes_max: self.pool_bytes_max,
             subjects_max: self.subjects_max,
             list_items_max: self.list_items_max,
+            jobs_per_session_max: self.jobs_per_session_max,
         }
     }
 }
@@ -244,6 +247,15 @@ settings_struct! {
         default_ttl_s: u64 = 3_600, 1..=100 * YEAR_MS / 1_000;
         /// Number of sessions, in percent of `limits.sessions_max`, from which the node logs a warning.
         warn_percent: u64 = 80, 1..=100;
+    }
+}
+
+settings_struct! {
+    /// Jobs that run on this node.
+    JobSettings {
+        /// Time without a message of this node after which the leader gives up its running jobs. After four fifths of it,
+        /// the node itself stops those that can start again elsewhere. See docs/jobs.md.
+        node_timeout_ms: u64 = 10_000, 1_000..=24 * 60 * MINUTE_MS;
     }
 }
 

@@ -24,6 +24,7 @@ impl Settings {
             ("audit", self.audit.range_problems()),
             ("limits", self.limits.range_problems()),
             ("session", self.session.range_problems()),
+            ("jobs", self.jobs.range_problems()),
             ("telemetry", self.telemetry.range_problems()),
         ] {
             let with_section = |problem| format!("{section}.{problem}");

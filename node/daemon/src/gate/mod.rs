@@ -35,7 +35,7 @@ use tower::Layer;
 pub(crate) use self::foreign_pages::is_local_host;
 pub(crate) use self::history::HistoryGate;
 pub(crate) use self::metrics::MetricsGate;
-pub(crate) use self::permissions::{INVITATION, role_names};
+pub(crate) use self::permissions::{INVITATION, role_names, roles_may_audit, roles_may_call};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;
 use self::refusals::Refusals;
@@ -203,7 +203,7 @@ pub(crate) fn may_run_programs(user: &VerifiedUser) -> bool {
 
 /// Whether a user may call tools.
 pub(crate) fn may_call_tools(user: &VerifiedUser) -> bool {
-    is_allowed(&user.roles, Permission::Call)
+    roles_may_call(&user.roles)
 }
 
 fn denied(code: Code, reason: impl Into<String>) -> Status {

@@ -10,11 +10,11 @@ pub(super) enum Permission {
     Read,
     /// Change sessions, variables and programs.
     Write,
-    /// Call tools.
+    /// Call tools, and submit and cancel jobs.
     Call,
     /// Offer tools.
     Offer,
-    /// List the sessions that the caller may use.
+    /// List the sessions that the caller may use, and their calls.
     List,
     /// See the subjects and the activity of all clients.
     Observe,
@@ -22,7 +22,7 @@ pub(super) enum Permission {
     Audit,
     /// Run programs on the nodes.
     Run,
-    /// Change members and leadership, take snapshots, archive events, control workers.
+    /// Change members and leadership, take snapshots, archive events, control workers, pause jobs.
     Operate,
     /// Erase the data of a subject permanently.
     Erase,
@@ -53,7 +53,7 @@ const ROLES: [(&str, &[Permission]); 5] = [
 
 /// The methods of each service, by the permission that they need.
 #[rustfmt::skip]
-const METHODS: [(&str, Permission, &[&str]); 24] = [
+const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("grpc.health.v1.Health", Nothing, &["Check", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Nothing, &["ServerReflectionInfo"]),
     ("snakepit.bridge.BridgeService", Call, &["ExecuteElixirTool", "ExecuteStreamingTool", "ExecuteTool"]),
@@ -77,17 +77,20 @@ const METHODS: [(&str, Permission, &[&str]); 24] = [
         "TransferLeader",
     ]),
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
-    ("snakepit.cluster.v1.Cluster", List, &["ListSessions"]),
+    ("snakepit.cluster.v1.Cluster", List, &["ListCalls", "ListSessions"]),
     ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
     ("snakepit.cluster.v1.Cluster", Run, &["PutPool", "RemovePool"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
     ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "Turn"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
-    ("snakepit.peer.v1.Forward", Node, &["Propose", "ReadIndex"]),
+    ("snakepit.peer.v1.Forward", Node, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
     ("snakepit.peer.v1.Raft", Node, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
+    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob"]),
+    ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
+    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),
     ("snakepit.session.v1.Sessions", Read, &[
@@ -118,6 +121,16 @@ pub(crate) fn role_names() -> Vec<&'static str> {
 pub(super) fn is_allowed(roles: &[String], permission: Permission) -> bool {
     permission == Nothing
         || roles_with(permission).any(|name| roles.iter().any(|role| role == name))
+}
+
+/// Whether one of these roles allows calls of tools.
+pub(crate) fn roles_may_call(roles: &[String]) -> bool {
+    is_allowed(roles, Call)
+}
+
+/// Whether one of these roles allows reading the event log.
+pub(crate) fn roles_may_audit(roles: &[String]) -> bool {
+    is_allowed(roles, Audit)
 }
 
 /// The roles that have a permission.
@@ -211,6 +224,9 @@ mod tests {
         assert!(allowed("worker", Offer) && !allowed("worker", Read));
         assert!(allowed("worker", Nothing), "health checks are open to all");
         assert!(!allowed("unknown", Read));
+        // A commit of jobs needs `Call` and can change variables. A list of all jobs needs `Read`, and shows sessions.
+        assert!(roles_with(Call).all(|role| allowed(role, Write)));
+        assert!(roles_with(Read).all(|role| allowed(role, List)));
         assert!(allowed(INVITATION, Join) && !allowed(INVITATION, Read));
         for (_, permission, _) in METHODS {
             assert_eq!(allowed("admin", permission), permission != Node);

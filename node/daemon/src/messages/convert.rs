@@ -136,6 +136,15 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
     }
 }
 
+/// When a session expires at the earliest. Open jobs keep it beyond its deadline, and the end of the last one is a use.
+pub(crate) fn expires_ms(row: &SessionRow, rows: &dyn Rows, now_ms: u64) -> Result<u64, RowsError> {
+    let deadline_ms = row.deadline_ms(rows.outage_end_ms()?);
+    if deadline_ms <= now_ms && rows.has_open_jobs(&row.id)? {
+        return Ok(now_ms.saturating_add(row.ttl_ms));
+    }
+    Ok(deadline_ms)
+}
+
 /// A session. Its row also lists locks that have expired, which do not count.
 pub(crate) fn session(
     row: SessionRow,
@@ -150,7 +159,7 @@ pub(crate) fn session(
     let count = |number: u64| i32::try_from(number).unwrap_or(i32::MAX);
     Ok(bridge::GetSessionResponse {
         created_at: Some(times::timestamp(row.created_ms)),
-        expires_at: Some(times::timestamp(row.deadline_ms(rows.outage_end_ms()?))),
+        expires_at: Some(times::timestamp(expires_ms(&row, rows, now_ms)?)),
         ttl_seconds: seconds(row.ttl_ms),
         variable_count: count(row.variables),
         tool_count: count(row.tools),

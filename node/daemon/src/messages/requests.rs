@@ -52,6 +52,11 @@ pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
 
 /// The commit that a client or a tool requests.
 pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
+    if !request.submits.is_empty() {
+        return Err(Failure::Invalid(
+            "Commit takes no jobs, because earlier releases would ignore them; hint: send the request to Jobs.CommitJobs".into(),
+        ));
+    }
     let seen = request.seen.into_iter().map(seen);
     let changes = request.changes.into_iter().map(change);
     Ok(Commit {

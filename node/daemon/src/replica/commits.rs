@@ -4,7 +4,7 @@ use snakepit_machine::access::Action;
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Command, Commit, Origin, Rejection, RejectionKind, RowsExt as _,
+    Answer, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection, RejectionKind, RowsExt as _,
     SeenVariable, TouchSession,
 };
 use snakepit_storage::StateStore;
@@ -22,6 +22,26 @@ impl Replica {
         context: &RequestContext,
         body: Commit,
     ) -> Result<(u64, Answer), Failure> {
+        self.commit_as(context, body, Body::Commit).await
+    }
+
+    /// Like [`Self::commit`], with jobs.
+    pub(crate) async fn commit_jobs(
+        &self,
+        context: &RequestContext,
+        CommitJobs { commit, submit, end }: CommitJobs,
+    ) -> Result<(u64, Answer), Failure> {
+        let with_jobs = |commit| Body::CommitJobs(CommitJobs { commit, submit, end });
+        self.commit_as(context, commit, with_jobs).await
+    }
+
+    /// Propose the command that contains a commit.
+    async fn commit_as(
+        &self,
+        context: &RequestContext,
+        body: Commit,
+        command: impl FnOnce(Commit) -> Body,
+    ) -> Result<(u64, Answer), Failure> {
         let mut origin = (*context.origin).clone();
         if origin.request_id.is_empty() {
             // With an id, the node can send the request again, and the log shows which events belong together.
@@ -30,7 +50,7 @@ impl Replica {
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
         let sealed = is_sealed(&session_id).then(|| (origin.clone(), body.clone()));
         let proposed = self
-            .propose_with_origin(context, origin, Body::Commit(body))
+            .propose_with_origin(context, origin, command(body))
             .await;
         let rejection = match proposed {
             Err(Failure::Rejected(rejection)) => rejection,

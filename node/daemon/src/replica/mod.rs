@@ -12,6 +12,7 @@
 //! | `prepare` | checks commands before they are proposed |
 //! | `repeats` | whose the stored answer to a repeated request is |
 //! | `commits` | proposes several changes in one step |
+//! | `jobs` | submits, cancels and reads jobs |
 //! | `sealing` | encrypts and decrypts the values of sealed sessions |
 //! | `subjects` | manages the keys of sealed sessions |
 //! | `key_sync` | copies missing keys from other nodes |
@@ -34,6 +35,7 @@ mod disk_space;
 mod expired;
 pub(crate) mod history;
 pub mod integrity;
+mod jobs;
 mod key_sync;
 pub(crate) mod last_rules;
 mod monitor;
@@ -66,7 +68,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::disk_space::{DiskSpace, too_full};
 pub use self::integrity::{Integrity, Standing};
-pub(crate) use self::options::RequestOptions;
+pub(crate) use self::jobs::{MarkedSubmit, cron, job_state, response_of, submit_of};
+pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
 pub use self::options::VerifiedUser;
 pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
@@ -102,6 +105,9 @@ pub struct Replica {
     user: Option<String>,
     /// Limits the number of requests that are served at the same time.
     request_permits: Arc<Semaphore>,
+    /// Limits the number of watches, and of requests that wait for jobs.
+    watch_permits: Arc<Semaphore>,
+    job_ends: Arc<jobs::JobEnds>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
     /// Ids of the sessions whose touch is in progress.
@@ -134,6 +140,7 @@ impl Replica {
         peers: Peers,
     ) -> Arc<Self> {
         let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
+        let watch_permits = Arc::new(Semaphore::new(settings.limits.watches_max));
         let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         let replica = Arc::new(Self {
@@ -146,6 +153,8 @@ impl Replica {
             peers,
             user,
             request_permits,
+            watch_permits,
+            job_ends: Arc::default(),
             check_permits: Arc::new(Semaphore::new(processors)),
             touches: Arc::default(),
             unused_keys: Mutex::default(),

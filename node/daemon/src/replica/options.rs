@@ -27,6 +27,19 @@ const CONSISTENCIES: [(&str, Consistency); 3] = [
 /// Values of the header [`headers::ARRAYS`].
 const ARRAYS: [(&str, Arrays); 2] = [("json", Arrays::Json), ("raw", Arrays::Raw)];
 
+/// The ids of the sessions for jobs without one begin with this.
+pub(crate) const JOBS_PREFIX: &str = "jobs:";
+
+/// The session that keeps the jobs which a user has submitted without one. Callers without a token have no name.
+pub(super) fn jobs_session(user: &str) -> String {
+    match user {
+        "" => format!("{JOBS_PREFIX}local"),
+        // This user must not get the session of all callers without a token. No name has an underscore.
+        "local" => format!("{JOBS_PREFIX}local_"),
+        user => format!("{JOBS_PREFIX}{user}"),
+    }
+}
+
 /// A user whom this node has verified, for example by a token. The check of a connection adds it to the extensions of
 /// each request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,10 +64,11 @@ impl VerifiedUser {
         }
     }
 
-    /// Whether the user may use a session. Data that belongs to no session is allowed.
+    /// Whether the user may use a session. Data that belongs to no session is allowed, and so is the session of its
+    /// own jobs.
     pub(crate) fn may_use(&self, session_id: &str) -> bool {
         let matches = |pattern: &String| glob::matches(pattern, session_id);
-        session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches)
+        session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches) || session_id == jobs_session(&self.name)
     }
 
     /// The same user for the requests of a tool. Its sessions are those of the call, whoever runs the tool.
@@ -262,8 +276,12 @@ mod tests {
             ("shared", true),
             ("", true),
             ("b", false),
+            ("jobs:ann", true),
+            ("jobs:bob", false),
+            ("jobs:local", false),
         ] {
             assert_eq!(limited.may_use(session_id), allowed, "{session_id}");
         }
+        assert_ne!(jobs_session("local"), jobs_session(""));
     }
 }

@@ -95,6 +95,7 @@ pub(crate) fn copy_for_retry(command: &Command, has_callers_id: bool) -> Option<
         Body::RollbackVariable(body) => body.value.size_bytes(),
         // Two callers can create the same variable at once. This must not refuse a commit, whatever its size.
         Body::Commit(_) => 0,
+        Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
         body if has_callers_id => body.size_bytes() as u64,
         _ => return None,
     };

@@ -21,6 +21,8 @@ pub(super) fn has_callers_id(body: &Body) -> bool {
     match body {
         Body::StartCall(_) | Body::EndCall(_) | Body::PutChunks(_) | Body::HoldCallKey(_) => false,
         Body::Commit(commit) => commit.call.is_none(),
+        Body::CommitJobs(body) => body.commit.call.is_none() && body.end.is_none(),
+        Body::StartJob(_) | Body::WakeJob(_) => false,
         _ => true,
     }
 }

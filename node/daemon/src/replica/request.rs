@@ -90,6 +90,17 @@ impl Replica {
         Ok(context)
     }
 
+    /// A permit for a watch, or for another request that mostly waits.
+    pub(crate) fn watch_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        self.watch_permits.clone().try_acquire_owned().map_err(|_| {
+            let message = format!(
+                "this node has too many watches, watches_max is {}; hint: watch on another node, or raise the limit",
+                self.settings.limits.watches_max
+            );
+            Failure::Exhausted(message, Some("watches_max"))
+        })
+    }
+
     /// The context of a request that this node serves even if it is overloaded or out of service.
     pub(crate) fn context_in_any_state(&self, options: RequestOptions) -> RequestContext {
         let principal = principal::of_request(&options, self.user.as_deref());

@@ -3,12 +3,13 @@
 
 mod commit;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use snakepit_machine::{
-    Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, RowsExt as _,
+    Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace, RowsExt as _,
     SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
 };
 use snakepit_proto::events;
@@ -138,6 +139,17 @@ impl Replica {
             return Err(Rejection::no_session(&session_id).into());
         };
         Ok(match body {
+            Body::CommitJobs(mut body) => {
+                self.seal_commit(context, &key, &mut body.commit).await?;
+                // A retry has the arguments and the digest from the log.
+                let jobs = body.submit.iter_mut();
+                for job in jobs.filter(|job| !matches!(job.replace, Replace::EndedAt(_))) {
+                    let place = arguments_place(&session_id, &job.name);
+                    job.arguments = seal_bytes(&key, &place, &job.arguments);
+                    job.digest = key.digest(&job.digest);
+                }
+                Body::CommitJobs(body)
+            }
             Body::ImportPart(mut body) => {
                 seal_imported(&key, &session_id, &mut body.variables, &mut body.programs);
                 Body::ImportPart(body)
@@ -326,9 +338,31 @@ fn seal_end(key: &Key, end: &mut EndCall) {
     end.result_digest = key.digest(&end.result_digest);
 }
 
-fn seal_bytes(key: &Key, call_id: &str, bytes: &[u8]) -> Vec<u8> {
+/// The place for which the arguments of a job are encrypted. No call has this id.
+pub(super) fn arguments_place(session_id: &str, name: &str) -> String {
+    format!("{name}@{session_id}")
+}
+
+/// Encrypt bytes for a place: the id of a call, or an [`arguments_place`].
+fn seal_bytes(key: &Key, place: &str, bytes: &[u8]) -> Vec<u8> {
     if bytes.is_empty() {
         return Vec::new();
     }
-    [SEALED_BYTES_PREFIX, &key.seal(call_id.as_bytes(), bytes)].concat()
+    [SEALED_BYTES_PREFIX, &key.seal(place.as_bytes(), bytes)].concat()
+}
+
+/// Decrypt what [`seal_bytes`] has encrypted. Other bytes are returned as they are.
+pub(super) fn open_with<'a>(
+    key: Option<&Key>,
+    place: &str,
+    bytes: &'a [u8],
+) -> Result<Cow<'a, [u8]>, Failure> {
+    match (bytes.strip_prefix(SEALED_BYTES_PREFIX), key) {
+        (None, _) => Ok(bytes.into()),
+        (Some(sealed), Some(key)) => Ok(key.open(place.as_bytes(), sealed).map_err(damaged)?.into()),
+        (Some(_), None) => Err(Rejection::refused(
+            "the values of the job are sealed, and its session has ended; hint: read them before the session ends",
+        )
+        .into()),
+    }
 }

@@ -38,6 +38,7 @@ impl Replica {
             let trial = Context {
                 time_ms: 0,
                 position: 0,
+                term: 0,
                 version: self.machine_version(),
                 limits: &self.settings.limits.machine_limits(),
                 origin: &context.origin,

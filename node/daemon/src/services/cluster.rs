@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message as _;
 use serde_json::Value as Json;
 use snakepit_machine::{
-    Body, Lifetime as _, LogWorkerControl, RemovePool, RowsExt as _, SessionRow, json,
+    Body, JobRows as _, LogWorkerControl, RemovePool, RowsExt as _, SessionRow, json,
 };
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
@@ -36,6 +36,7 @@ service! {
         -> TakeSnapshotResponse = take_snapshot;
     always "ListTools" list_tools(ListToolsRequest) -> ListToolsResponse = list_tools;
     always "ListWorkers" list_workers(ListWorkersRequest) -> ListWorkersResponse = list_workers;
+    always "ListCalls" list_calls(ListCallsRequest) -> ListCallsResponse = list_calls;
     always "ListSamples" list_samples(ListSamplesRequest) -> ListSamplesResponse = list_samples;
     always "ControlWorkers" control_workers(ControlWorkersRequest)
         -> ControlWorkersResponse = control_workers;
@@ -70,6 +71,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         rank: history.rank,
         is_copy: history.is_copy,
     });
+    let pauses = node.replica.read_blocking(|state| state.rows().pauses().map_err(invalid_data));
+    let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
@@ -121,6 +124,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         highest_node_id: node.replica.group.highest_id(),
         refuses_writes: node.replica.group.is_short_of_space(),
         relayed: false,
+        jobs_paused: pauses.all,
+        jobs_paused_nodes: pauses.nodes.into_iter().collect(),
     };
     Ok((0, response))
 }
@@ -176,7 +181,6 @@ async fn list_sessions(scope: Scope, request: ListSessionsRequest) -> Reply<List
     let user = scope.context.user.clone();
     let read = replica.read_blocking(move |state| {
         state.with_view(|state| {
-            let outage_end_ms = state.outage_end_ms().map_err(invalid_data)?;
             let (mut page, mut room) = (
                 ListSessionsResponse::default(),
                 Room::new(RESPONSE_BYTES_MAX),
@@ -185,7 +189,7 @@ async fn list_sessions(scope: Scope, request: ListSessionsRequest) -> Reply<List
                 state.find_sessions(super::rows::pattern(&request.pattern), &request.page_token)?
             {
                 let row = row?;
-                let is_alive = barrier.time_ms < row.deadline_ms(outage_end_ms);
+                let is_alive = state.is_alive(&row, barrier.time_ms).map_err(invalid_data)?;
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
                 if !(is_alive && is_allowed && is_selected(&row, &request, barrier.time_ms)) {
                     continue;
@@ -234,6 +238,19 @@ async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersR
         worker.generation == 0
     });
     Ok((0, ListWorkersResponse { workers, left_out }))
+}
+
+async fn list_calls(scope: Scope, request: ListCallsRequest) -> Reply<ListCallsResponse> {
+    let mut calls = scope.node.router.pools.running_calls(&request.tool);
+    if let Some(user) = scope.context.user.as_ref().filter(|user| !user.sessions.is_empty()) {
+        // Calls without a session would show what other users do.
+        calls.retain(|call| match call.session_id.as_str() {
+            "" => call.principal.split('/').next() == Some(&user.name),
+            session_id => user.may_use(session_id),
+        });
+    }
+    let left_out = Room::new(RESPONSE_BYTES_MAX).shorten(&mut calls);
+    Ok((0, ListCallsResponse { calls, left_out }))
 }
 
 async fn list_samples(scope: Scope, _: ListSamplesRequest) -> Reply<ListSamplesResponse> {
@@ -314,6 +331,7 @@ impl Node {
             input_schema_json: String::new(),
             session: spec.session,
             atomic: spec.atomic,
+            durable: spec.durable,
         };
         let tools = self.router.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()

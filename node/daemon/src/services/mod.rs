@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod bridge;
 mod calls;
 pub(crate) mod cluster;
+pub(crate) mod jobs;
 mod keys;
 mod members;
 mod relay;
@@ -72,9 +73,10 @@ impl Node {
         })
     }
 
-    /// Ends all watches of this node's clients.
+    /// Ends all watches of this node's clients, and their waits for jobs.
     pub(crate) fn end_watches(&self) {
         self.watches.stop();
+        self.replica.end_job_waits();
     }
 
     /// The context of a request in any protocol. `user` sent it, if the node has verified one.

@@ -93,6 +93,7 @@ impl Serialize for FieldJson<'_> {
         }
         match (self.contents.last(), self.field.kind) {
             (Some(content), _) => Item(self.field, content).serialize(serializer),
+            (None, _) if self.field.optional => serializer.serialize_unit(),
             // Bytes of calls are empty if they were not journaled.
             (None, Type::Bytes) if !is_hash(&self.field.name) => serializer.serialize_unit(),
             (None, Type::Bytes | Type::String) => {
@@ -180,7 +181,7 @@ impl Serialize for Item<'_> {
 
 /// Whether the bytes of a field are a hash, which is written in hexadecimal.
 fn is_hash(name: &str) -> bool {
-    name.ends_with("_digest") || ["root", "hash"].contains(&name)
+    name.ends_with("_digest") || ["root", "hash", "digest"].contains(&name)
 }
 
 /// JSON that is stored as text; `null` if the text is empty or not valid.

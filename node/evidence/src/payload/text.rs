@@ -1,12 +1,14 @@
 //! Changes as text, for tables.
 
-use snakepit_machine::{Payload, Value};
+use snakepit_machine::{Payload, Value, stored};
 use snakepit_proto::values;
 
 use crate::format::{counted, cut, cut_middle, human_ms, time};
 
 /// Maximum length of a value in a table.
 const VALUE_CHARS: usize = 48;
+/// Maximum length of the name of a job in a table. Random names fit.
+const JOB_NAME_CHARS: usize = 40;
 
 /// A short description of a change.
 pub(crate) fn change(payload: &Payload) -> String {
@@ -145,12 +147,63 @@ pub(crate) fn change(payload: &Payload) -> String {
                 _ => format!("{calls}: {}", tools.join(", ")),
             }
         }
+        Payload::JobSubmitted(body) => return of_job(&body.name, &submit_text(body)),
+        Payload::JobDue(body) => body.name.clone(),
+        Payload::JobStarted(body) => {
+            let (tool, attempt, node) = (&body.tool, body.attempt, body.node);
+            let text = format!("{tool}, attempt {attempt} on node {node}");
+            return of_job(&body.name, &text);
+        }
+        Payload::JobPostponed(body) => {
+            let text = match body.why.as_str() {
+                "retry" | "cron" => format!("{}, again at {}", body.call_outcome, time(body.due_ms)),
+                why => why.to_owned(),
+            };
+            return of_job(&body.name, &format!("{} {text}", body.tool));
+        }
+        Payload::JobEnded(body) => {
+            let text = format!("{} {}", body.tool, body.outcome);
+            return of_job(&body.name, &with_reason(text, &body.reason));
+        }
+        Payload::JobsPaused(body) => {
+            let change = if body.paused { "paused" } else { "resumed" };
+            let text = match body.node {
+                0 => format!("{change} on all nodes"),
+                node => format!("{change} on node {node}"),
+            };
+            with_reason(text, &body.reason)
+        }
     };
     cut(&text, VALUE_CHARS)
 }
 
+/// The name is cut by itself, so that a long one does not hide what has happened.
+fn of_job(name: &str, text: &str) -> String {
+    let (name, text) = (cut_middle(name, JOB_NAME_CHARS), cut(text, VALUE_CHARS));
+    format!("{name}: {text}")
+}
+
+fn submit_text(job: &stored::JobSubmitted) -> String {
+    let tool = &job.tool;
+    if !job.cron.is_empty() {
+        format!("{tool}, cron {}", job.cron)
+    } else if !job.when_ended.is_empty() {
+        let awaited = counted(job.when_ended.len() as u64, "job");
+        format!("{tool}, after {awaited}")
+    } else {
+        format!("{tool}, due at {}", time(job.due_ms))
+    }
+}
+
+fn with_reason(text: String, reason: &str) -> String {
+    match reason {
+        "" => text,
+        reason => format!("{text}: {reason}"),
+    }
+}
+
 /// What an event has done to a list. `items` is the text for the added items, unless they are encrypted.
-pub fn list_change_text(change: &snakepit_machine::stored::ListChanged, items: &str) -> String {
+pub fn list_change_text(change: &stored::ListChanged, items: &str) -> String {
     let parts = [
         (change.removed > 0).then(|| format!("removed {}", change.removed)),
         (!change.items_json.is_empty()).then(|| format!("added {items}")),

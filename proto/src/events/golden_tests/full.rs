@@ -222,6 +222,9 @@ pub(super) fn log() -> Vec<(String, Event)> {
         (body.removed, body.dropped, body.length, body.version) = (1, 1, 4, 301);
     }
     log.add("u", "dropped", trimmed, None);
+    for (session, suffix, payload, answer) in super::jobs::events(log.events.len() as u64 + 1) {
+        log.add(session, suffix, payload, answer);
+    }
     log.events
 }
 

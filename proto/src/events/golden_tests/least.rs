@@ -157,5 +157,40 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
     log.put("u", "SessionTtlSet", ttl_set);
     let controlled = Payload::WorkersControlled(Default::default());
     log.put("", "WorkersControlled", controlled);
+    add_job_events(&mut log);
     log.0
+}
+
+fn add_job_events(log: &mut Log) {
+    let first = log.0.len() as u64 + 1;
+    let submitted = stored::JobSubmitted {
+        due_ms: 1,
+        // It has no fields, and must not be mistaken for an empty oneof.
+        options: Some(Default::default()),
+        ..Default::default()
+    };
+    log.put("u", "JobSubmitted", Payload::JobSubmitted(submitted));
+    let due = stored::JobDue {
+        previous: first,
+        ..Default::default()
+    };
+    log.put("u", "JobDue", Payload::JobDue(due));
+    let started = stored::JobStarted {
+        previous: first + 1,
+        ..Default::default()
+    };
+    log.put("u", "JobStarted", Payload::JobStarted(started));
+    let postponed = stored::JobPostponed {
+        previous: first + 2,
+        why: "lost".into(),
+        ..Default::default()
+    };
+    log.put("u", "JobPostponed", Payload::JobPostponed(postponed));
+    let ended = stored::JobEnded {
+        previous: first + 3,
+        outcome: "cancelled".into(),
+        ..Default::default()
+    };
+    log.put("u", "JobEnded", Payload::JobEnded(ended));
+    log.put("", "JobsPaused", Payload::JobsPaused(Default::default()));
 }

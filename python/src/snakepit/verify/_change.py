@@ -6,6 +6,7 @@ import re
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from functools import partial
 from struct import unpack
 from typing import Any, Final
 
@@ -177,13 +178,21 @@ def _renderer(field: str, kind: str) -> Render:
     if field.endswith("_json"):
         return _documents if kind.startswith("repeated ") else document
     if kind == "bytes":
-        return _digest if field.endswith("_digest") or field in {"root", "hash"} else _journaled
+        return _digest if field.endswith("_digest") or field in {"root", "hash", "digest"} else _journaled
     if kind in _RENDERERS:
         return _RENDERERS[kind]
     if kind.startswith("repeated "):
         table = _table(kind.removeprefix("repeated "))
         return lambda items: [_render(table, item) for item in items]
+    if kind.startswith("optional "):
+        return _or_null(_renderer(field, kind.removeprefix("optional ")))
+    if kind in MESSAGES:
+        return _or_null(partial(_render, _table(kind)))
     return _plain
+
+
+def _or_null(render: Render) -> Render:
+    return lambda value: None if value is None else render(value)
 
 
 _RENDERERS: Final[dict[str, Render]] = {

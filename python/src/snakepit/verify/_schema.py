@@ -59,6 +59,12 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         90: ("user_put", "UserPut", "payload"),
         91: ("user_removed", "UserRemoved", "payload"),
         92: ("workers_controlled", "WorkersControlled", "payload"),
+        100: ("job_submitted", "JobSubmitted", "payload"),
+        101: ("job_due", "JobDue", "payload"),
+        102: ("job_started", "JobStarted", "payload"),
+        103: ("job_postponed", "JobPostponed", "payload"),
+        104: ("job_ended", "JobEnded", "payload"),
+        105: ("jobs_paused", "JobsPaused", "payload"),
     },
     "Principal": {1: ("name", "string"), 2: ("verified", "bool")},
     "Cause": {
@@ -281,6 +287,74 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         17: ("reads", "repeated CallRead"),
         18: ("reads_left_out", "uint64"),
     },
+    "JobSubmitted": {
+        1: ("name", "string"),
+        2: ("tool", "string"),
+        3: ("pool", "string"),
+        4: ("user", "string"),
+        5: ("key", "string"),
+        6: ("arguments", "bytes"),
+        7: ("digest", "bytes"),
+        8: ("metadata", "map string"),
+        9: ("options", "JobOptions"),
+        10: ("serial", "bool"),
+        11: ("without_session", "bool"),
+        12: ("due_ms", "uint64"),
+        13: ("when_ended", "repeated string"),
+        14: ("cron", "string"),
+        15: ("retried", "uint64"),
+    },
+    "JobOptions": {
+        1: ("idempotent", "optional bool"),
+        2: ("retries", "optional uint32"),
+        3: ("retry_delay_ms", "optional uint64"),
+        4: ("timeout_ms", "optional uint64"),
+    },
+    "JobDue": {1: ("name", "string"), 2: ("submitted", "uint64"), 3: ("previous", "uint64")},
+    "JobStarted": {
+        1: ("name", "string"),
+        2: ("submitted", "uint64"),
+        3: ("previous", "uint64"),
+        4: ("tool", "string"),
+        5: ("call_id", "string"),
+        6: ("pool", "string"),
+        7: ("node", "uint64"),
+        8: ("attempt", "uint32"),
+        9: ("rules", "JobRules"),
+        10: ("next_ms", "uint64"),
+        11: ("waited_ms", "uint64"),
+    },
+    "JobRules": {
+        1: ("repeatable", "bool"),
+        2: ("retries", "uint32"),
+        3: ("timeout_ms", "uint64"),
+        4: ("running_max", "uint64"),
+        5: ("node_timeout_ms", "uint64"),
+    },
+    "JobPostponed": {
+        1: ("name", "string"),
+        2: ("submitted", "uint64"),
+        3: ("previous", "uint64"),
+        4: ("tool", "string"),
+        5: ("why", "string"),
+        6: ("call_id", "string"),
+        7: ("call_outcome", "string"),
+        8: ("call_position", "uint64"),
+        9: ("reason", "string"),
+        10: ("due_ms", "uint64"),
+    },
+    "JobEnded": {
+        1: ("name", "string"),
+        2: ("submitted", "uint64"),
+        3: ("previous", "uint64"),
+        4: ("tool", "string"),
+        5: ("outcome", "string"),
+        6: ("call_id", "string"),
+        7: ("call_outcome", "string"),
+        8: ("call_position", "uint64"),
+        9: ("reason", "string"),
+    },
+    "JobsPaused": {1: ("node", "uint64"), 2: ("paused", "bool"), 3: ("reason", "string")},
     "Rejection": {1: ("kind", "string"), 2: ("message", "string")},
     "Answer": {
         1: ("session_created", "SessionCreatedAnswer", "kind"),
@@ -302,6 +376,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         17: ("call_chunks_put", "CallChunksPutAnswer", "kind"),
         18: ("committed", "CommittedAnswer", "kind"),
         19: ("user_put", "UserPutAnswer", "kind"),
+        20: ("jobs_stopped", "JobsStoppedAnswer", "kind"),
     },
     "CommittedAnswer": {
         1: ("changed", "map VariableVersion"),
@@ -311,6 +386,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         5: ("call", "CallEndedAnswer"),
     },
     "UserPutAnswer": {1: ("expires_ms", "uint64")},
+    "JobsStoppedAnswer": {1: ("names", "repeated string")},
     "VariableVersion": {1: ("id", "string"), 2: ("version", "uint64")},
     "ChangedList": {
         1: ("length", "uint64"),
@@ -351,7 +427,7 @@ _REPEATED: Final = {
     "string": _wire.REPEATED_TEXTS,
 }
 # For these messages, a missing field differs from an empty one.
-_MAY_BE_ABSENT: Final = frozenset({"Value", "Answer"})
+_MAY_BE_ABSENT: Final = frozenset({"Value", "Answer", "JobOptions", "JobRules"})
 
 
 def _shape(name: str, message: dict[int, tuple[str, ...]]) -> Shape:
@@ -369,6 +445,8 @@ def _field(message: str, field: str, kind: str) -> tuple[int, Any, Shape | None]
     if kind in _SCALARS:
         return (*_SCALARS[kind], None)
     modifier, _, item_type = kind.rpartition(" ")
+    if modifier == "optional":
+        return _SCALARS[item_type][0], None, None
     if modifier == "map":
         return _wire.MAP, {}, _shape(f"{message}.{field}", {1: ("key", "string"), 2: ("value", item_type)})
     if modifier == "repeated":

@@ -12,6 +12,7 @@ mod conditions;
 mod dependencies;
 mod history;
 mod imports;
+mod jobs;
 mod laws;
 mod lists;
 mod nodes;

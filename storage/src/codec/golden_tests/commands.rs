@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use snakepit_machine::*;
 
 use super::rows::{node, nodes};
-use super::{commit, map};
+use super::{commit, jobs, map};
 
 pub(super) fn reads() -> CallReads {
     let read = |name: &str, version: u64| CallRead {
@@ -204,7 +204,8 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
     ];
     let later = pool_and_call_commands()
         .into_iter()
-        .chain(commit::commands());
+        .chain(commit::commands())
+        .chain(jobs::commands());
     let bodies = bodies.into_iter().chain(later);
     let origin = Origin {
         request_id: "request-1".into(),

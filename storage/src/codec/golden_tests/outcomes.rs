@@ -111,6 +111,16 @@ pub(in crate::codec) fn outcomes() -> Vec<(&'static str, Outcome)> {
                 expires_ms: 1_700_000_000_000,
             }),
         ),
+        (
+            "jobs_stopped",
+            Ok(Answer::JobsStopped {
+                names: vec!["first".into(), "second".into()],
+            }),
+        ),
         ("rejected", Err(refused)),
+        (
+            "fenced",
+            Err(Rejection::new(RejectionKind::Fenced, "it has ended")),
+        ),
     ]
 }

@@ -11,13 +11,17 @@
 //! | `event_by_call` | call id with its length, position |
 //! | `tree` | level (1 byte), index in the level |
 //! | rows | the fields of [`RowKey`], in the column for their type ([`RowColumn`]) |
+//!
+//! The keys of jobs have their own format, which `jobs.rs` describes.
+
+mod jobs;
 
 use snakepit_machine::{RowKey, RowPrefix};
 
 use crate::error::CodecError;
 use crate::tree::Subtree;
 
-/// Maximum length of an id in a key, in bytes: the length is stored as a u16, and [`CHUNKS`] has the largest.
+/// Maximum length of an id in a key, in bytes: the length is stored as a u16, and [`CHUNKS`] and jobs have the largest.
 const ID_BYTES_MAX: usize = u16::MAX as usize - 1;
 
 /// Keys of chunks begin with this length, which no session id has. So they come after all variables, and lists of variables
@@ -67,11 +71,11 @@ row_columns! {
     Requests = 3, "requests";
     /// Deadlines by time and session.
     Deadlines = 4, "deadlines";
-    /// Programs by session (empty for global programs) and id.
+    /// Programs by session (empty for global programs) and id, and ended jobs.
     Programs = 5, "programs";
     /// Deadlines of global programs by time and id.
     ProgramDeadlines = 6, "program_deadlines";
-    /// Registered tools by session and name.
+    /// Registered tools by session and name, and open jobs with their indexes.
     Tools = 7, "tools";
     /// Pools of the cluster by name.
     Pools = 8, "pools";
@@ -110,6 +114,14 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
             let key = [chunks_of(id, name)?, number(*first).to_vec()].concat();
             (RowColumn::Variables, key)
         }
+        RowKey::Job(id, name) => jobs::open(id, name),
+        RowKey::EndedJob(id, epoch, name) => jobs::ended(id, *epoch, name),
+        RowKey::SessionJobs(id) => jobs::of_session(id),
+        RowKey::Ready(key) => jobs::ready(key),
+        RowKey::JobTimer(time_ms, id, name) => jobs::timer(*time_ms, id, name),
+        RowKey::Attempt(call_id) => jobs::attempt(call_id),
+        RowKey::ToolJobs(tool) => jobs::of_tool(tool),
+        RowKey::Pauses => jobs::pauses(),
     })
 }
 
@@ -138,6 +150,9 @@ pub(crate) fn decode_row_key(column: RowColumn, bytes: &[u8]) -> Result<RowKey, 
         RowColumn::Variables => RowKey::Variable(key.id()?, key.text()?),
         RowColumn::Requests => RowKey::Request(key.id()?, key.number()?, key.text()?),
         RowColumn::Deadlines => RowKey::Deadline(key.number()?, key.text()?),
+        RowColumn::Programs | RowColumn::Tools if bytes.starts_with(&jobs::PREFIX) => {
+            jobs::decode(column, &mut key)?
+        }
         RowColumn::Programs => RowKey::Program(key.id()?, key.text()?),
         RowColumn::ProgramDeadlines => RowKey::ProgramDeadline(key.number()?, key.text()?),
         RowColumn::Tools => RowKey::Tool(key.id()?, key.text()?),
@@ -164,6 +179,8 @@ pub(crate) fn row_prefix(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>), Cod
         RowPrefix::List(id, name) | RowPrefix::ListBefore(id, name, _) => {
             (RowColumn::Variables, chunks_of(id, name)?)
         }
+        RowPrefix::EndedJobs(id) => jobs::ended_of(id),
+        RowPrefix::EndedJobEpoch(id, epoch) => jobs::ended(id, *epoch, ""),
     })
 }
 

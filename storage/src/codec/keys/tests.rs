@@ -2,6 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
+use snakepit_machine::{JobQueue, ReadyKey};
 
 fn id() -> impl Strategy<Value = String> {
     prop_oneof!["[ab\u{0}\u{10ffff}]{0,4}", ".{0,12}", "x{250,256}"]
@@ -26,6 +27,39 @@ fn key() -> impl Strategy<Value = RowKey> {
         any::<u64>().prop_map(RowKey::Segment),
         id().prop_map(RowKey::Subject),
         (id(), id(), any::<u64>()).prop_map(|(id, name, first)| RowKey::Chunk(id, name, first)),
+        job_key(),
+    ]
+}
+
+/// Few different texts, so that keys often have the same beginning.
+fn short() -> impl Strategy<Value = String> {
+    "[\u{0}\u{1}a\u{10ffff}]{0,2}"
+}
+
+fn job_key() -> impl Strategy<Value = RowKey> {
+    let number = || prop_oneof![0u64..2, Just(u64::MAX), any::<u64>()];
+    let queue = (short(), short(), short()).prop_map(|(tool, pool, principal)| JobQueue {
+        tool,
+        pool,
+        principal,
+    });
+    prop_oneof![
+        (short(), short()).prop_map(|(id, name)| RowKey::Job(id, name)),
+        (short(), number(), short())
+            .prop_map(|(id, epoch, name)| RowKey::EndedJob(id, epoch, name)),
+        short().prop_map(RowKey::SessionJobs),
+        (queue, number(), short(), short()).prop_map(|(queue, order, session_id, name)| {
+            RowKey::Ready(Box::new(ReadyKey {
+                queue,
+                order,
+                session_id,
+                name,
+            }))
+        }),
+        (number(), short(), short()).prop_map(|(time, id, name)| RowKey::JobTimer(time, id, name)),
+        short().prop_map(RowKey::Attempt),
+        short().prop_map(RowKey::ToolJobs),
+        Just(RowKey::Pauses),
     ]
 }
 
@@ -65,6 +99,51 @@ proptest! {
             let (prefix_column, start) = row_prefix(&prefix).unwrap();
             let is_covered = column == prefix_column && bytes.starts_with(&start);
             prop_assert_eq!(is_covered, prefix.covers(&key));
+        }
+    }
+
+    #[test]
+    fn keys_of_jobs_have_the_same_order_in_memory_and_on_disk(
+        mut keys in proptest::collection::vec(job_key(), 40),
+    ) {
+        let mut stored: Vec<_> = keys.iter().map(|key| row_key(key).unwrap()).collect();
+        stored.sort();
+        keys.sort_by_key(|key| (row_key(key).unwrap().0, key.clone()));
+        let decoded = stored.iter().map(|(column, bytes)| decode_row_key(*column, bytes).unwrap());
+        prop_assert_eq!(decoded.collect::<Vec<_>>(), keys);
+    }
+
+    #[test]
+    fn jobs_are_only_under_their_own_prefixes(
+        keys in proptest::collection::vec(job_key(), 40),
+        id in short(),
+        epoch in 0u64..2,
+    ) {
+        for prefix in [
+            RowPrefix::EndedJobs(id.clone()),
+            RowPrefix::EndedJobEpoch(id.clone(), epoch),
+            RowPrefix::Programs(id.clone()),
+            RowPrefix::Tools(id),
+        ] {
+            let (prefix_column, start, end) = row_range(&prefix).unwrap();
+            for key in &keys {
+                let (column, bytes) = row_key(key).unwrap();
+                let is_covered = column == prefix_column && start <= bytes && bytes < end;
+                prop_assert_eq!(is_covered, prefix.covers(key));
+            }
+        }
+    }
+
+    #[test]
+    fn damaged_keys_of_jobs_are_refused_or_exact(
+        kind in 0u8..10,
+        rest in proptest::collection::vec(prop_oneof![0u8..3, any::<u8>()], 0..16),
+    ) {
+        let bytes = [&jobs::PREFIX[..], &[kind], &rest].concat();
+        for column in [RowColumn::Programs, RowColumn::Tools] {
+            if let Ok(key) = decode_row_key(column, &bytes) {
+                prop_assert_eq!(row_key(&key).unwrap(), (column, bytes.clone()));
+            }
         }
     }
 

@@ -144,7 +144,11 @@ impl Router {
                 1 => end.refuse(&rejection, "the tool has run, but its result was refused"),
                 // Without the error.
                 2 => {}
-                _ => return Ending::Stop(Stop::Failed(end.reason.clone())),
+                // For example after an erasure. The command had no values that this could quote.
+                _ => {
+                    let reason = format!("the tool has run, but its end was refused: {rejection}");
+                    return Ending::Stop(Stop::Failed(reason));
+                }
             }
         }
     }

@@ -1,4 +1,4 @@
-use snakepit_machine::{Answer, Body, DeleteSession};
+use snakepit_machine::{Answer, DeleteSession};
 use snakepit_proto::bridge::{CleanupSessionRequest, CleanupSessionResponse};
 
 use crate::failure::request_id_reused;
@@ -14,7 +14,7 @@ pub(crate) async fn handle(
         force: request.force,
     };
     let (index, Answer::SessionDeleted { existed, resources }) =
-        scope.propose(Body::DeleteSession(body)).await?
+        scope.node.replica.delete_session(&scope.context, body).await?
     else {
         return Err(request_id_reused());
     };

@@ -15,6 +15,15 @@ pub(crate) async fn handle(scope: Scope, request: CommitRequest) -> Reply<Commit
     let session_id = request.session_id.clone();
     let body = requests::commit(request)?;
     let (index, answer) = scope.node.replica.commit(&scope.context, body).await?;
+    Ok((index, respond(&scope, &session_id, answer)?))
+}
+
+/// The response for the answer to a commit.
+pub(in crate::services) fn respond(
+    scope: &Scope,
+    session_id: &str,
+    answer: Answer,
+) -> Result<CommitResponse, Failure> {
     let Answer::Committed {
         changed,
         sums,
@@ -29,8 +38,7 @@ pub(crate) async fn handle(scope: Scope, request: CommitRequest) -> Reply<Commit
     scope.context.note_writes(version_of);
     let view = scope.context.view(0);
     let rows = scope.node.replica.state.rows();
-    let response = to_response(&rows, &session_id, changed, sums, lists, &view)?;
-    Ok((index, response))
+    to_response(&rows, session_id, changed, sums, lists, &view)
 }
 
 /// Sums and removed items are left out if the caller may not read their variable.

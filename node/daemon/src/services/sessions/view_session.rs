@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use snakepit_evidence::format::cut;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Event, Lifetime as _, Payload, Row, Rows, RowsExt as _, VariableRow};
+use snakepit_machine::{Event, Payload, Row, Rows, RowsExt as _, VariableRow};
 use snakepit_proto::events;
 use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
 use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{StateStore, StoredEvent};
 
 use crate::failure::{Failure, invalid_data};
-use crate::messages::convert::ViewContext;
+use crate::messages::convert::{self, ViewContext};
 use crate::messages::readable::{Readable, join_items};
 use crate::replica::history::event_at;
 use crate::replica::last_rules::{Earlier, LastRules};
@@ -133,7 +133,7 @@ impl Viewer<'_> {
         let mut page = SessionView {
             exists: true,
             created_ms: session.created_ms,
-            expires_ms: session.deadline_ms(rows.outage_end_ms()?),
+            expires_ms: convert::expires_ms(&session, rows, self.view.now_ms)?,
             variable_count: session.variables,
             ..SessionView::default()
         };

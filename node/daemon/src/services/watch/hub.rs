@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
+use tokio::sync::{OwnedSemaphorePermit, broadcast};
 
 use super::change::{self, Change};
 use crate::config::LimitSettings;
@@ -19,9 +19,6 @@ const READ_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
-    /// Limits the number of watches.
-    permits: Arc<Semaphore>,
-    watches_max: usize,
     /// Capacity of a feed, in changes.
     updates_max: usize,
 }
@@ -57,8 +54,6 @@ impl Hub {
     pub(crate) fn new(limits: &LimitSettings) -> Self {
         Self {
             inner: Mutex::default(),
-            permits: Arc::new(Semaphore::new(limits.watches_max)),
-            watches_max: limits.watches_max,
             updates_max: limits.watch_updates_max,
         }
     }
@@ -73,13 +68,7 @@ impl Hub {
     /// Receive the changes of a session.
     pub(super) fn subscribe(node: &Arc<Node>, session_id: &str) -> Result<Subscription, Failure> {
         let hub = &node.watches;
-        let Ok(permit) = hub.permits.clone().try_acquire_owned() else {
-            let message = format!(
-                "this node has too many watches, watches_max is {}; hint: watch on another node, or raise the limit",
-                hub.watches_max
-            );
-            return Err(Failure::Exhausted(message, Some("watches_max")));
-        };
+        let permit = node.replica.watch_permit()?;
         metrics::gauge!(WATCHES).increment(1);
         let mut inner = hub.inner.locked();
         if !inner.running {

@@ -7,6 +7,7 @@ use snakepit_machine::{
     Row, RowKey, RowsExt, SessionRow, Value, VariableRow, stored,
 };
 
+use super::job_checks::check_job_rows;
 use crate::support::*;
 
 /// Answers that repeated requests must get again.
@@ -208,9 +209,17 @@ pub(super) fn check_rows(rows: &MemoryRows) {
                 assert!(segment.last >= segment.first);
                 archived = segment.last;
             }
+            (RowKey::Job(..) | RowKey::EndedJob(..), Row::Job(_))
+            | (RowKey::SessionJobs(_), Row::SessionJobs(_))
+            | (RowKey::Ready(_), Row::Ready(_))
+            | (RowKey::JobTimer(..), Row::Deadline)
+            | (RowKey::Attempt(_), Row::Attempt(_))
+            | (RowKey::ToolJobs(_), Row::ToolJobs(_))
+            | (RowKey::Pauses, Row::Pauses(_)) => {}
             (key, row) => panic!("{key:?} holds {row:?}"),
         }
     }
+    check_job_rows(rows);
     let head = rows.head().unwrap();
     assert_eq!(head.archived, archived);
     assert_eq!(head.subjects, subjects);
@@ -220,12 +229,13 @@ pub(super) fn check_rows(rows: &MemoryRows) {
     assert!(head.pools_position <= head.position);
     let mut expected: Vec<_> = sessions
         .values()
+        .filter(|row| !rows.has_open_jobs(&row.id).unwrap())
         .map(|row| (row.listed_deadline_ms(), row.id.as_str()))
         .collect();
     expected.sort_unstable();
     assert_eq!(
         deadlines, expected,
-        "one deadline for each session, and no other"
+        "one deadline for each session without open jobs, and no other"
     );
     global.sort_unstable();
     assert_eq!(

@@ -3,6 +3,8 @@
 mod acts;
 mod checks;
 mod commits;
+mod job_checks;
+mod jobs;
 
 use std::collections::BTreeMap;
 

@@ -11,9 +11,11 @@ use snakepit_machine::{
 
 pub use self::commands::*;
 pub use self::expected::*;
+pub use self::jobs::*;
 
 mod commands;
 mod expected;
+mod jobs;
 
 /// Time to live of a test session, in milliseconds. A tenth of it is a round number.
 pub const TTL_MS: u64 = 10_000;

@@ -1,0 +1,208 @@
+//! Jobs: tool calls that are written to their session first, and that any node runs later.
+
+mod id;
+mod request;
+mod status;
+
+use std::time::Duration;
+
+use snakepit_machine::wording::{join_hint, without_hint};
+use snakepit_proto::session::jobs_client::JobsClient as Jobs;
+use snakepit_proto::session::{
+    CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, PauseJobsRequest,
+    RetryJobRequest,
+};
+use tokio::time::Instant;
+
+use self::request::millis;
+use crate::call::rpc;
+use crate::error::Result;
+use crate::{Client, ClientError};
+
+pub use self::id::JobId;
+pub use self::request::JobRequest;
+pub use self::status::Job;
+/// The messages for an attempt of a job, the pauses of a cluster, and the numbers of a tool's jobs.
+pub use snakepit_proto::session::{JobAttempt, PauseJobsResponse as Pauses, ToolJobs};
+
+/// Maximum number of jobs that a node puts on a page.
+const PAGE_MAX: u32 = 1_000;
+
+/// Selects jobs. A job must match all given fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobQuery {
+    /// Empty for all sessions that the caller may use.
+    pub session: String,
+    /// Some of [`Job::STATES`]; none for all.
+    pub states: Vec<String>,
+    /// Empty for all tools.
+    pub tool: String,
+    /// Only jobs that run on this node now; 0 for all jobs.
+    pub node: u64,
+}
+
+/// A part of a list of jobs: first the open ones, and then the ended ones.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct JobPage {
+    /// The jobs, without their arguments, progress, results and attempts.
+    pub jobs: Vec<Job>,
+    /// Token of the next page; empty on the last page.
+    pub next: String,
+    /// The tools with ready or running jobs. Only the first page of all sessions has them, if the caller may use all.
+    pub tools: Vec<ToolJobs>,
+}
+
+impl Client {
+    /// Submit a job. When this returns, a majority has it on disk. Repeated attempts submit it only once.
+    ///
+    /// # Errors
+    ///
+    /// `AlreadyExists` if a different job has its name. `NotFound` if its session or its tool does not exist. After
+    /// `Unknown`, it is safe to submit the job again with the name that the hint gives.
+    pub async fn submit_job(&self, job: JobRequest) -> Result<JobId> {
+        let session_id = job.session.clone();
+        let submit = job.into_message()?;
+        let name = submit.name.clone();
+        let request = CommitRequest {
+            session_id,
+            submits: vec![submit],
+            ..CommitRequest::default()
+        };
+        match self.write(request, rpc!(Jobs::commit_jobs)).await {
+            Ok(answer) => Ok(JobId::new(name, answer.value.session_id)),
+            Err(ClientError::Unknown(text)) => {
+                let hint = format!("the job may exist: submit it again with the name {name}");
+                let text = join_hint(without_hint(&text), &hint);
+                Err(ClientError::Unknown(text.into()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The state of a job, with its progress or its result.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if the job is unknown, or no longer kept.
+    pub async fn job_status(&self, id: &JobId) -> Result<Job> {
+        self.get_job(get_request(id)).await
+    }
+
+    /// Like [`Self::job_status`], with the arguments, the options and the attempts of the job.
+    pub async fn job_details(&self, id: &JobId) -> Result<Job> {
+        let request = GetJobRequest {
+            with_submit: true,
+            with_history: true,
+            ..get_request(id)
+        };
+        self.get_job(request).await
+    }
+
+    /// Wait for the end of a job. After `limit`, this returns the open job. If a node dies or freezes, the client goes on
+    /// with another one. [`Job::result`] has the result.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::job_status`], and `Unavailable` if no node has answered for the timeout of the client.
+    pub async fn wait_for_job(&self, id: &JobId, limit: Option<Duration>) -> Result<Job> {
+        let started = Instant::now();
+        // A node that waits must answer early enough, or it would look frozen.
+        let step = self.options.attempt_timeout.min(self.options.timeout) / 2;
+        let remaining = || limit.map_or(step, |limit| limit.saturating_sub(started.elapsed()));
+        loop {
+            let request = GetJobRequest {
+                wait_ms: millis(remaining().min(step)),
+                ..get_request(id)
+            };
+            let job = self.get_job(request).await?;
+            if !job.is_open() || (limit.is_some() && remaining().is_zero()) {
+                return Ok(job);
+            }
+        }
+    }
+
+    /// End a job. When this returns, its attempt can no longer write. Returns false if it had ended already.
+    pub async fn cancel_job(&self, id: &JobId) -> Result<bool> {
+        let request = CancelJobsRequest {
+            session_id: id.session.clone(),
+            names: vec![id.name.clone()],
+        };
+        let answer = self.write(request, rpc!(Jobs::cancel_jobs)).await?;
+        Ok(!answer.cancelled.is_empty())
+    }
+
+    /// Submit a failed or cancelled job again. It keeps its id.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if the job is open or has succeeded.
+    pub async fn retry_job(&self, id: &JobId) -> Result<()> {
+        let request = RetryJobRequest {
+            session_id: id.session.clone(),
+            name: id.name.clone(),
+        };
+        self.write(request, rpc!(Jobs::retry_job)).await?;
+        Ok(())
+    }
+
+    /// One page of jobs; a `size` of 0 is the default of the node. A node searches a limited number of jobs, so a page
+    /// before the last one can be short, or empty.
+    pub async fn find_jobs(&self, query: &JobQuery, size: u32, token: &str) -> Result<JobPage> {
+        let request = ListJobsRequest {
+            session_id: query.session.clone(),
+            states: query.states.clone(),
+            tool: query.tool.clone(),
+            node: query.node,
+            page_size: i32::try_from(size).unwrap_or(i32::MAX),
+            page_token: token.to_owned(),
+        };
+        let page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
+        Ok(JobPage {
+            jobs: page.jobs.into_iter().map(Job).collect(),
+            next: page.next_page_token,
+            tools: page.tools,
+        })
+    }
+
+    /// The first `limit` jobs that match, from as many pages as this takes. A job that ends meanwhile can occur twice.
+    pub async fn list_jobs(&self, query: &JobQuery, limit: usize) -> Result<Vec<Job>> {
+        let (mut jobs, mut token) = (Vec::new(), String::new());
+        while jobs.len() < limit {
+            let size = u32::try_from(limit - jobs.len()).unwrap_or(u32::MAX);
+            let page = self.find_jobs(query, size.min(PAGE_MAX), &token).await?;
+            jobs.extend(page.jobs);
+            token = page.next;
+            if token.is_empty() {
+                break;
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// Start no more jobs on a node, or on all nodes with 0. Running jobs continue. Returns all pauses.
+    pub async fn pause_jobs(&self, node: u64) -> Result<Pauses> {
+        self.set_pause(node, true).await
+    }
+
+    /// End the pause of a node, or all pauses with 0. Returns the pauses that remain.
+    pub async fn resume_jobs(&self, node: u64) -> Result<Pauses> {
+        self.set_pause(node, false).await
+    }
+
+    async fn set_pause(&self, node: u64, paused: bool) -> Result<Pauses> {
+        let request = PauseJobsRequest { node, paused };
+        Ok(self.write(request, rpc!(Jobs::pause_jobs)).await?.value)
+    }
+
+    async fn get_job(&self, request: GetJobRequest) -> Result<Job> {
+        Ok(Job(self.read(request, rpc!(Jobs::get_job)).await?.value))
+    }
+}
+
+fn get_request(id: &JobId) -> GetJobRequest {
+    GetJobRequest {
+        session_id: id.session.clone(),
+        name: id.name.clone(),
+        ..GetJobRequest::default()
+    }
+}

@@ -1,0 +1,154 @@
+//! What a node says about a job.
+
+use std::ops::Deref;
+
+use serde_json::{Map, Value as Json};
+use snakepit_machine::wording::{join_hint, split_hint};
+use snakepit_proto::session;
+
+use super::JobId;
+use crate::error::Result;
+use crate::json::any_to_json;
+use crate::{CallAnswer, ClientError};
+
+const RETRY: &str = "`snakepit job retry` submits it again";
+
+/// A job. It has the fields of its message, such as `state`, `reason` and `attempt`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Job(pub session::Job);
+
+impl Deref for Job {
+    type Target = session::Job;
+
+    fn deref(&self) -> &session::Job {
+        &self.0
+    }
+}
+
+impl Job {
+    /// All states.
+    pub const STATES: [&str; 6] = [
+        "waiting",
+        "ready",
+        "running",
+        "succeeded",
+        "failed",
+        "cancelled",
+    ];
+    /// The states of a job that has not ended.
+    pub const OPEN: [&str; 3] = ["waiting", "ready", "running"];
+
+    /// Its id.
+    pub fn id(&self) -> JobId {
+        JobId::new(&self.name, &self.session_id)
+    }
+
+    /// Whether it has not ended.
+    pub fn is_open(&self) -> bool {
+        Self::OPEN.contains(&self.state.as_str())
+    }
+
+    /// Whether it has ended without success, so that it can be submitted again.
+    pub fn can_retry(&self) -> bool {
+        matches!(self.state.as_str(), "failed" | "cancelled")
+    }
+
+    /// The duration of its latest attempt, up to `now_ms` if that still runs. `None` if it is not known.
+    pub fn duration_ms(&self, now_ms: u64) -> Option<u64> {
+        match self.state.as_str() {
+            _ if self.started_ms == 0 => None,
+            "running" => Some(now_ms.saturating_sub(self.started_ms)),
+            _ => self.ended_ms.checked_sub(self.started_ms),
+        }
+    }
+
+    /// What the tool has returned or raised in the latest attempt, if the caller may see it.
+    pub fn answer(&self) -> Result<Option<CallAnswer>> {
+        self.0.result.clone().map(CallAnswer::try_from).transpose()
+    }
+
+    /// What the running attempt has yielded last, if the caller may see it.
+    pub fn progress(&self) -> Result<Option<Json>> {
+        let progress = self.0.progress.as_ref();
+        let json = progress.map(|any| any_to_json(Some(any), &self.binary_progress));
+        json.transpose()
+    }
+
+    /// Its arguments, if they were asked for and the caller may see them.
+    pub fn arguments(&self) -> Result<Option<Map<String, Json>>> {
+        let Some(submit) = self.submit.as_ref().filter(|_| self.refusal.is_empty()) else {
+            return Ok(None);
+        };
+        let arguments = submit.parameters.iter().map(|(name, any)| {
+            let payload = submit.binary_parameters.get(name).cloned();
+            let value = any_to_json(Some(any), &payload.unwrap_or_default())?;
+            Ok((name.clone(), value))
+        });
+        arguments.collect::<Result<_>>().map(Some)
+    }
+
+    /// The value or the exception with which the job has ended.
+    ///
+    /// # Errors
+    ///
+    /// `Lost` if its worker or node was lost, `Denied` if the caller may not see the result. `Refused` if the job is open,
+    /// was cancelled, or has failed in another way.
+    pub fn result(&self) -> Result<CallAnswer> {
+        let text = |what: &str, otherwise: &str| {
+            let (reason, hint) = split_hint(&self.reason);
+            let colon = if reason.is_empty() { "" } else { ": " };
+            let text = format!("job {} {what}{colon}{reason}", self.id());
+            join_hint(&text, hint.unwrap_or(otherwise)).into()
+        };
+        if self.is_open() {
+            let what = format!("is still {}", self.state);
+            return Err(ClientError::Refused(text(&what, "wait for it again")));
+        }
+        if self.state == "cancelled" {
+            return Err(ClientError::Refused(text("was cancelled", RETRY)));
+        }
+        if self.outcome == "lost" {
+            return Err(ClientError::Lost(text("has failed", RETRY)));
+        }
+        if let Some(answer) = self.answer()? {
+            return Ok(answer);
+        }
+        if self.refusal.is_empty() {
+            return Err(ClientError::Refused(text("has failed", RETRY)));
+        }
+        let text = format!("job {} has {}: {}", self.id(), self.state, self.refusal).into();
+        Err(match self.refusal_kind.as_str() {
+            "denied" => ClientError::Denied(text),
+            _ => ClientError::Refused(text),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_proto::bridge::ExecuteToolResponse;
+
+    use super::*;
+
+    #[test]
+    fn only_the_last_attempt_of_an_ended_job_is_its_result() {
+        let kind = |state: &str, outcome: &str, has_result: bool, refusal: &str| {
+            let job = Job(session::Job {
+                state: state.into(),
+                outcome: outcome.into(),
+                result: has_result.then(ExecuteToolResponse::default),
+                refusal: refusal.into(),
+                refusal_kind: refusal.into(),
+                ..session::Job::default()
+            });
+            job.result().map_or_else(|error| error.kind(), |_| "answer")
+        };
+        assert_eq!(kind("succeeded", "ok", true, ""), "answer");
+        assert_eq!(kind("failed", "raised", true, ""), "answer");
+        assert_eq!(kind("waiting", "raised", true, ""), "refused");
+        assert_eq!(kind("cancelled", "ok", true, ""), "refused");
+        assert_eq!(kind("failed", "lost", false, ""), "lost");
+        assert_eq!(kind("failed", "deadline", false, ""), "refused");
+        assert_eq!(kind("succeeded", "ok", false, "denied"), "denied");
+    }
+}

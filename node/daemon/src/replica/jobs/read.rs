@@ -1,0 +1,300 @@
+//! Reads a job: its state from its row, and its arguments, result and attempts from its events.
+
+use std::io;
+use std::sync::Arc;
+
+use prost::Message as _;
+use snakepit_machine::{
+    JobPlace, JobRow, JobRows as _, JobWait, Payload, Postponement, Rejection, Rows, RowsError,
+    RowsExt as _, SessionRow, attempt_node, stored,
+};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
+use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
+use snakepit_storage::StateStore;
+
+use crate::failure::{Failure, invalid_data};
+use crate::replica::history::event_at;
+use crate::replica::options::JOBS_PREFIX;
+use crate::replica::sealing::{arguments_place, open_with};
+use crate::replica::{Replica, RequestContext};
+use crate::subject_keys::Key;
+
+/// Limits of a job's history: attempts, events that are read for them, and bytes of results that are read.
+const ATTEMPTS_MAX: usize = 100;
+const EVENTS_MAX: usize = 1_000;
+const RESULTS_BYTES_MAX: usize = 32 << 20;
+/// Maximum length of an error's message in the history, in bytes.
+const MESSAGE_BYTES_MAX: usize = 1_024;
+
+/// A job without its values.
+pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
+    let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
+    let last_reason = ending.map_or("", |ending| &ending.reason);
+    let reason = match rows.job_wait(row)? {
+        Some(wait @ JobWait::NextAttempt(_)) if !last_reason.is_empty() => {
+            format!("{wait}: {last_reason}")
+        }
+        Some(wait) => wait.to_string(),
+        None if row.state().is_open() => String::new(),
+        None => last_reason.to_owned(),
+    };
+    let call_id = row.attempt_id().or(ending.map(|ending| &*ending.call_id));
+    let has_end = !row.state().is_open() || !row.cron.is_empty();
+    Ok(Job {
+        session_id: row.session_id.clone(),
+        name: row.name.clone(),
+        tool: row.tool.clone(),
+        pool: row.pool.clone(),
+        state: row.state().name().to_owned(),
+        reason,
+        principal: row.principal.name.clone(),
+        principal_verified: row.principal.verified,
+        position: row.submitted,
+        submitted_ms: row.submitted_ms,
+        due_ms: match row.place {
+            JobPlace::Timer { wake_ms } => wake_ms,
+            _ => row.due_ms,
+        },
+        started_ms: row.started_ms,
+        ended_ms: ending.filter(|_| has_end).map_or(0, |ending| ending.time_ms),
+        attempt: row.attempts,
+        node: call_id.and_then(attempt_node).unwrap_or(0),
+        call_id: call_id.unwrap_or_default().to_owned(),
+        cron: row.cron.clone(),
+        outcome: ending.map(|ending| ending.call_outcome.clone()).unwrap_or_default(),
+        ..Job::default()
+    })
+}
+
+/// The session of a job. Callers do not create the sessions for jobs without one, so then the error names the job.
+pub(super) fn check_has_session(
+    rows: &impl Rows,
+    session_id: &str,
+    name: &str,
+    now_ms: u64,
+) -> Result<Arc<SessionRow>, Failure> {
+    match rows.session(session_id)? {
+        Some(session) if rows.is_alive(&*session, now_ms)? => Ok(session),
+        _ if session_id.starts_with(JOBS_PREFIX) => Err(Rejection::no_job(session_id, name).into()),
+        _ => Err(Rejection::no_session(session_id).into()),
+    }
+}
+
+/// The event that has submitted a job.
+pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stored::JobSubmitted> {
+    match event_at(state, position)?.payload {
+        Payload::JobSubmitted(submitted) => Ok(submitted),
+        _ => Err(invalid_data(format!("event {position} submits no job"))),
+    }
+}
+
+impl Replica {
+    /// The row of a job on this node, and its state. This is a use of its session.
+    pub(super) async fn read_job(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        now_ms: u64,
+    ) -> Result<(Arc<JobRow>, Job), Failure> {
+        let (id, name) = (request.session_id.clone(), request.name.clone());
+        let read = self.read_blocking(move |state| {
+            Ok(state.with_view(|rows| {
+                let session = check_has_session(rows, &id, &name, now_ms)?;
+                let row = rows.job(&id, &name)?;
+                let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
+                Ok::<_, Failure>((session, job_state(rows, &row)?, row))
+            }))
+        });
+        let (session, job, row) = read.await??;
+        self.record_use(context, &session, now_ms);
+        Ok((row, job))
+    }
+
+    /// Add the result of a job and what the request asks for, as far as the caller may see it.
+    pub(super) async fn add_values(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        (row, mut job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let key = async {
+            self.check_sees_values(context, &row)?;
+            self.session_key(context, &row.session_id).await
+        };
+        let values = match key.await {
+            Ok(key) => Some(Values { key }),
+            Err(Failure::Rejected(rejection)) => {
+                job.refusal_kind = rejection.kind.name().to_owned();
+                job.refusal = rejection.message;
+                None
+            }
+            Err(failure) => return Err(failure),
+        };
+        let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
+        let result_at = ending.map_or(0, |ending| ending.call_position);
+        let (with_submit, with_history) = (request.with_submit, request.with_history);
+        if result_at == 0 && !with_submit && !with_history {
+            return Ok(job);
+        }
+        let read = move |state: &StateStore| {
+            if let Some(values) = values.as_ref().filter(|_| result_at > 0) {
+                job.result = values.response(&call_ended_at(state, result_at)?)?;
+            }
+            if with_submit {
+                job.submit = Some(submit(state, &row, values.as_ref())?);
+            }
+            if with_history {
+                job.history = history(state, &row, values.as_ref())?;
+            }
+            Ok::<_, Failure>(job)
+        };
+        self.read_blocking(move |state| Ok(read(state))).await?
+    }
+
+    /// The call that runs a job. After an erasure, this fails with a rejection.
+    pub(crate) async fn job_request(
+        &self,
+        session_id: &str,
+        name: &str,
+        submitted: &stored::JobSubmitted,
+    ) -> Result<ExecuteToolRequest, Failure> {
+        let context = self.context_in_any_state(Default::default());
+        let key = self.session_key(&context, session_id).await?;
+        let mut request = Values { key }.arguments(session_id, name, submitted)?;
+        request.tool_name.clone_from(&submitted.tool);
+        request.metadata.extend(submitted.metadata.clone());
+        if !submitted.without_session {
+            session_id.clone_into(&mut request.session_id);
+        }
+        Ok(request)
+    }
+}
+
+/// Decodes the values of a job. It exists only for those who may see them.
+struct Values {
+    /// The key of a sealed session.
+    key: Option<Arc<Key>>,
+}
+
+impl Values {
+    fn arguments(
+        &self,
+        session_id: &str,
+        name: &str,
+        submitted: &stored::JobSubmitted,
+    ) -> Result<ExecuteToolRequest, Failure> {
+        let place = arguments_place(session_id, name);
+        let bytes = open_with(self.key.as_deref(), &place, &submitted.arguments)?;
+        Ok(ExecuteToolRequest::decode(&*bytes)?)
+    }
+
+    /// `None` if the attempt has ended without a response.
+    fn response(&self, ended: &stored::CallEnded) -> Result<Option<ExecuteToolResponse>, Failure> {
+        if ended.result.is_empty() {
+            return Ok(None);
+        }
+        let bytes = open_with(self.key.as_deref(), &ended.call_id, &ended.result)?;
+        Ok(Some(ExecuteToolResponse::decode(&*bytes)?))
+    }
+}
+
+fn call_ended_at(state: &StateStore, position: u64) -> io::Result<stored::CallEnded> {
+    match event_at(state, position)?.payload {
+        Payload::CallEnded(ended) => Ok(ended),
+        _ => Err(invalid_data(format!("event {position} ends no call"))),
+    }
+}
+
+/// The options of a job, and its arguments if the caller may see them.
+fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<Submit, Failure> {
+    let submitted = submitted_at(state, row.submitted)?;
+    let arguments = values.map(|values| values.arguments(&row.session_id, &row.name, &submitted));
+    let arguments = arguments.transpose()?.unwrap_or_default();
+    let has_time = row.cron.is_empty() && submitted.due_ms != row.submitted_ms;
+    Ok(Submit {
+        name: submitted.name,
+        tool: submitted.tool,
+        parameters: arguments.parameters,
+        binary_parameters: arguments.binary_parameters,
+        parameters_if_declared: arguments.parameters_if_declared,
+        metadata: arguments.metadata,
+        pool: submitted.pool,
+        replace: false,
+        delay_ms: 0,
+        start_at_ms: if has_time { submitted.due_ms } else { 0 },
+        cron: submitted.cron,
+        when_ended: submitted.when_ended,
+        idempotent: row.options.idempotent,
+        retries: row.options.retries,
+        retry_delay_ms: row.options.retry_delay_ms,
+        timeout_ms: row.options.timeout_ms,
+    })
+}
+
+/// The latest attempts, the oldest one first. Those whose tool has certainly not begun are left out.
+fn history(
+    state: &StateStore,
+    row: &JobRow,
+    values: Option<&Values>,
+) -> Result<Vec<JobAttempt>, Failure> {
+    let (mut attempts, mut bytes) = (Vec::new(), 0);
+    // The events are read backwards, so the end of an attempt comes before its start.
+    let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
+    let mut position = row.last_event;
+    for _ in 0..EVENTS_MAX {
+        if position <= row.submitted || attempts.len() == ATTEMPTS_MAX || bytes > RESULTS_BYTES_MAX {
+            break;
+        }
+        let event = event_at(state, position)?;
+        position = event.payload.previous_of_job().unwrap_or(0);
+        let ended = |outcome, reason| JobAttempt {
+            ended_ms: event.time_ms,
+            outcome,
+            reason,
+            ..JobAttempt::default()
+        };
+        let started = match event.payload {
+            Payload::JobStarted(started) => started,
+            Payload::JobEnded(end) => {
+                (attempt, call_position) = (Some(ended(end.call_outcome, end.reason)), end.call_position);
+                continue;
+            }
+            Payload::JobPostponed(end) => {
+                let has_begun = end.why != Postponement::Returned.name();
+                attempt = has_begun.then(|| ended(end.call_outcome, end.reason));
+                call_position = end.call_position;
+                continue;
+            }
+            _ => continue,
+        };
+        let Some(mut attempt) = attempt.take() else {
+            continue;
+        };
+        if call_position > 0 {
+            let call = call_ended_at(state, call_position)?;
+            bytes += call.result.len();
+            if let Some(values) = values.filter(|_| !call.error_type.is_empty()) {
+                let message = values.response(&call)?.unwrap_or_default().error_message;
+                attempt.error_message = shortened(message);
+            }
+            (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
+        }
+        attempts.push(JobAttempt {
+            number: started.attempt,
+            call_id: started.call_id,
+            node: started.node,
+            pool: started.pool,
+            started_ms: event.time_ms,
+            ..attempt
+        });
+    }
+    attempts.reverse();
+    Ok(attempts)
+}
+
+fn shortened(message: String) -> String {
+    match message.floor_char_boundary(MESSAGE_BYTES_MAX) {
+        end if end < message.len() => format!("{}…", &message[..end]),
+        _ => message,
+    }
+}

@@ -1,0 +1,103 @@
+//! Whose a job is, who sees its values, and whether it may still run.
+
+use snakepit_machine::{JobRow, Principal, RowsExt as _};
+
+use crate::failure::Failure;
+use crate::gate::{roles_may_audit, roles_may_call};
+use crate::replica::options::{VerifiedUser, jobs_session};
+use crate::replica::{Replica, RequestContext};
+
+impl Replica {
+    /// The user behind a principal; empty if it has had no token. Tools know only the principal of their call.
+    pub(super) fn user_of(&self, principal: &Principal) -> Result<String, Failure> {
+        let name = principal.name.split('/').next().unwrap_or_default();
+        let is_user = principal.verified
+            && name != VerifiedUser::NODE_KEY
+            // The Unix user who runs the node is verified too.
+            && (self.user.as_deref() != Some(name) || self.state.rows().users()?.contains_key(name));
+        Ok(if is_user { name } else { "" }.to_owned())
+    }
+
+    /// The session of the jobs that a request means: the one that it names, or else the caller's own.
+    pub(super) fn session_of_jobs(
+        &self,
+        context: &RequestContext,
+        requested: &str,
+    ) -> Result<String, Failure> {
+        match requested {
+            "" => Ok(jobs_session(&self.user_of(&context.origin.principal)?)),
+            named => Ok(named.to_owned()),
+        }
+    }
+
+    /// Like [`Self::session_of_jobs`], and checks that the caller may use it. For this request, a tool without a session
+    /// gets the session of its caller's jobs. So it can submit the next step, and read the results of earlier ones.
+    pub(crate) fn enter_jobs(
+        &self,
+        context: &mut RequestContext,
+        requested: &str,
+    ) -> Result<String, Failure> {
+        if let Some(call) = &mut context.call
+            && call.session_id.is_empty()
+        {
+            call.session_id = jobs_session(&self.user_of(&context.origin.principal)?);
+        }
+        let session_id = self.session_of_jobs(context, requested)?;
+        context.check_session(&session_id)?;
+        Ok(session_id)
+    }
+
+    /// Fails if the caller may not see the arguments, the progress and the result of a job. Its tool may have read
+    /// variables that other users of the session may not read.
+    pub(super) fn check_sees_values(
+        &self,
+        context: &RequestContext,
+        job: &JobRow,
+    ) -> Result<(), Failure> {
+        // A caller that needs no token can read the log, as auditors can. A tool has none of these rights.
+        let reads_log = |user: &VerifiedUser| roles_may_audit(&user.roles);
+        if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
+            || self.user_of(&context.origin.principal)? == job.user
+        {
+            return Ok(());
+        }
+        Err(Failure::denied(format!(
+            "the arguments and the result of job {} are only for the user who submitted it, and for auditors; hint: let its tool write to the session what others may see",
+            job.id()
+        )))
+    }
+
+    /// Why a job of this user must not start in this session; `None` if it may.
+    pub(crate) fn job_user_refusal(
+        &self,
+        name: &str,
+        session_id: &str,
+    ) -> Result<Option<String>, Failure> {
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let users = self.state.rows().users()?;
+        let problem = match users.get(name).map(|row| VerifiedUser::of_row(name, row)) {
+            None => "was removed",
+            Some(user) if !roles_may_call(&user.roles) => "may no longer call tools",
+            Some(user) if !user.may_use(session_id) => "may no longer use its session",
+            Some(_) => return Ok(None),
+        };
+        Ok(Some(format!(
+            "its user {name} {problem}; hint: an administrator can retry the job"
+        )))
+    }
+}
+
+impl RequestContext {
+    /// Fails if a tool has sent the request. It would hold its worker and its turn, which the job may need.
+    pub(crate) fn check_may_wait(&self) -> Result<(), Failure> {
+        match &self.call {
+            None => Ok(()),
+            Some(call) => Err(Failure::Refused(format!(
+                "tool {} cannot wait for a job, because the job may have to wait for the tool; hint: submit the job, and the next step with when_ended",
+                call.tool
+            ))),
+        }
+    }
+}

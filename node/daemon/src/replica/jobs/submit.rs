@@ -1,0 +1,378 @@
+//! Checks new jobs, and proposes them.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use prost::Message as _;
+use snakepit_machine::{
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, JobOptions, JobRow,
+    JobRows as _, JobState, Origin, Rejection, Replace, RowsExt as _, SessionConfig, SubmitJob,
+    check_job_name,
+};
+use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::session::Submit;
+use snakepit_raft::Consistency;
+
+use super::cron;
+use super::read::submitted_at;
+use crate::failure::{Failure, request_id_reused};
+use crate::replica::{Replica, RequestContext};
+use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
+use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
+
+/// Maximum number of jobs in one request.
+const SUBMITS_MAX: usize = 2_000;
+/// Time to live of the sessions for jobs without one, within the limits. Ended jobs go with their session.
+const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
+/// `snakepit call replay` puts this key into the metadata of its forks.
+const REPLAY_MARK: &str = "snakepit.replay";
+
+/// A submit, with what its tool says about it.
+#[derive(Debug)]
+pub(crate) struct MarkedSubmit {
+    pub submit: Submit,
+    /// Whether the job waits for its turn in its session.
+    pub serial: bool,
+}
+
+/// The job for the call of a durable tool. It lacks what can differ if the call is repeated.
+pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
+    let mut metadata = request.metadata;
+    metadata.remove("timeout_ms");
+    metadata.remove("idempotency_key");
+    let idempotent = metadata.remove("idempotent");
+    Submit {
+        name: name.into(),
+        tool: request.tool_name,
+        parameters: request.parameters,
+        binary_parameters: request.binary_parameters,
+        parameters_if_declared: request.parameters_if_declared,
+        pool: metadata.remove("pool").unwrap_or_default(),
+        idempotent: idempotent.is_some_and(|text| text == "true").then_some(true),
+        metadata,
+        ..Submit::default()
+    }
+}
+
+impl Replica {
+    /// Submit jobs. If the id of the session is empty, they have none. Returns the session that keeps them.
+    pub(crate) async fn submit_jobs(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        submits: Vec<MarkedSubmit>,
+    ) -> Result<(u64, String), Failure> {
+        let submit = self.new_jobs(context, session_id, submits).await?;
+        let keeper = self.session_of_jobs(context, session_id)?;
+        let body = CommitJobs {
+            commit: Commit {
+                session_id: keeper.clone(),
+                ..Commit::default()
+            },
+            submit,
+            end: None,
+        };
+        let copy = session_id.is_empty().then(|| body.clone());
+        let committed = match (self.commit_jobs(context, body).await, copy) {
+            (Err(Failure::Rejected(rejection)), Some(body)) if rejection.missing_session().is_some() => {
+                self.create_jobs_session(context, &keeper).await?;
+                self.commit_jobs(context, body).await
+            }
+            (committed, _) => committed,
+        };
+        match committed? {
+            (index, Answer::Committed { .. }) => Ok((index, keeper)),
+            _ => Err(request_id_reused()),
+        }
+    }
+
+    /// Create the session for the caller's jobs without one.
+    async fn create_jobs_session(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+    ) -> Result<(), Failure> {
+        let limits = &self.settings.limits;
+        let body = Body::CreateSession(CreateSession {
+            session_id: session_id.to_owned(),
+            metadata: BTreeMap::new(),
+            ttl_ms: JOBS_SESSION_TTL_MS.clamp(limits.ttl_min_ms, limits.ttl_max_ms),
+            config: SessionConfig::default(),
+            subject: String::new(),
+        });
+        // The caller's id belongs to the submit. With an id of its own, the node can send the command again.
+        let origin = Origin {
+            request_id: format!("jobs:{}", uuid::Uuid::now_v7()),
+            is_repeat: false,
+            ..(*context.origin).clone()
+        };
+        let created = self.propose_with_origin(context, origin, body).await;
+        created.map(drop)
+    }
+
+    /// The parts of a command for these submits. If the id of the session is empty, their tools get none.
+    pub(crate) async fn new_jobs(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        submits: Vec<MarkedSubmit>,
+    ) -> Result<Vec<SubmitJob>, Failure> {
+        if submits.len() > SUBMITS_MAX {
+            return Err(Rejection::invalid(format!(
+                "the request submits {} jobs, the limit is {SUBMITS_MAX}; hint: submit fewer at once",
+                submits.len()
+            ))
+            .into());
+        }
+        if submits.is_empty() {
+            return Ok(Vec::new());
+        }
+        let common = self.common_fields(context, session_id).await?;
+        let now_ms = self.now_ms(context).await?;
+        let new_job = |marked| self.new_job(marked, common.clone(), now_ms);
+        submits.into_iter().map(new_job).collect()
+    }
+
+    /// What all jobs of a request have in common.
+    async fn common_fields(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+    ) -> Result<SubmitJob, Failure> {
+        let ids = [
+            (CORRELATION_ID, context.correlation_id.get()),
+            (TRACEPARENT, context.trace.parent.clone()),
+            (TRACESTATE, context.trace.state.clone()),
+        ];
+        let ids = ids.into_iter().filter(|(_, id)| !id.is_empty());
+        let cancel_reason = match self.is_replayed(context, session_id).await? {
+            true => "a replay of a call has submitted it",
+            false => "",
+        };
+        Ok(SubmitJob {
+            user: self.user_of(&context.origin.principal)?,
+            metadata: ids.map(|(key, id)| (key.to_owned(), id)).collect(),
+            without_session: session_id.is_empty(),
+            cancel_reason: cancel_reason.to_owned(),
+            ..SubmitJob::default()
+        })
+    }
+
+    /// Whether a tool sends the request during a replay of its call. Its next steps must not happen a second time.
+    async fn is_replayed(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+    ) -> Result<bool, Failure> {
+        if context.origin.call_id.is_empty() || session_id.is_empty() {
+            return Ok(false);
+        }
+        if self.state.rows().session(session_id)?.is_none() {
+            // Another node may have made the fork a moment ago.
+            let barrier = self.group.barrier(Consistency::Linearizable, context.deadline);
+            barrier.await?;
+        }
+        let session = self.state.rows().session(session_id)?;
+        Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_MARK)))
+    }
+
+    /// The cluster's time, as far as this node knows it.
+    async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
+        let barrier = self.group.barrier(Consistency::Stale, context.deadline);
+        Ok(barrier.await?.time_ms)
+    }
+
+    /// Check a submit, and add it to the common fields.
+    fn new_job(
+        &self,
+        MarkedSubmit { mut submit, serial }: MarkedSubmit,
+        mut job: SubmitJob,
+        now_ms: u64,
+    ) -> Result<SubmitJob, Failure> {
+        let limits = &self.settings.limits;
+        check_job_name(&submit.name)?;
+        check_times(&submit, limits.ttl_max_ms)?;
+        // These ids differ between equal submits, so they are no arguments.
+        let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
+        job.metadata.extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
+        let arguments = ExecuteToolRequest {
+            parameters: take(&mut submit.parameters),
+            binary_parameters: take(&mut submit.binary_parameters),
+            metadata: take(&mut submit.metadata),
+            ..ExecuteToolRequest::default()
+        };
+        // These only repeat options, and depend on how a client has spelt them. So they are not part of the digest.
+        let optional = ExecuteToolRequest {
+            parameters_if_declared: take(&mut submit.parameters_if_declared),
+            ..ExecuteToolRequest::default()
+        };
+        let bytes = (arguments.encoded_len() + optional.encoded_len()) as u64;
+        let bytes_max = limits.value_bytes_max;
+        // The log has a little room for names and encryption.
+        if bytes > bytes_max + CALL_EXTRA_BYTES_MAX / 2 {
+            return Err(Rejection::invalid(format!(
+                "the arguments of job {} have {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: pass large data by name, because the log keeps arguments for ever",
+                submit.name
+            ))
+            .into());
+        }
+        let (name, replace) = (take(&mut submit.name), take(&mut submit.replace));
+        let mut arguments = arguments.encode_to_vec();
+        let digest = digest(&arguments, &submit);
+        // Two encoded messages in a row are read as one.
+        arguments.extend(optional.encode_to_vec());
+        Ok(SubmitJob {
+            name,
+            replace: if replace { Replace::Always } else { Replace::Never },
+            key: uuid::Uuid::new_v4().simple().to_string(),
+            digest,
+            arguments,
+            options: JobOptions {
+                idempotent: submit.idempotent,
+                retries: submit.retries,
+                retry_delay_ms: submit.retry_delay_ms,
+                timeout_ms: submit.timeout_ms,
+            },
+            serial,
+            delay_ms: submit.delay_ms,
+            start_ms: match submit.cron.as_str() {
+                "" => submit.start_at_ms,
+                text => cron::next_ms(text, now_ms)?,
+            },
+            tool: submit.tool,
+            pool: submit.pool,
+            when_ended: submit.when_ended,
+            cron: submit.cron,
+            ..job
+        })
+    }
+
+    /// Submit a failed or cancelled job again, for the caller.
+    pub(crate) async fn retry_job(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        name: &str,
+    ) -> Result<u64, Failure> {
+        check_job_name(name)?;
+        // An earlier attempt of the request has opened the job, which would refuse this one.
+        if let Some((index, answer)) = self.stored_answer(context, session_id).await? {
+            let is_own = matches!(answer, Answer::Committed { .. });
+            return is_own.then_some(index).ok_or_else(request_id_reused);
+        }
+        let (id, name) = (session_id.to_owned(), name.to_owned());
+        let read = self.read_session(context, session_id, move |state, _, _| {
+            let job = state.with_view(|rows| rows.job(&id, &name))?;
+            let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
+            Ok((submitted_at(state, job.submitted)?, job))
+        });
+        let (_, (submitted, job)) = read.await?;
+        // The new job is the caller's, who can then see its arguments.
+        self.check_sees_values(context, &job)?;
+        check_can_retry(&job)?;
+        let again = SubmitJob {
+            name: submitted.name,
+            replace: Replace::EndedAt(job.position),
+            tool: submitted.tool,
+            pool: submitted.pool,
+            key: submitted.key,
+            arguments: submitted.arguments,
+            digest: submitted.digest,
+            options: job.options,
+            serial: job.serial,
+            without_session: job.without_session,
+            start_ms: match job.cron.as_str() {
+                "" => 0,
+                text => cron::next_ms(text, self.now_ms(context).await?)?,
+            },
+            cron: submitted.cron,
+            ..self.common_fields(context, session_id).await?
+        };
+        let body = CommitJobs {
+            commit: Commit {
+                session_id: session_id.to_owned(),
+                ..Commit::default()
+            },
+            submit: vec![again],
+            end: None,
+        };
+        Ok(self.commit_jobs(context, body).await?.0)
+    }
+}
+
+fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
+    let (state, hint) = match job.state() {
+        JobState::Failed | JobState::Cancelled => return Ok(()),
+        JobState::Succeeded => ("has succeeded", "submit a new job"),
+        _ => ("has not ended", "wait for its end, or cancel it first"),
+    };
+    Err(Rejection::refused(format!(
+        "job {} {state}, so it cannot be retried; hint: {hint}",
+        job.id()
+    )))
+}
+
+fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
+    let starts = [submit.delay_ms > 0, submit.start_at_ms > 0, !submit.cron.is_empty()];
+    if starts.into_iter().filter(|is_set| *is_set).count() > 1 {
+        return Err(Rejection::invalid(format!(
+            "job {} has more than one of a delay, a start time and cron; hint: give only one",
+            submit.name
+        )));
+    }
+    match submit.timeout_ms {
+        Some(0) => Err(Rejection::invalid(
+            "the time limit of the job is 0; hint: give at least a millisecond, or none",
+        )),
+        Some(ms) if ms > ttl_max_ms => Err(Rejection::invalid(format!(
+            "the time limit of the job is {ms} ms, the limit ttl_max_ms is {ttl_max_ms}; hint: give a shorter one"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// What makes two submits equal. The log keeps it, so it must stay the same in all releases.
+fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&options.encode_length_delimited_to_vec());
+    hasher.update(arguments);
+    hasher.finalize().as_bytes().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_digest_has_the_bytes_of_the_first_release() {
+        let options = Submit {
+            tool: "t".into(),
+            delay_ms: 5,
+            retries: Some(0),
+            ..Submit::default()
+        };
+        let expected = blake3::hash(b"\x07\x12\x01t\x40\x05\x68\x00arguments");
+        assert_eq!(digest(b"arguments", &options), expected.as_bytes());
+    }
+
+    #[test]
+    fn a_repeated_call_is_an_equal_submit() {
+        let submit = |timeout_ms: &str| {
+            let metadata = [
+                ("timeout_ms", timeout_ms),
+                ("idempotency_key", "k"),
+                ("pool", "gpu"),
+                ("types:x", "frame"),
+            ];
+            let request = ExecuteToolRequest {
+                metadata: metadata.map(|(key, text)| (key.into(), text.into())).into(),
+                ..ExecuteToolRequest::default()
+            };
+            submit_of(request, "name")
+        };
+        let first = submit("100");
+        assert_eq!(first, submit("50"));
+        assert_eq!((&*first.pool, first.timeout_ms), ("gpu", None));
+        assert_eq!(Vec::from_iter(first.metadata.keys()), ["types:x"]);
+    }
+}

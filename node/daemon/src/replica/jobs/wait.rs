@@ -1,0 +1,178 @@
+//! Waits for the end of a job, and makes the response of a call from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use snakepit_machine::wording::{split_hint, without_hint};
+use snakepit_machine::{JobRow, JobState, RejectionKind, check_job_name};
+use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::session::{GetJobRequest, Job};
+use snakepit_raft::Consistency;
+use tokio::time::{Instant, timeout_at};
+use tonic::Code;
+
+use crate::failure::{ErrorKind, Failure, marked_status};
+use crate::replica::{Replica, RequestContext};
+
+/// Maximum time of one wait. The next one begins with a barrier, so a node that is cut off does not wait for ever.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+impl Replica {
+    /// A job of a session that the caller may use, with its values. The request may wait for its end.
+    pub(crate) async fn get_job(
+        &self,
+        context: &mut RequestContext,
+        request: &GetJobRequest,
+    ) -> Result<(u64, Job), Failure> {
+        check_job_name(&request.name)?;
+        let barrier = self.barrier(context).await?;
+        let mut read = self.read_job(context, request, barrier.time_ms).await?;
+        if request.wait_ms > 0 && read.0.state().is_open() {
+            context.check_may_wait()?;
+            // Waiting requests must not use up the permits of those that would let their jobs end.
+            let _permit = self.watch_permit()?;
+            context.permit = None;
+            let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
+            let until = context.deadline.min(Instant::now() + wait);
+            read = self.await_end(context, request, barrier.time_ms, until).await?;
+        }
+        let index = barrier.index.max(self.group.applied_index().get());
+        Ok((index, self.add_values(context, request, read).await?))
+    }
+
+    /// Read a job when it has ended, or at `until`.
+    async fn await_end(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        now_ms: u64,
+        until: Instant,
+    ) -> Result<(Arc<JobRow>, Job), Failure> {
+        let key = (request.session_id.clone(), request.name.clone());
+        let mut waiter = self.job_ends.waiter(&self.state, &self.group, key);
+        loop {
+            let read = self.read_job(context, request, now_ms).await?;
+            if !read.0.state().is_open() || Instant::now() >= until {
+                return Ok(read);
+            }
+            timeout_at(until, waiter.ended()).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    /// Wait for the job that a call has submitted, and return its response. Errors name the job.
+    pub(crate) async fn job_response(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        name: &str,
+        deadline: Option<std::time::Instant>,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let request = GetJobRequest {
+            session_id: session_id.to_owned(),
+            name: name.to_owned(),
+            ..GetJobRequest::default()
+        };
+        let deadline = deadline.map(Instant::from_std);
+        let ended = async {
+            loop {
+                let latest = Instant::now() + WAIT_MAX;
+                let until = deadline.map_or(latest, |deadline| deadline.min(latest));
+                let barrier = self.group.barrier(Consistency::Linearizable, until).await?;
+                let read = self.await_end(context, &request, barrier.time_ms, until).await?;
+                if !read.0.state().is_open() || until < latest {
+                    return self.add_values(context, &request, read).await;
+                }
+            }
+        };
+        let job = ended.await.map_err(|failure: Failure| {
+            let id = format!("{name}@{session_id}");
+            let message = |message: &str| {
+                format!(
+                    "{}; the call was submitted as job {id}; hint: `snakepit job wait {id}` gets its result",
+                    without_hint(message)
+                )
+            };
+            failure.partly_done(message).of_job(&id)
+        });
+        response_of(job?)
+    }
+
+    /// End the requests that wait for jobs, because the node stops.
+    pub(crate) fn end_job_waits(&self) {
+        self.job_ends.stop();
+    }
+}
+
+/// What the caller of a durable tool gets for its job.
+pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
+    let id = format!("{}@{}", job.name, job.session_id);
+    let (reason, hint) = split_hint(&job.reason);
+    let ended = |how: &str| {
+        let hint = hint.unwrap_or("`snakepit job retry` runs it again");
+        format!("job {id} {how}: {reason}; hint: {hint}")
+    };
+    let state = JobState::from_name(&job.state);
+    let is_open = state.is_some_and(JobState::is_open);
+    let (code, kind, message) = match job.result {
+        _ if is_open => (
+            Code::DeadlineExceeded,
+            ErrorKind::Deadline,
+            format!(
+                "the time of the call has ended, but its job {id} goes on, and is {}; hint: `snakepit job wait {id}` gets its result",
+                job.state
+            ),
+        ),
+        _ if state == Some(JobState::Cancelled) => {
+            (Code::Cancelled, ErrorKind::Cancelled, ended("has no result"))
+        }
+        Some(mut response) => {
+            response.metadata.insert("job_id".into(), id);
+            return Ok(response);
+        }
+        None if job.refusal_kind == RejectionKind::Denied.name() => {
+            (Code::PermissionDenied, ErrorKind::Denied, job.refusal)
+        }
+        None if !job.refusal.is_empty() => (Code::FailedPrecondition, ErrorKind::Refused, job.refusal),
+        None => match job.outcome.as_str() {
+            "lost" => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
+            "deadline" => (Code::DeadlineExceeded, ErrorKind::Deadline, ended("has failed")),
+            _ => (Code::FailedPrecondition, ErrorKind::Refused, ended("has no result")),
+        },
+    };
+    let status = marked_status(code, kind, is_open || job.attempt > 0, message);
+    Err(Failure::Remote(status).of_job(&id))
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_proto::headers;
+
+    use super::*;
+    use crate::failure::{error_kind, maybe_done};
+
+    #[test]
+    fn errors_of_calls_name_the_job_and_whether_it_may_have_run() {
+        for (state, outcome, attempt, expected) in [
+            ("ready", "", 0, (ErrorKind::Deadline, true)),
+            ("cancelled", "cancelled", 0, (ErrorKind::Cancelled, false)),
+            ("cancelled", "cancelled", 1, (ErrorKind::Cancelled, true)),
+            ("failed", "lost", 1, (ErrorKind::Lost, true)),
+            ("failed", "refused", 0, (ErrorKind::Refused, false)),
+        ] {
+            let job = Job {
+                session_id: "s".into(),
+                name: "n".into(),
+                state: state.into(),
+                outcome: outcome.into(),
+                attempt,
+                // An open job can have the error of its last attempt.
+                result: (state == "ready").then(Default::default),
+                ..Job::default()
+            };
+            let status = response_of(job).unwrap_err().into_status();
+            let found = (error_kind(&status).unwrap(), maybe_done(&status).unwrap());
+            assert_eq!(found, expected, "{status}");
+            assert_eq!(status.metadata().get(headers::JOB).unwrap(), "n@s");
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Submits jobs, alone or together with changes of variables.
+
+use snakepit_machine::{Commit, CommitJobs};
+use snakepit_proto::session::{CommitJobsResponse, CommitRequest};
+
+use crate::failure::Failure;
+use crate::messages::requests;
+use crate::services::sessions::commit::respond;
+use crate::services::{Reply, Scope};
+
+pub(crate) async fn handle(mut scope: Scope, mut request: CommitRequest) -> Reply<CommitJobsResponse> {
+    let (replica, context) = (&scope.node.replica, &mut scope.context);
+    let session_id = replica.enter_jobs(context, &request.session_id)?;
+    let submits = std::mem::take(&mut request.submits);
+    let commit = requests::commit(request)?;
+    let has_session = !commit.session_id.is_empty();
+    if !has_session && (submits.is_empty() || commit != Commit::default()) {
+        return Err(Failure::Invalid(
+            "a request without a session can only submit jobs; hint: name the session, or send only submits".into(),
+        ));
+    }
+    let submits = scope.node.router.mark_submits(submits, has_session).await?;
+    let mut response = CommitJobsResponse {
+        session_id,
+        ..CommitJobsResponse::default()
+    };
+    if !has_session {
+        let (index, _) = replica.submit_jobs(context, "", submits).await?;
+        return Ok((index, response));
+    }
+    let body = CommitJobs {
+        submit: replica.new_jobs(context, &commit.session_id, submits).await?,
+        commit,
+        end: None,
+    };
+    let (index, answer) = replica.commit_jobs(context, body).await?;
+    response.changed = respond(&scope, &response.session_id, answer)?.changed;
+    Ok((index, response))
+}

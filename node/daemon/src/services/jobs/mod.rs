@@ -1,0 +1,23 @@
+//! Requests about jobs. `replica::jobs` does most of the work, and the router knows the tools and the running attempts.
+
+pub(crate) mod cancel;
+pub(crate) mod commit;
+pub(crate) mod get;
+mod list;
+mod pause;
+mod reasons;
+mod retry;
+
+use snakepit_proto::session::*;
+
+use crate::services::serve::service;
+
+service! {
+    impl jobs_server::Jobs {}
+    "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = commit::handle;
+    "GetJob" get_job(GetJobRequest) -> Job = get::handle;
+    "ListJobs" list_jobs(ListJobsRequest) -> ListJobsResponse = list::handle;
+    "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = retry::handle;
+    "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel::handle;
+    "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause::handle;
+}

@@ -1,0 +1,249 @@
+//! What a node remembers of the rows of jobs. RocksDB scans over deleted keys, and these rows are deleted all the time. So
+//! the node follows their changes instead of searching them. Waiting and ready jobs are only on disk.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use snakepit_machine::{Row, RowKey};
+use snakepit_storage::StateStorage;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::runtime::{Instant, lock};
+
+/// Maximum number of changes of queues that wait for the finder. With more, it reads the queues again.
+const QUEUE_CHANGES_MAX: usize = 65_536;
+/// How long the row of an attempt may outlast the answer to its end. A follower applies the end later.
+const END_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// The place of a job among the timers or in a queue: its time or position, its session, and its name.
+pub(crate) type Place = (u64, String, String);
+
+/// The first of all places with this time or position.
+pub(crate) fn first_place(number: u64) -> Place {
+    (number, String::new(), String::new())
+}
+
+/// An attempt that has not ended.
+#[derive(Clone, Debug)]
+pub(crate) struct OpenAttempt {
+    pub(crate) call_id: String,
+    pub(crate) session_id: String,
+    pub(crate) name: String,
+}
+
+/// Follows the rows of jobs in a store.
+#[derive(Debug)]
+pub(crate) struct JobIndex {
+    known: Mutex<Known>,
+    changes: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// Session and name of the attempts of all nodes, by call id. The slots of the cluster limit their number.
+    attempts: BTreeMap<String, (String, String)>,
+    /// The attempts that this process claims or runs, by call id.
+    held: BTreeMap<String, Held>,
+    /// No timer comes before this.
+    timers_from: Place,
+    /// The changed rows of queues, and whether each exists. `None` if they are not collected.
+    queue_changes: Option<Vec<(RowKey, bool)>>,
+}
+
+#[derive(Debug)]
+struct Held {
+    ended: CancellationToken,
+    lease_end: Instant,
+    released: Option<Instant>,
+}
+
+impl Known {
+    fn end_attempt(&mut self, call_id: &str) {
+        self.attempts.remove(call_id);
+        if let Some(held) = self.held.get(call_id) {
+            held.ended.cancel();
+            if held.released.is_some() {
+                self.held.remove(call_id);
+            }
+        }
+    }
+
+    fn attempts_from<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = OpenAttempt> + 'a {
+        let following = self.attempts.range(prefix.to_owned()..);
+        following
+            .take_while(move |(call_id, _)| call_id.starts_with(prefix))
+            .map(|(call_id, (session_id, name))| OpenAttempt {
+                call_id: call_id.clone(),
+                session_id: session_id.clone(),
+                name: name.clone(),
+            })
+    }
+}
+
+impl JobIndex {
+    /// Follow a store that applies no entries at the moment.
+    pub(crate) fn follow(store: &impl StateStorage) -> io::Result<Arc<Self>> {
+        let index = Arc::new(Self {
+            known: Mutex::default(),
+            changes: watch::Sender::new(()),
+        });
+        index.reload(store)?;
+        let listener = index.clone();
+        store.on_job_rows(Box::new(move |rows| listener.record(rows)));
+        Ok(index)
+    }
+
+    /// Begin again, because a snapshot has replaced the rows.
+    pub(crate) fn reload(&self, store: &impl StateStorage) -> io::Result<()> {
+        let attempts = store.attempts()?.into_iter();
+        let attempts: BTreeMap<_, _> = attempts
+            .map(|(call_id, session_id, name)| (call_id, (session_id, name)))
+            .collect();
+        let has_jobs = !attempts.is_empty() || store.has_ready_jobs()?;
+        let mut known = lock(&self.known);
+        for call_id in std::mem::replace(&mut known.attempts, attempts).into_keys() {
+            if !known.attempts.contains_key(&call_id) {
+                known.end_attempt(&call_id);
+            }
+        }
+        (known.timers_from, known.queue_changes) = (first_place(0), None);
+        drop(known);
+        if has_jobs {
+            self.changes.send_replace(());
+        }
+        Ok(())
+    }
+
+    fn record(&self, rows: &[(RowKey, Option<Row>)]) {
+        let mut known = lock(&self.known);
+        for (key, row) in rows {
+            match (key, row) {
+                (RowKey::Attempt(call_id), Some(Row::Attempt(job))) => {
+                    let job = (job.session_id.clone(), job.name.clone());
+                    known.attempts.insert(call_id.clone(), job);
+                }
+                (RowKey::Attempt(call_id), _) => known.end_attempt(call_id),
+                (RowKey::JobTimer(time_ms, ..), Some(_)) if *time_ms <= known.timers_from.0 => {
+                    known.timers_from = first_place(*time_ms);
+                }
+                (RowKey::Ready(..), _) => match &mut known.queue_changes {
+                    Some(changes) if changes.len() < QUEUE_CHANGES_MAX => {
+                        changes.push((key.clone(), row.is_some()));
+                    }
+                    changes => *changes = None,
+                },
+                _ => {}
+            }
+        }
+        drop(known);
+        let is_timer = |key: &RowKey| matches!(key, RowKey::JobTimer(..));
+        if !rows.iter().all(|(key, _)| is_timer(key)) {
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Signals each write that changes queues, attempts or pauses.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// The changes of queues since the last call; `None` if they are unknown. Later ones are collected if `collect` is set.
+    pub(crate) fn take_queue_changes(&self, collect: bool) -> Option<Vec<(RowKey, bool)>> {
+        let next = collect.then(Vec::new);
+        std::mem::replace(&mut lock(&self.known).queue_changes, next)
+    }
+
+    /// The place from which to search, if a timer may be due. The caller must then call [`Self::lower_timers`]. So timers
+    /// that are written during the search are not missed.
+    pub(crate) fn take_timers(&self, now_ms: u64) -> Option<Place> {
+        let from = &mut lock(&self.known).timers_from;
+        (from.0 <= now_ms).then(|| std::mem::replace(from, first_place(u64::MAX)))
+    }
+
+    /// Record that there may be timers from this place on.
+    pub(crate) fn lower_timers(&self, place: Place) {
+        let from = &mut lock(&self.known).timers_from;
+        if place.0 < from.0 {
+            *from = place;
+        }
+    }
+
+    /// The attempts of all nodes.
+    pub(crate) fn attempts(&self) -> Vec<OpenAttempt> {
+        lock(&self.known).attempts_from("").collect()
+    }
+
+    /// Whether an attempt has a call id that is or begins with this text.
+    pub(crate) fn has_attempt(&self, prefix: &str) -> bool {
+        lock(&self.known).attempts_from(prefix).next().is_some()
+    }
+
+    /// The attempts with this prefix that this process does not hold.
+    pub(crate) fn orphans(&self, prefix: &str) -> Vec<OpenAttempt> {
+        let mut known = lock(&self.known);
+        let is_recent = |released: Instant| released.elapsed() < END_LAG_MAX;
+        known
+            .held
+            .retain(|_, held| held.released.is_none_or(is_recent));
+        let attempts = known.attempts_from(prefix);
+        attempts
+            .filter(|attempt| !known.held.contains_key(&attempt.call_id))
+            .collect()
+    }
+
+    /// Note an attempt before it is claimed.
+    pub(crate) fn hold(self: &Arc<Self>, call_id: String, lease_end: Instant) -> Hold {
+        let ended = CancellationToken::new();
+        let held = Held {
+            ended: ended.clone(),
+            lease_end,
+            released: None,
+        };
+        lock(&self.known).held.insert(call_id.clone(), held);
+        Hold {
+            index: self.clone(),
+            call_id,
+            ended,
+        }
+    }
+
+    /// Extend the leases that have not ended. The leader may be giving up the other attempts at this moment.
+    pub(crate) fn extend_leases(&self, until: Instant) {
+        let now = Instant::now();
+        for held in lock(&self.known).held.values_mut() {
+            if held.lease_end > now {
+                held.lease_end = held.lease_end.max(until);
+            }
+        }
+    }
+}
+
+/// While this exists, an attempt belongs to this process.
+pub(crate) struct Hold {
+    index: Arc<JobIndex>,
+    pub(crate) call_id: String,
+    /// Cancelled when this node applies the end of the attempt.
+    pub(crate) ended: CancellationToken,
+}
+
+impl Hold {
+    /// The end of the lease, if it is still to come. Until then, no leader gives up the attempt.
+    pub(crate) fn lease_end(&self) -> Option<Instant> {
+        let end = lock(&self.index.known).held.get(&self.call_id)?.lease_end;
+        (end > Instant::now()).then_some(end)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut known = lock(&self.index.known);
+        if !known.attempts.contains_key(&self.call_id) {
+            known.held.remove(&self.call_id);
+        } else if let Some(held) = known.held.get_mut(&self.call_id) {
+            held.released = Some(Instant::now());
+        }
+    }
+}

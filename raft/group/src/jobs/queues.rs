@@ -1,0 +1,295 @@
+//! Chooses ready jobs. The tools of a pool take turns, and within a tool the principals do. So a backlog delays others by
+//! one job in each round.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::ops::Bound;
+use std::time::Duration;
+
+use snakepit_machine::{Row, RowKey};
+use snakepit_proto::peer::{FindJobsRequest, Suggestion};
+use snakepit_storage::StateStorage;
+
+use super::SLOT_SHARES;
+use super::index::{Place, first_place};
+use crate::runtime::Instant;
+
+/// How long no other node gets a suggested job.
+const RESERVATION: Duration = Duration::from_secs(1);
+/// Maximum number of jobs in one answer.
+const SUGGESTIONS_MAX: usize = 512;
+/// Maximum number of lanes in memory, besides those of one request.
+const LANES_MAX: usize = 16_384;
+/// Maximum number of queues of one lane in memory. If it has more, they are searched on disk.
+const QUEUES_MAX: usize = 1_024;
+
+/// A tool, and the pool that its jobs name.
+type LaneId = (String, String);
+
+/// What the leader remembers of the queues.
+#[derive(Default)]
+pub(super) struct Queues {
+    /// Only those for which a node has asked.
+    lanes: BTreeMap<LaneId, Lane>,
+    /// Number of jobs that were suggested.
+    turns: u64,
+}
+
+/// The queues of one tool and pool. There is one for each principal.
+#[derive(Default)]
+struct Lane {
+    /// For each queue that may have jobs, a position before which it has none. Searches begin there, and so skip the
+    /// deleted keys. `None` if there are too many queues.
+    starts: Option<BTreeMap<String, u64>>,
+    /// The principal and the number of its last turn.
+    last_principal: Option<String>,
+    last_turn: u64,
+    /// When the reservation of each suggested job ends, by principal and place.
+    reserved: BTreeMap<(String, Place), Instant>,
+}
+
+/// A lane while it gives jobs to one request.
+struct Source<'a> {
+    id: LaneId,
+    shares: u32,
+    tool: &'a str,
+    /// The jobs that were read and are not reserved, by principal. `None` if the queue has no more.
+    read: BTreeMap<String, Option<VecDeque<Place>>>,
+}
+
+impl Queues {
+    /// Follow the changes of the rows. Without them, begin again.
+    pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
+        if changes.is_none() || self.lanes.len() > LANES_MAX {
+            self.lanes.clear();
+        }
+        for (key, exists) in changes.into_iter().flatten() {
+            let RowKey::Ready(tool, pool, principal, position, session_id, name) = key else {
+                continue;
+            };
+            let Some(lane) = self.lanes.get_mut(&(tool, pool)) else {
+                continue;
+            };
+            if !exists {
+                let place = (position, session_id, name);
+                lane.reserved.remove(&(principal, place));
+            } else if let Some(starts) = &mut lane.starts {
+                // A lost job returns to its old place.
+                let start = starts.entry(principal).or_insert(position);
+                *start = position.min(*start);
+                if starts.len() > QUEUES_MAX {
+                    lane.starts = None;
+                }
+            }
+        }
+        for lane in self.lanes.values_mut() {
+            lane.reserved.retain(|_, end| *end > now);
+        }
+    }
+
+    /// When the first reservation ends.
+    pub(super) fn next_release(&self) -> Option<Instant> {
+        let ends = self.lanes.values().flat_map(|lane| lane.reserved.values());
+        ends.min().copied()
+    }
+
+    /// Choose jobs for a request, and reserve them.
+    pub(super) fn choose(
+        &mut self,
+        store: &impl StateStorage,
+        request: &FindJobsRequest,
+        now: Instant,
+    ) -> io::Result<Vec<Suggestion>> {
+        let mut jobs = Vec::new();
+        let mut sources = self.sources(store, request)?;
+        if sources.is_empty() || is_paused(store, request.node_id)? {
+            return Ok(jobs);
+        }
+        let mut allowed = self.allowed(store, request, &sources)?;
+        let mut room = request.room;
+        while room > 0
+            && jobs.len() < SUGGESTIONS_MAX
+            && let Some(mut source) = sources.pop_front()
+        {
+            let allowed = allowed.entry(source.tool).or_insert(u64::MAX);
+            let Some(lane) = self.lanes.get_mut(&source.id).filter(|_| *allowed > 0) else {
+                continue;
+            };
+            let wanted = (room.div_ceil(source.shares) as usize).min(SUGGESTIONS_MAX);
+            let Some((principal, place)) = lane.next_job(store, &mut source, wanted)? else {
+                continue;
+            };
+            jobs.push(Suggestion {
+                tool: source.tool.to_owned(),
+                session_id: place.1.clone(),
+                name: place.2.clone(),
+            });
+            self.turns += 1;
+            (lane.last_principal, lane.last_turn) = (Some(principal.clone()), self.turns);
+            lane.reserved.insert((principal, place), now + RESERVATION);
+            *allowed -= 1;
+            room = room.saturating_sub(source.shares);
+            sources.push_back(source);
+        }
+        Ok(jobs)
+    }
+
+    /// The lanes that may have jobs for a request. The one whose last turn is longest ago comes first.
+    fn sources<'a>(
+        &mut self,
+        store: &impl StateStorage,
+        request: &'a FindJobsRequest,
+    ) -> io::Result<VecDeque<Source<'a>>> {
+        let mut sources = Vec::new();
+        for tool in &request.tools {
+            let pools = [Some(request.pool.as_str()), tool.is_default.then_some("")];
+            for pool in pools.into_iter().flatten() {
+                let id = (tool.name.clone(), pool.to_owned());
+                if !self.lanes.contains_key(&id) {
+                    let lane = Lane {
+                        starts: list_queues(store, &id)?,
+                        ..Lane::default()
+                    };
+                    self.lanes.insert(id.clone(), lane);
+                }
+                let lane = &self.lanes[&id];
+                if lane.starts.as_ref().is_none_or(|starts| !starts.is_empty()) {
+                    let source = Source {
+                        id,
+                        shares: tool.shares.clamp(1, SLOT_SHARES),
+                        tool: &tool.name,
+                        read: BTreeMap::new(),
+                    };
+                    sources.push((lane.last_turn, source));
+                }
+            }
+        }
+        sources.sort_by_key(|(last_turn, _)| *last_turn);
+        Ok(sources.into_iter().map(|(_, source)| source).collect())
+    }
+
+    /// How many more jobs may start, for the tools that have a limit. Claims above it would only be refused.
+    fn allowed<'a>(
+        &self,
+        store: &impl StateStorage,
+        request: &'a FindJobsRequest,
+        sources: &VecDeque<Source<'_>>,
+    ) -> io::Result<BTreeMap<&'a str, u64>> {
+        let mut allowed = BTreeMap::new();
+        for tool in &request.tools {
+            if tool.running_max == 0 || sources.iter().all(|source| source.tool != tool.name) {
+                continue;
+            }
+            let running = match store.row(&RowKey::ToolJobs(tool.name.clone()))? {
+                Some(Row::ToolJobs(jobs)) => jobs.running,
+                _ => 0,
+            };
+            let lanes = self.lanes.range((tool.name.clone(), String::new())..);
+            let lanes = lanes.take_while(|((name, _), _)| *name == tool.name);
+            let reserved: usize = lanes.map(|(_, lane)| lane.reserved.len()).sum();
+            let left = u64::from(tool.running_max).saturating_sub(running + reserved as u64);
+            allowed.insert(tool.name.as_str(), left);
+        }
+        Ok(allowed)
+    }
+}
+
+impl Lane {
+    /// The first job that is not reserved, from the queue whose turn it is. The request may take `wanted` more.
+    fn next_job(
+        &mut self,
+        store: &impl StateStorage,
+        source: &mut Source<'_>,
+        wanted: usize,
+    ) -> io::Result<Option<(String, Place)>> {
+        let mut after = self.last_principal.clone();
+        let mut is_from_start = after.is_none();
+        loop {
+            let Some((principal, start)) = self.next_queue(store, &source.id, after.as_deref())?
+            else {
+                if is_from_start {
+                    return Ok(None);
+                }
+                if self.starts.is_none() {
+                    self.starts = list_queues(store, &source.id)?;
+                }
+                (after, is_from_start) = (None, true);
+                continue;
+            };
+            let read = source.read.entry(principal.clone());
+            let read = read.or_insert_with(|| Some(VecDeque::new()));
+            if read.as_ref().is_some_and(VecDeque::is_empty) {
+                let jobs = self.read(store, &source.id, &principal, start, wanted)?;
+                *read = (!jobs.is_empty()).then_some(jobs);
+            }
+            if let Some(place) = read.as_mut().and_then(VecDeque::pop_front) {
+                return Ok(Some((principal, place)));
+            }
+            after = Some(principal);
+        }
+    }
+
+    /// The principal of the next queue, and its start.
+    fn next_queue(
+        &self,
+        store: &impl StateStorage,
+        (tool, pool): &LaneId,
+        after: Option<&str>,
+    ) -> io::Result<Option<(String, u64)>> {
+        let Some(starts) = &self.starts else {
+            return store.next_queue(tool, pool, after);
+        };
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = starts.range::<str, _>((from, Bound::Unbounded)).next();
+        Ok(next.map(|(principal, start)| (principal.clone(), *start)))
+    }
+
+    /// Read a queue's part of the wanted jobs, without reserved ones, and move its start.
+    fn read(
+        &mut self,
+        store: &impl StateStorage,
+        (tool, pool): &LaneId,
+        principal: &str,
+        start: u64,
+        wanted: usize,
+    ) -> io::Result<VecDeque<Place>> {
+        let reserved = self.reserved.range((principal.to_owned(), first_place(0))..);
+        let reserved = reserved.take_while(|((other, _), _)| other == principal);
+        let reserved: Vec<&Place> = reserved.map(|((_, place), _)| place).collect();
+        let queues = self.starts.as_ref().map_or(QUEUES_MAX, BTreeMap::len);
+        let limit = reserved.len() + wanted.div_ceil(queues.max(1));
+        let jobs = store.ready_jobs(tool, pool, principal, start, limit)?;
+        if let Some(starts) = &mut self.starts {
+            match jobs.first() {
+                Some(first) => starts.insert(principal.to_owned(), first.0),
+                None => starts.remove(principal),
+            };
+        }
+        let is_free = |place: &Place| reserved.binary_search(&place).is_err();
+        Ok(jobs.into_iter().filter(is_free).collect())
+    }
+}
+
+/// The first position of each queue of a lane; `None` if there are too many.
+fn list_queues(
+    store: &impl StateStorage,
+    (tool, pool): &LaneId,
+) -> io::Result<Option<BTreeMap<String, u64>>> {
+    let (mut starts, mut after) = (BTreeMap::new(), None);
+    while let Some((principal, start)) = store.next_queue(tool, pool, after.as_deref())? {
+        if starts.len() == QUEUES_MAX {
+            return Ok(None);
+        }
+        starts.insert(principal.clone(), start);
+        after = Some(principal);
+    }
+    Ok(Some(starts))
+}
+
+fn is_paused(store: &impl StateStorage, node: u64) -> io::Result<bool> {
+    let pauses = store.row(&RowKey::Pauses)?;
+    Ok(matches!(pauses, Some(Row::Pauses(pauses)) if pauses.covers(node)))
+}

@@ -1,0 +1,246 @@
+//! Examples of the commands, rows and keys of jobs, with each variant of their enums.
+
+use snakepit_machine::*;
+
+use super::map;
+
+const SESSION: &str = "session-1";
+const ATTEMPT: &str = "job:2:a";
+const TIME_MS: u64 = 1_700_000_000_000;
+
+fn options() -> JobOptions {
+    JobOptions {
+        idempotent: Some(true),
+        retries: Some(3),
+        retry_delay_ms: None,
+        timeout_ms: Some(120_000),
+    }
+}
+
+fn rules() -> JobRules {
+    JobRules {
+        repeatable: true,
+        retries: 3,
+        timeout_ms: 120_000,
+        running_max: 4,
+        node_timeout_ms: 10_000,
+    }
+}
+
+fn submit(name: &str, replace: Replace) -> SubmitJob {
+    SubmitJob {
+        name: name.into(),
+        replace,
+        tool: "train".into(),
+        pool: "pool-1".into(),
+        user: "ann".into(),
+        key: "key-1".into(),
+        arguments: vec![1, 0],
+        digest: vec![8; 32],
+        metadata: map(&[("a", "b")]),
+        options: options(),
+        serial: true,
+        ..SubmitJob::default()
+    }
+}
+
+fn commit_jobs(submit: Vec<SubmitJob>, end: Option<EndAttempt>) -> Body {
+    let commit = Commit {
+        session_id: SESSION.into(),
+        ..Commit::default()
+    };
+    Body::CommitJobs(CommitJobs {
+        commit,
+        submit,
+        end,
+    })
+}
+
+fn stop(outcome: StopOutcome) -> Body {
+    Body::StopJobs(StopJobs {
+        session_id: SESSION.into(),
+        jobs: vec![StoppedJob {
+            name: "first".into(),
+            submitted: 300,
+            call_id: ATTEMPT.into(),
+        }],
+        outcome,
+        reason: "its node is silent".into(),
+        term: 1,
+    })
+}
+
+pub(super) fn commands() -> Vec<(&'static str, Body)> {
+    let later = SubmitJob {
+        delay_ms: 30_000,
+        when_ended: vec!["first".into()],
+        without_session: true,
+        ..submit("second", Replace::Always)
+    };
+    let nightly = SubmitJob {
+        start_ms: TIME_MS,
+        cron: "30 2 * * * Europe/Berlin".into(),
+        cancel_reason: "a replay has submitted it".into(),
+        ..submit("nightly", Replace::EndedAt(300))
+    };
+    let end = EndAttempt {
+        call_id: ATTEMPT.into(),
+        outcome: "raised".into(),
+        retry_after_ms: Some(1_000),
+        reason: "the tool has raised ValueError".into(),
+    };
+    let start = Body::StartJob(StartJob {
+        session_id: SESSION.into(),
+        name: "first".into(),
+        position: 300,
+        call_id: ATTEMPT.into(),
+        pool: "pool-1".into(),
+        rules: rules(),
+        next_ms: TIME_MS,
+    });
+    let wake = Body::WakeJob(WakeJob {
+        session_id: SESSION.into(),
+        name: "second".into(),
+    });
+    let pause = Body::PauseJobs(PauseJobs {
+        node: 2,
+        paused: true,
+        reason: "maintenance".into(),
+    });
+    let submits = vec![submit("first", Replace::Never), later];
+    let returned = StopOutcome::Returned { pause_ms: 1_000 };
+    vec![
+        ("commit_jobs", commit_jobs(submits, None)),
+        ("commit_jobs_cron", commit_jobs(vec![nightly], None)),
+        ("commit_jobs_end", commit_jobs(Vec::new(), Some(end))),
+        ("start_job", start),
+        ("stop_jobs_cancelled", stop(StopOutcome::Cancelled)),
+        ("stop_jobs_failed", stop(StopOutcome::Failed)),
+        ("stop_jobs_lost", stop(StopOutcome::Lost)),
+        ("stop_jobs_interrupted", stop(StopOutcome::Interrupted)),
+        ("stop_jobs_returned", stop(returned)),
+        ("wake_job", wake),
+        ("pause_jobs", pause),
+    ]
+}
+
+fn job(place: JobPlace) -> Row {
+    let job = JobRow {
+        session_id: SESSION.into(),
+        name: "first".into(),
+        tool: "train".into(),
+        pool: "pool-1".into(),
+        principal: Principal {
+            name: "alice".into(),
+            verified: true,
+        },
+        user: "ann".into(),
+        key: "key-1".into(),
+        digest: vec![8; 32],
+        options: options(),
+        serial: true,
+        without_session: false,
+        cron: "30 2 * * *".into(),
+        place,
+        submitted: 300,
+        position: 305,
+        last_event: 304,
+        order: 301,
+        submitted_ms: TIME_MS,
+        due_ms: TIME_MS + 1,
+        started_ms: TIME_MS + 2,
+        changed_ms: TIME_MS + 4,
+        attempts: 4,
+        failures: 2,
+        losses: 1,
+        runs: 7,
+        ending: Some(JobEnding {
+            call_id: ATTEMPT.into(),
+            call_outcome: "raised".into(),
+            call_position: 303,
+            reason: "the tool has raised ValueError".into(),
+            time_ms: TIME_MS + 3,
+        }),
+        line: Some(LineLinks {
+            ahead: "ahead".into(),
+            behind: "behind".into(),
+        }),
+        dependents: vec![Dependent {
+            name: "second".into(),
+            submitted: 302,
+        }],
+    };
+    Row::Job(job.into())
+}
+
+pub(super) fn rows() -> Vec<(&'static str, Row)> {
+    let of_session = SessionJobsRow {
+        open: 300,
+        ended: Kept {
+            epoch: 1,
+            count: 2,
+            began_ms: TIME_MS,
+        },
+        first: "first".into(),
+        last: "second".into(),
+    };
+    let attempt = AttemptRow {
+        session_id: SESSION.into(),
+        name: "first".into(),
+        node: 2,
+        pool: "pool-1".into(),
+        rules: rules(),
+        next_ms: TIME_MS,
+        position: 300,
+    };
+    let of_tool = ToolJobsRow {
+        waiting: 300,
+        ready: 2,
+        running: 1,
+    };
+    let pauses = PausesRow {
+        all: true,
+        reason: "maintenance".into(),
+        nodes: [2, 3].into(),
+    };
+    let call_id = ATTEMPT.into();
+    vec![
+        ("job_awaiting", job(JobPlace::Awaiting { jobs: 2 })),
+        ("job_timer", job(JobPlace::Timer { wake_ms: TIME_MS })),
+        ("job_line", job(JobPlace::Line)),
+        ("job_ready", job(JobPlace::Ready)),
+        ("job_running", job(JobPlace::Running { call_id })),
+        ("job_succeeded", job(JobPlace::Ended(JobOutcome::Succeeded))),
+        ("job_failed", job(JobPlace::Ended(JobOutcome::Failed))),
+        ("job_cancelled", job(JobPlace::Ended(JobOutcome::Cancelled))),
+        ("session_jobs", Row::SessionJobs(of_session)),
+        ("ready", Row::Ready(300)),
+        ("attempt", Row::Attempt(attempt.into())),
+        ("tool_jobs", Row::ToolJobs(of_tool)),
+        ("pauses", Row::Pauses(pauses)),
+    ]
+}
+
+pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
+    let (id, name) = (|| SESSION.to_owned(), || "first".to_owned());
+    let ready = ReadyKey {
+        queue: JobQueue {
+            tool: "train".into(),
+            pool: String::new(),
+            principal: "a\0b".into(),
+        },
+        order: 258,
+        session_id: id(),
+        name: name(),
+    };
+    vec![
+        ("job", RowKey::Job(id(), name())),
+        ("ended_job", RowKey::EndedJob(id(), 258, name())),
+        ("session_jobs", RowKey::SessionJobs(id())),
+        ("ready", RowKey::Ready(ready.into())),
+        ("job_timer", RowKey::JobTimer(TIME_MS, id(), name())),
+        ("attempt", RowKey::Attempt(ATTEMPT.into())),
+        ("tool_jobs", RowKey::ToolJobs("train".into())),
+        ("pauses", RowKey::Pauses),
+    ]
+}

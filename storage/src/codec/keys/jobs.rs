@@ -1,0 +1,166 @@
+//! Keys of jobs: [`PREFIX`], one byte for the kind of row, and the fields of the [`RowKey`].
+//!
+//! Jobs have no columns of their own, so a state without jobs is exactly that of earlier releases. Rows that are soon
+//! deleted again share the column of tools. Those that stay share the column of programs, so they do not keep the deleted
+//! keys of the others from being compacted.
+//!
+//! In each column, the bytes have the same order as the [`RowKey`]s. So a range has the same rows on disk and in memory.
+//! For this, a text that is followed by more data has no length, but ends with [`END`].
+
+use snakepit_machine::{JobQueue, ReadyKey, RowKey};
+
+use super::{KeyReader, RowColumn, number};
+use crate::error::CodecError;
+
+/// A length that no session id has. So jobs come after all programs and tools.
+pub(super) const PREFIX: [u8; 2] = u16::MAX.to_be_bytes();
+
+/// Ends a text. It is lower than any continuation of the text.
+const END: [u8; 2] = [0, 0];
+/// Stands for a zero byte in such a text.
+const ZERO: [u8; 2] = [0, 1];
+
+const OPEN: u8 = 1;
+const ENDED: u8 = 2;
+const OF_SESSION: u8 = 3;
+const READY: u8 = 4;
+const TIMER: u8 = 5;
+const ATTEMPT: u8 = 6;
+const OF_TOOL: u8 = 7;
+const PAUSES: u8 = 8;
+
+/// Enough for most keys, in bytes.
+const USUAL_BYTES: usize = 128;
+
+type Key = (RowColumn, Vec<u8>);
+
+fn column_of(kind: u8) -> RowColumn {
+    match kind {
+        ENDED | OF_SESSION => RowColumn::Programs,
+        _ => RowColumn::Tools,
+    }
+}
+
+pub(super) fn open(id: &str, name: &str) -> Key {
+    KeyWriter::new(OPEN).text(id).last(name)
+}
+
+pub(super) fn ended(id: &str, epoch: u64, name: &str) -> Key {
+    KeyWriter::new(ENDED).text(id).number(epoch).last(name)
+}
+
+/// The bytes with which the ended jobs of a session begin.
+pub(super) fn ended_of(id: &str) -> Key {
+    KeyWriter::new(ENDED).text(id).last("")
+}
+
+pub(super) fn of_session(id: &str) -> Key {
+    KeyWriter::new(OF_SESSION).last(id)
+}
+
+pub(super) fn ready(key: &ReadyKey) -> Key {
+    KeyWriter::new(READY)
+        .text(&key.queue.tool)
+        .text(&key.queue.pool)
+        .text(&key.queue.principal)
+        .number(key.order)
+        .text(&key.session_id)
+        .last(&key.name)
+}
+
+pub(super) fn timer(time_ms: u64, id: &str, name: &str) -> Key {
+    KeyWriter::new(TIMER).number(time_ms).text(id).last(name)
+}
+
+pub(super) fn attempt(call_id: &str) -> Key {
+    KeyWriter::new(ATTEMPT).last(call_id)
+}
+
+pub(super) fn of_tool(tool: &str) -> Key {
+    KeyWriter::new(OF_TOOL).last(tool)
+}
+
+pub(super) fn pauses() -> Key {
+    KeyWriter::new(PAUSES).last("")
+}
+
+/// Decode a key that begins with [`PREFIX`].
+pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
+    let [_, _, kind] = key.array()?;
+    Ok(match Some(kind).filter(|kind| column_of(*kind) == column) {
+        Some(OPEN) => RowKey::Job(inner_text(key)?, key.text()?),
+        Some(ENDED) => RowKey::EndedJob(inner_text(key)?, key.number()?, key.text()?),
+        Some(OF_SESSION) => RowKey::SessionJobs(key.text()?),
+        Some(READY) => RowKey::Ready(Box::new(ReadyKey {
+            queue: JobQueue {
+                tool: inner_text(key)?,
+                pool: inner_text(key)?,
+                principal: inner_text(key)?,
+            },
+            order: key.number()?,
+            session_id: inner_text(key)?,
+            name: key.text()?,
+        })),
+        Some(TIMER) => RowKey::JobTimer(key.number()?, inner_text(key)?, key.text()?),
+        Some(ATTEMPT) => RowKey::Attempt(key.text()?),
+        Some(OF_TOOL) => RowKey::ToolJobs(key.text()?),
+        Some(PAUSES) => RowKey::Pauses,
+        _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
+    })
+}
+
+/// Read a text up to its [`END`].
+fn inner_text(key: &mut KeyReader<'_>) -> Result<String, CodecError> {
+    let mut text = String::new();
+    loop {
+        let bytes = key.rest;
+        let length = bytes.iter().position(|byte| *byte == 0);
+        let (part, rest) = bytes.split_at(length.ok_or_else(|| key.too_short())?);
+        text.push_str(&key.decode_text(part)?);
+        key.rest = rest;
+        match key.array()? {
+            END => return Ok(text),
+            ZERO => text.push('\0'),
+            _ => return Err(key.damaged("a text has no valid end")),
+        }
+    }
+}
+
+/// Writes the parts of a key in order.
+struct KeyWriter {
+    column: RowColumn,
+    bytes: Vec<u8>,
+}
+
+impl KeyWriter {
+    fn new(kind: u8) -> Self {
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        bytes.extend(PREFIX);
+        bytes.push(kind);
+        let column = column_of(kind);
+        Self { column, bytes }
+    }
+
+    fn number(mut self, value: u64) -> Self {
+        self.bytes.extend(number(value));
+        self
+    }
+
+    /// A text that is followed by more data.
+    fn text(mut self, text: &str) -> Self {
+        for (index, part) in text.split('\0').enumerate() {
+            if index > 0 {
+                self.bytes.extend(ZERO);
+            }
+            self.bytes.extend_from_slice(part.as_bytes());
+        }
+        self.bytes.extend(END);
+        self
+    }
+
+    /// The text at the end of the key.
+    fn last(mut self, text: &str) -> Key {
+        self.bytes.extend_from_slice(text.as_bytes());
+        (self.column, self.bytes)
+    }
+}

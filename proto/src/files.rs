@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 /// Who may read a file.
 #[derive(Clone, Copy, Debug)]
@@ -47,26 +48,49 @@ pub fn create(path: &Path, bytes: &[u8], readers: Readers<'_>) -> io::Result<()>
     })
 }
 
-/// Create or replace a file, by way of `PATH.tmp`. At any time, also after a crash, it has the old or the new content.
+/// Create or replace a file in a folder of the user. At any time it has the old or the new content, also after a crash,
+/// and if several processes replace it.
 pub fn replace(path: &Path, bytes: &[u8], readers: Readers<'_>) -> io::Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    // The file of an interrupted attempt may have other permissions.
-    let _ = fs::remove_file(&temporary);
-    create(&temporary, bytes, readers)?;
-    fs::rename(&temporary, path).map_err(|error| {
-        let _ = fs::remove_file(&temporary);
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    let temporary = path.with_added_extension(format!("{}-{now}.tmp", std::process::id()));
+    replace_through(&temporary, path, bytes, readers)?;
+    match sync_if_supported(parent(path)) {
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
+            Err(io::Error::other(format!(
+                "{} is written, but a crash may undo this: {error}",
+                path.display()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Create the file `temporary`, and rename it to `path`. The name is durable only after [`sync`] of its folder.
+pub fn replace_through(
+    temporary: &Path,
+    path: &Path,
+    bytes: &[u8],
+    readers: Readers<'_>,
+) -> io::Result<()> {
+    create(temporary, bytes, readers)?;
+    fs::rename(temporary, path).map_err(|error| {
+        let _ = fs::remove_file(temporary);
         file_error("replace", path)(error)
-    })?;
-    sync_parent(path)
+    })
 }
 
 /// Make the content of a file, or the names in a folder, durable.
 pub fn sync(path: &Path) -> io::Result<()> {
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    synced.map_err(file_error("sync", path))
+}
+
+/// Like [`sync`], for a folder on any file system. Some network file systems cannot sync one. Not for a node's data.
+pub fn sync_if_supported(folder: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
-    match File::open(path).and_then(|file| file.sync_all()) {
-        // Some network file systems cannot sync a folder, and do not need it.
-        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) && path.is_dir() => Ok(()),
-        result => result.map_err(file_error("sync", path)),
+    match sync(folder) {
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        result => result,
     }
 }
 
@@ -89,7 +113,8 @@ mod tests {
     fn a_replaced_file_has_the_wanted_readers_and_leaves_nothing_behind() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.json");
-        fs::write(dir.path().join("a.json.tmp"), "interrupted").unwrap();
+        let other = dir.path().join("a.json.tmp");
+        fs::write(&other, "of somebody else").unwrap();
         replace(&path, b"1", Readers::Owner).unwrap();
         let old = fs::metadata(&path).unwrap();
         assert_eq!(old.mode() & 0o777, 0o600);
@@ -99,6 +124,13 @@ mod tests {
         let error = create(&path, b"3", Readers::Usual).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).unwrap(), b"2");
+        fs::remove_file(other).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn only_some_folders_may_be_unable_to_sync() {
+        let unable = Path::new("/proc");
+        assert!(sync(unable).is_err() && sync_if_supported(unable).is_ok());
     }
 }

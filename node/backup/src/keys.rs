@@ -11,7 +11,7 @@ use snakepit_evidence::format::counted;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_node::config::Settings;
 use snakepit_node::subject_keys::{KeyId, KeyStore};
-use snakepit_proto::files::sync;
+use snakepit_proto::files::sync_if_supported;
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 
@@ -81,7 +81,7 @@ pub(super) async fn copy(
         }
         let strangers = erase_namesakes(&copies, &subjects, &history);
         let strangers = strangers.map_err(Error::file("destroy a key in", folder))?;
-        sync(folder).map_err(Error::failed)?;
+        sync_if_supported(folder).map_err(Error::failed)?;
         match (failure, missing) {
             (Some(failure), _) => return Err(failure),
             (None, None) => {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
-use snakepit_proto::files::{file_error, sync};
+use snakepit_proto::files::{file_error, sync_if_supported};
 use snakepit_proto::hex;
 
 use super::file::{check_file, event_ms};
@@ -146,7 +146,7 @@ impl<'a> BackupWriter<'a> {
         }
         manifest.write(dir)?;
         file.is_complete = true;
-        sync(dir)?;
+        sync_if_supported(dir)?;
         Ok(manifest)
     }
 
@@ -167,7 +167,7 @@ impl<'a> BackupWriter<'a> {
             ..last.clone()
         };
         manifest.write(dir)?;
-        sync(dir)?;
+        sync_if_supported(dir)?;
         Ok(manifest)
     }
 }

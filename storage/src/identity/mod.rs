@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use snakepit_proto::files::{Readers, file_error, parent, replace, sync, sync_parent};
+use snakepit_proto::files::{Readers, file_error, parent, replace_through, sync, sync_parent};
 
 pub use self::error::IdentityError;
 pub use self::lock::DataLock;
@@ -363,7 +363,11 @@ pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(value)?;
     bytes.push(b'\n');
-    replace(path, &bytes, Readers::Usual)
+    // Only one process writes here, so a file with this name is left from a crash.
+    let temporary = path.with_added_extension("tmp");
+    let _ = fs::remove_file(&temporary);
+    replace_through(&temporary, path, &bytes, Readers::Usual)?;
+    sync_parent(path)
 }
 
 /// Store archived events in another folder: `archive` becomes a link to `target`. Does nothing if `target` is empty.

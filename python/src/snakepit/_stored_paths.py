@@ -37,7 +37,11 @@ def keep_stored_path(name: str) -> None:
     module = sys.modules[_STORED[name]] = sys.modules[name]
     for value in vars(module).values():
         if isinstance(value, type) and value.__module__ == name:
+            # From Python 3.13, a new module deletes the line by which `inspect` finds the source.
+            line = vars(value).get("__firstlineno__")
             value.__module__ = _STORED[name]
+            if line is not None:
+                type.__setattr__(value, "__firstlineno__", line)
 
 
 def find_spec(path: str) -> ModuleSpec | None:

@@ -20,6 +20,7 @@ CODE = grpc.StatusCode
         (CODE.INVALID_ARGUMENT, "value 2.0 is above maximum 1", errors.Invalid, False),
         (CODE.NOT_FOUND, "Variable not found: x", errors.VariableNotFoundError, False),
         (CODE.NOT_FOUND, "Session not found: s", errors.SessionNotFoundError, False),
+        (CODE.NOT_FOUND, 'no tool is named "variable"; hint: call session', errors.NotFound, False),
         (CODE.NOT_FOUND, "no such tool", errors.NotFound, False),
         (CODE.ALREADY_EXISTS, "x is a float", errors.AlreadyExists, False),
         (CODE.ABORTED, "version mismatch", errors.Conflict, False),

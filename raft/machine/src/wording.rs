@@ -18,13 +18,15 @@ const NODE_LIMITS: [&str; 6] = [
     "watches_max",
 ];
 /// What messages say before the name of a limit. Elsewhere, such a name can be that of a variable.
-const BEFORE_LIMIT: [&str; 6] = [
+const BEFORE_LIMIT: [&str; 8] = [
     "the limit ",
     "which is ",
     "times ",
     "exceed ",
     "limits.",
-    ", ",
+    "one message, ",
+    " bytes, ",
+    "many watches, ",
 ];
 
 /// The text of an error with a hint. An empty hint adds nothing.
@@ -152,6 +154,7 @@ mod tests {
             ("it is large; hint: raise limits.pools_max", None),
             ("eight times change_bytes_max", Some("change_bytes_max")),
             ("9 bytes, message_bytes_max is 8", Some("message_bytes_max")),
+            ("Unknown type: x, pools_max", None),
             ("the limit propose_queue_max", Some("propose_queue_max")),
         ] {
             assert_eq!(limit(text), expected, "{text}");

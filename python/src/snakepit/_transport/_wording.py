@@ -39,8 +39,10 @@ def split_hint(text: str, separator: str = HINT) -> tuple[str, str | None]:
 def missing(text: str) -> str:
     """What was not found: `variable`, `session` or `program`; empty for other things."""
     lower = text.lower()
-    named = (word for word in ("variable", "session", "program") if word in lower)
-    return _find(r"\b(variable|session|program) not found", lower) or next(named, "")
+    # Quoted names, and the known names in a hint, say nothing about what is missing.
+    words = re.sub(r'"(?:\\.|[^"\\])*"', "", split_hint(lower)[0])
+    named = _find(r"\b(variable|session|program)\b", words)
+    return _find(r"\b(variable|session|program) not found", lower) or named
 
 
 def limit(text: str) -> str:

@@ -17,6 +17,7 @@ use crate::settings::INSTANCE;
 const SCRIPT: &str = r#"
 trap '' INT TERM HUP QUIT
 mark="$1"
+node=$PPID
 workers=' '
 while read -r order worker; do
   case $order in
@@ -24,7 +25,16 @@ while read -r order worker; do
     -) case $workers in
          *" $worker "*) workers="${workers%% "$worker" *} ${workers#* "$worker" }" ;;
        esac ;;
+    .) node= ;;
   esac
+done
+# The pipe of a dying node closes before its children get a new parent. A worker that is stopped in between gets SIGHUP
+# from the kernel, and its children could no longer be found.
+pauses=50
+while [ -n "$node" ] && [ $((pauses -= 1)) -gt 0 ] && read -r line </proc/$$/stat; do
+  set -- ${line##*) }
+  [ "$2" = "$node" ] || break
+  sleep 0.01
 done
 found=' '
 add() { kill -s STOP "$1" 2>/dev/null && found="$found$1 "; }
@@ -128,7 +138,9 @@ impl Guard {
 
     /// End the guard, which kills all groups that are still guarded. Blocks for a moment.
     pub(crate) fn end(&mut self) {
-        if let Some((mut child, pipe)) = self.shell.take() {
+        if let Some((mut child, mut pipe)) = self.shell.take() {
+            // This node lives on, so the guard must not wait for its end.
+            let _ = pipe.write_all(b".\n");
             drop(pipe);
             let _ = child.wait();
         }

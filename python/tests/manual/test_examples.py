@@ -13,7 +13,6 @@ NOT_RUN = [
     ("ARCHITECTURE.md", "", "it has only a diagram"),
     ("CONTRIBUTING.md", "", "these commands build the project and run these tests"),
     ("cluster-tests/earlier/README.md", "", "it builds an earlier release"),
-    ("docs/benchmarks.md", "", "measurements need a release build, other systems and an idle machine"),
     ("docs/concepts.md", "client ──► node", "it is a diagram"),
     ("docs/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
     ("docs/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),

@@ -38,7 +38,8 @@ def test_grpc() -> None:
 
 def test_python() -> None:
     items = interface.python_items()
-    today = [interface.to_line(path, signature) for path, signature in items.items()]
+    # Programs cannot rely on a private base class.
+    today = [interface.to_line(path, signature) for path, signature in items.items() if " is a _" not in path]
     missing = []
     for line in _recorded("python.txt", today):
         path, parenthesis, arguments = line.partition("(")

@@ -21,6 +21,23 @@ pub fn write(layout: &Layout, record: &Record) -> Result {
     nodes.try_for_each(|node| write_node(layout, record, node))
 }
 
+/// Copy the settings files that the user has changed, before [`write`] replaces them. Returns the copies.
+pub fn keep_changed(layout: &Layout, record: &Record) -> Result<Vec<PathBuf>> {
+    let mut copies = Vec::new();
+    for node in &record.nodes {
+        let (path, written) = (layout.settings(node.id), render(layout, record, node)?);
+        if let Some(text) = fs::read_to_string(&path)
+            .ok()
+            .filter(|text| *text != written)
+        {
+            let copy = path.with_added_extension("old");
+            file::write(&copy, text.as_bytes())?;
+            copies.push(copy);
+        }
+    }
+    Ok(copies)
+}
+
 /// Write the settings of one node.
 pub fn write_node(layout: &Layout, record: &Record, node: &NodeRecord) -> Result {
     let dir = layout.node(node.id);
@@ -203,6 +220,18 @@ mod tests {
         let own = text.replace("/old/node-2/data", "/disk/node-2/data") + "\n[session]\n";
         let moved = with_new_paths(&own, &at("/new"), 2).unwrap();
         assert_eq!(moved, own.replace("/old/cluster.key", "/new/cluster.key"));
+    }
+
+    #[test]
+    fn only_changed_settings_are_copied() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, record) = (Layout::new(Some(dir.path())).unwrap(), Record::new(2, 7001));
+        write(&layout, &record).unwrap();
+        let own = fs::read_to_string(layout.settings(2)).unwrap() + "[limits]\n";
+        fs::write(layout.settings(2), &own).unwrap();
+        let copies = keep_changed(&layout, &record).unwrap();
+        assert_eq!(copies, [layout.node(2).join("node.toml.old")]);
+        assert_eq!(fs::read_to_string(&copies[0]).unwrap(), own);
     }
 
     #[test]

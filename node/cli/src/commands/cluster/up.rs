@@ -184,6 +184,14 @@ async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
     }
     // Keep manual changes to the settings files, unless the options change.
     if existing.as_ref() != Some(&record) {
+        if let Some(existing) = &existing {
+            for copy in settings::keep_changed(layout, existing)? {
+                note!(
+                    "warning: the new options replace a settings file that was changed; your version is now {}",
+                    copy.display()
+                );
+            }
+        }
         settings::write(layout, &record)?;
         record.save(layout)?;
     }

@@ -73,7 +73,7 @@ pub(crate) enum Verb {
 pub(crate) struct Create {
     /// Session id [default: a new UUID]
     id: Option<String>,
-    /// Lifetime of the session after its last use [default: set by the node]
+    /// Lifetime of the session after its last use [default: the node's session.default_ttl_s, which is 1h unless it is set]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
     /// Metadata; may be repeated

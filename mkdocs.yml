@@ -25,10 +25,11 @@ theme:
 extra:
   generator: false
 extra_css: [docs/site.css]
+extra_javascript: [docs/site.js]
 
 plugins:
   # Also split names such as `limits.value_bytes_max`, so that a search finds their parts.
-  - search: { separator: '[\s\-.,:=/()]+' }
+  - search: { separator: '[\s\-.,:=/()$]+' }
 
 markdown_extensions:
   - pymdownx.highlight

@@ -97,6 +97,6 @@ def default(module: str, node: ast.AST) -> str:
     if isinstance(node, ast.Name | ast.Attribute) and (constant := find(module, ast.unparse(node))):
         return default(constant.module, constant.node)
     try:
-        return repr(ast.literal_eval(ast.unparse(node))).replace("'", '"')
+        return repr(ast.literal_eval(ast.unparse(node))).replace("'", '"').replace("Ellipsis", "...")
     except ValueError:
         return "..."

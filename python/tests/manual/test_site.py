@@ -5,11 +5,15 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 from markdown_it import MarkdownIt
 
+from tests.console.conftest import browser  # noqa: F401
 from tests.manual.examples import ROOT
 
 
@@ -47,3 +51,18 @@ def test_links_to_source_files_show_their_text(site: Path) -> None:
     assert (site / "packaging/Containerfile.txt").read_text() == (
         ROOT / "packaging/Containerfile"
     ).read_text()
+
+
+def test_the_search_finds_an_option_as_it_is_typed(site, browser):  # noqa: F811
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site)) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            page = browser.new_page()
+            page.set_default_timeout(120_000)
+            page.goto(f"http://127.0.0.1:{server.server_port}/index.html")
+            page.get_by_placeholder("Search").press_sequentially("--keep-last")
+            page.locator('.md-search-result a[href*="cli.html"][href*="var-append"]').wait_for(
+                state="attached"
+            )
+        finally:
+            server.shutdown()

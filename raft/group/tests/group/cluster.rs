@@ -93,6 +93,15 @@ pub fn options() -> RaftOptions {
     RaftOptions::default()
 }
 
+/// Options with which no timeout replaces the leader.
+pub fn no_timeouts() -> RaftOptions {
+    RaftOptions {
+        election_timeout_min_ms: 500_000,
+        election_timeout_max_ms: 600_000,
+        ..options()
+    }
+}
+
 impl Cluster {
     /// Start three nodes that do not form a group yet.
     pub async fn start_nodes(options: RaftOptions) -> Self {

@@ -5,19 +5,11 @@ use std::time::Duration;
 
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::peer::{AppendRequest, LeaseUse, LogId, RaftVote, VoteRequest};
-use snakepit_raft::{Consistency, Instant, RaftOptions};
+use snakepit_raft::{Consistency, Instant};
 use tokio::net::TcpListener;
 
 use crate::cluster::*;
 use crate::proxy::Proxy;
-
-fn no_timeouts() -> RaftOptions {
-    RaftOptions {
-        election_timeout_min_ms: 500_000,
-        election_timeout_max_ms: 600_000,
-        ..options()
-    }
-}
 
 /// A deadline for something that must not happen.
 fn soon() -> Instant {

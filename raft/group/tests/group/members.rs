@@ -223,21 +223,23 @@ async fn a_group_grows_and_shrinks() {
     assert_eq!(cluster.version(5, "v").await, 5);
 }
 
+/// Only the leader knows what a node has acknowledged to it, so a busy machine must not cause an election here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_disk_is_detected() {
-    let mut cluster = Cluster::form(options()).await;
-    let follower = cluster.follower().await;
+    let mut cluster = Cluster::form(no_timeouts()).await;
+    cluster.wait_until_equal().await;
+    let [follower, third] = others(cluster.leader().await);
     cluster.kill(follower);
     let old = tempfile::tempdir().unwrap();
     // The killed node releases its stores with a short delay.
     tokio::time::sleep(Duration::from_millis(500)).await;
     copy(cluster.dir(follower), old.path());
     cluster.start(follower).await;
+    // Now each write needs the follower's acknowledgement.
+    cluster.kill(third);
     for _ in 0..20 {
         cluster.write(follower, set("v")).await;
     }
-    cluster.wait_until_equal().await;
-    tokio::time::sleep(cluster.leader_timeout()).await;
     cluster.kill(follower);
     tokio::time::sleep(Duration::from_millis(500)).await;
     delete_data(cluster.dir(follower)).await;
@@ -251,7 +253,8 @@ async fn an_old_copy_of_a_disk_is_detected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_claim_about_a_disk_is_detected() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(no_timeouts()).await;
+    cluster.wait_until_equal().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let guard = cluster.group(follower).guard();
     let outdated = tokio::spawn(async move { guard.outdated().await });

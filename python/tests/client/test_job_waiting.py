@@ -116,3 +116,14 @@ def test_an_end_without_a_value_is_an_error(
     assert type(raised.value) is type(job.status().error) is kind
     assert (raised.value.maybe_done, raised.value.job_id) == (maybe_done, "j@s")
     assert raised.value.hint.startswith(hint)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "kind"), [("lost", errors.Lost), ("deadline", errors.ToolError), ("refused", errors.Refused)]
+)
+def test_a_waiting_job_has_the_error_of_its_last_run(connect: Any, outcome: str, kind: type) -> None:
+    job = pb.Job(session_id="s", name="j", state="waiting", reason="waits for its time", outcome=outcome)
+    error = connect(lambda *_: job).job("j@s").status().error
+    assert type(error) is kind
+    assert "the last attempt of the job j@s" in error.message
+    assert job.reason not in error.message

@@ -10,10 +10,11 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 import snakepit
-from snakepit import JobOptions, LocalCluster, Transaction, errors, testing
+from snakepit import JobOptions, LocalCluster, Session, Transaction, current_job, errors, testing
 from tests.client import job_tools
 from tests.support import surfaces
 from tests.support.real_nodes import needs_nodes
@@ -26,14 +27,16 @@ def local() -> Iterator[LocalCluster]:
         yield local
 
 
-@pytest.fixture(params=["memory", pytest.param("node", marks=needs_nodes)])
+NODE, ASYNC_NODE = (pytest.param(name, marks=needs_nodes) for name in ("node", "async node"))
+
+
+@pytest.fixture(params=["memory", "async memory", NODE, ASYNC_NODE])
 def client(request: pytest.FixtureRequest) -> Iterator[Any]:
-    if request.param == "memory":
-        with testing.connect(job_tools, principal="ada") as client:
-            yield client
+    surface = "async" if request.param.startswith("async") else "sync"
+    if request.param.endswith("node"):
+        yield from surfaces.connect(surface, request.getfixturevalue("local").endpoints, principal="ada")
     else:
-        local = request.getfixturevalue("local")
-        yield from surfaces.connect(request.param.replace("node", "sync"), local.endpoints, principal="ada")
+        yield from surfaces.connect(surface, job_tools, through=testing, principal="ada")
 
 
 @pytest.fixture
@@ -47,12 +50,14 @@ def memory() -> Iterator[testing.MemoryClient]:
         yield client
 
 
-on_a_node = pytest.mark.parametrize("client", [pytest.param("node", marks=needs_nodes)], indirect=True)
+on_a_node = pytest.mark.parametrize("client", [NODE, ASYNC_NODE], indirect=True)
+# Transactions look different with asyncio, so `test_asyncio` has its own.
+without_asyncio = pytest.mark.parametrize("client", ["memory", NODE], indirect=True)
 
 
 def result(client: Any, job: Any) -> Any:
     """The result of a job whose pauses are short."""
-    if isinstance(client, testing.MemoryClient):
+    if hasattr(client, "run_jobs"):
         client.run_jobs(advance_s=1)
     return job.result(WAIT_S)
 
@@ -74,6 +79,9 @@ def test_a_job_has_a_result_that_others_find_by_its_id(client: Any, session: Any
     with pytest.raises(errors.Refused):
         job.retry()
     assert client.submit("next_day", session.id, day=date(2020, 1, 2)).result() == 3
+    # Large arrays travel beside the message.
+    array = np.arange(50_000, dtype=np.float32)
+    assert np.array_equal(session.submit("echo", value=array).result(), array)
 
 
 def test_a_tool_knows_its_job_and_its_caller(client: Any, session: Any) -> None:
@@ -158,20 +166,20 @@ def test_retries_have_the_same_key(client: Any, session: Any) -> None:
     assert (status.state, status.attempt, status.error.type) == ("failed", 2, "WishError")
     (failed,) = client.jobs(state="failed", session=session)
     assert client.job(failed.id).retry().result(WAIT_S) == 1
-    assert session["keys"] == [session["keys"][0]] * 3
+    assert session.get("keys") == [session.get("keys")[0]] * 3
 
 
 def test_a_submit_overrides_the_decorator(client: Any, session: Any) -> None:
     assert client.call("stubborn", session, times=2).value == 3
     with pytest.raises(errors.ToolError):
         session.submit("stubborn", times=4, retries=0).result(WAIT_S)
-    assert len(session["keys"]) == 4
+    assert len(session.get("keys")) == 4
 
 
 def test_an_exception_chooses_whether_and_when_to_retry(client: Any, session: Any) -> None:
     with pytest.raises(errors.ToolError):
         session.submit("fail", times=9, wishes={"retry": False}, retries=5).result(WAIT_S)
-    assert len(session["keys"]) == 1
+    assert len(session.get("keys")) == 1
     job = session.submit("fail", times=2, wishes={"retry_after_s": 0.01}, retries=1, retry_delay_s=FOREVER_S)
     assert result(client, job) == 2
 
@@ -217,7 +225,7 @@ def test_a_cancelled_job_cannot_write(session: Any, tmp_path: Path) -> None:
         session.submit("cancel_self", log=str(tmp_path / "tried")).result(WAIT_S)
     assert raised.value.maybe_done
     wait_until((tmp_path / "tried").exists)
-    assert "late" not in session
+    assert not session.exists("late")
 
 
 def test_a_job_waits_for_the_end_of_others(session: Any) -> None:
@@ -241,6 +249,7 @@ def test_a_tool_reads_results_but_does_not_wait(client: Any, session: Any) -> No
     assert "when_ended" in raised.value.hint
 
 
+@without_asyncio
 def test_the_jobs_of_a_transaction_exist_after_its_commit(session: Any) -> None:
     with session.transaction() as transaction:
         first = transaction.submit("echo", value=1)
@@ -254,6 +263,7 @@ def test_the_jobs_of_a_transaction_exist_after_its_commit(session: Any) -> None:
         transaction.submit("echo")
 
 
+@without_asyncio
 def test_a_transaction_writes_jobs_and_changes_or_neither(session: Any) -> None:
     def change(transaction: Transaction, tool: str, value: Any) -> None:
         transaction.submit("echo")
@@ -281,8 +291,8 @@ def test_an_atomic_tool_submits_with_its_changes(client: Any, session: Any) -> N
     assert (states(session), session.get("placed")) == ({"bad": "failed"}, None)
     assert session.job(client.call("place", session).value).result(WAIT_S) == "next"
     assert session.job(session.submit("place").result(WAIT_S)).result(WAIT_S) == "next"
-    assert session["placed"] == 2
-    session["x"] = 7
+    assert session.get("placed") == 2
+    session.put("x", 7)
     assert session.job(client.call("place_async", session).value).result(WAIT_S) == 7
 
 
@@ -296,7 +306,7 @@ def test_serial_jobs_keep_their_turn_between_attempts(client: Any, session: Any)
     session.submit("turn", text="a", fails_once=True)
     assert result(client, session.submit("turn", text="b")) == 2
     assert client.call("turn", session, text="c").value == 3
-    assert session["chat"] == ["a", "b", "c"]
+    assert session.get("chat") == ["a", "b", "c"]
     with pytest.raises(errors.Refused, match="serial"):
         list(client.stream("serial_count", session, to=1))
 
@@ -369,7 +379,7 @@ def test_variables_and_attributes_keep_the_names_of_the_new_methods(memory: Any)
     assert memory.submit("echo", value=1).result() == memory.call("echo", value=1).value == 1
 
 
-@pytest.mark.parametrize("where", ["memory", pytest.param("node", marks=needs_nodes)])
+@pytest.mark.parametrize("where", ["memory", NODE])
 def test_asyncio(where: str, request: pytest.FixtureRequest) -> None:
     is_memory = where == "memory"
     endpoints = None if is_memory else request.getfixturevalue("local").endpoints
@@ -436,6 +446,52 @@ def test_the_log_and_the_history_lead_to_the_job(client: Any, session: Any) -> N
     cause = next(session.history("chat")).cause
     assert (cause.call_id, cause.principal) == (job.status().call_id, "ada")
     assert events["JobStarted"].fields["call_id"] == cause.call_id
+
+
+@on_a_node
+def test_a_cron_job_waits_for_its_next_time(session: Any) -> None:
+    def submit(cron: str) -> Any:
+        return session.submit("echo", job_name="yearly", replace_job=True, cron=cron).status()
+
+    month = (datetime.now(UTC).month + 5) % 12 + 1
+    first = submit(f"30 7 15 {month} * Asia/Kolkata")
+    assert (first.state, first.error, first.due_at.timetuple()[1:5]) == ("waiting", None, (month, 15, 2, 0))
+    assert submit(first.cron) == first
+    with pytest.raises(errors.Invalid, match="Europe/Atlantis is no time zone"):
+        submit("30 2 * * * Europe/Atlantis")
+    assert session.job("yearly").cancel()
+
+
+@needs_nodes
+def test_an_offer_runs_jobs_and_submits_them(local: LocalCluster) -> None:
+    def offered(session: Session) -> Iterator[str]:
+        yield session.submit("echo", value=current_job().attempt).name
+
+    with snakepit.connect(local.endpoints) as client:
+        session = client.create_session(f"s-{uuid.uuid4()}")
+        job = session.submit("offered", pool="late")
+        assert "no worker of pool late offers offered" in job.status().reason
+        with snakepit.serve([offered], local.endpoints, name="late"):
+            assert session.job(job.result(WAIT_S)).result(WAIT_S) == 1
+
+
+@needs_nodes
+def test_a_cluster_without_jobs_writes_no_changes_without_them() -> None:
+    environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "8"}
+    with (
+        LocalCluster(adapter=job_tools, workers=1, environment=environment) as local,
+        snakepit.connect(local.endpoints) as client,
+    ):
+        session = client.create_session("s")
+        for request in (
+            lambda: client.submit("echo"),
+            lambda: session.transact(job_tools.place),
+            lambda: client.call("place", session),
+            lambda: client.call("turn", session, text="a"),
+        ):
+            with pytest.raises((errors.Refused, errors.ToolError), match="version"):
+                request()
+        assert (session.names(), states(session)) == ([], {})
 
 
 # --- only in memory ---

@@ -75,7 +75,9 @@ def test_each_kind_has_the_statuses_that_nodes_give_it(daemon: str, kinds: dict[
 
 
 def test_the_table_has_all_classes() -> None:
-    assert {row.python_class for row in ROWS} == set(CLASSES)
+    # Some errors of jobs come from the job's state, and not from the status of a request.
+    of_jobs = {python_class for python_class, _, _ in table("Errors of jobs")}
+    assert {row.python_class for row in ROWS} | of_jobs == set(CLASSES)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: "-".join(row[:3]))

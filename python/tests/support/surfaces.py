@@ -81,14 +81,14 @@ def _bare(value: Any) -> Any:
     return value._inner if isinstance(value, Blocking) else value
 
 
-def connect(surface: str, endpoints: Any, **options: Any) -> Iterator[Any]:
-    """A client of the selected API, closed at the end."""
+def connect(surface: str, endpoints: Any, *, through: Any = snakepit, **options: Any) -> Iterator[Any]:
+    """A client of the selected API, closed at the end. `through` is the module that connects."""
     if surface == "sync":
-        with snakepit.connect(endpoints, **options) as client:
+        with through.connect(endpoints, **options) as client:
             yield client
         return
     loop = Loop()
-    waited_for = Blocking(loop, snakepit.connect_async(endpoints, **options))
+    waited_for = Blocking(loop, through.connect_async(endpoints, **options))
     try:
         yield waited_for
     finally:

@@ -235,22 +235,26 @@ def _whole(job: pb.Job) -> JobStatus:
 
 def error_of(job: pb.Job) -> SnakepitError | None:
     """Why a job, or its last run, has no value for the caller."""
-    reason, hint = _wording.split_hint(job.reason)
-    subject, why = f"the job {_id(job)}", f": {reason}" if reason else ""
+    is_open = job.state in OPEN
+    # The reason of an open job says why it waits, and not why its last attempt has failed.
+    reason, hint = _wording.split_hint("" if is_open else job.reason)
+    subject = f"{'the last attempt of ' if is_open else ''}the job {_id(job)}"
+    why = f": {reason}" if reason else ""
     error: SnakepitError
     if job.state == "cancelled":
         error = JobCancelled(f"{subject} was cancelled{why}", maybe_done=job.attempt > 0, hint=hint)
-    elif job.state in OPEN and job.outcome not in ("ok", "raised", "lost", "deadline"):
+    elif is_open and not job.outcome:
         return None
     elif job.refusal:
         error = _status.from_refusal(job.refusal, job.refusal_kind or "refused")
-    elif job.state == "succeeded" or (job.state in OPEN and job.outcome == "ok"):
+    elif job.state == "succeeded" or (is_open and job.outcome == "ok"):
         return None
     elif job.outcome == "lost":
         error = Lost(f"{subject} was lost{why}", hint=hint or "check what it has done, and then call retry")
     elif job.outcome == "deadline":
         # `Unknown` would look like a request that has failed, after which the caller may ask again.
-        error = ToolError("DeadlineExceeded", reason, hint=hint or "give the job a longer timeout_s")
+        message = reason or f"{subject} has reached its time limit"
+        error = ToolError("DeadlineExceeded", message, hint=hint or "give the job a longer timeout_s")
     elif job.HasField("result") and not job.result.success:
         error = tools.error_of(job.result)
     else:

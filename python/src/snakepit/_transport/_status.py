@@ -15,11 +15,12 @@ from snakepit._transport import _wording
 ERROR_KIND: Final = "x-snakepit-error-kind"
 DONE: Final = "x-snakepit-done"
 LEADER: Final = "x-snakepit-leader"
-# Older nodes do not send these: what was not found, the setting whose limit is reached, and the time until a
-# circuit closes.
+# Older nodes do not send these: what was not found, the setting whose limit is reached, the time until a
+# circuit closes, and the position at which a watch has fallen behind.
 MISSING: Final = "x-snakepit-missing"
 LIMIT: Final = "x-snakepit-limit"
 RETRY_AFTER_MS: Final = "x-snakepit-retry-after-ms"
+AFTER_POSITION: Final = "x-snakepit-after-position"
 
 _KINDS: dict[grpc.StatusCode, type[errors.SnakepitError]] = {
     grpc.StatusCode.INVALID_ARGUMENT: errors.Invalid,
@@ -119,6 +120,11 @@ def limit_of(error: errors.SnakepitError) -> str:
     return getattr(error, "_limit", "") or _wording.limit(error.message)
 
 
+def message_bytes_max(error: errors.SnakepitError) -> int:
+    """The limit for messages, if the error is about a larger one; otherwise 0."""
+    return getattr(error, "_message_bytes_max", 0)
+
+
 def is_untrusted(error: errors.SnakepitError) -> bool:
     """Whether the client did not trust a node. It has sent nothing to this node."""
     return hasattr(error, "_is_untrusted")
@@ -175,6 +181,9 @@ def from_status(
     if isinstance(failure, errors.CircuitOpen):
         after_ms = trailers.get(RETRY_AFTER_MS) or _wording.retry_after_ms(text)
         failure.retry_after_s = int(after_ms) / 1000 if after_ms.isdecimal() else 0.0
+    if isinstance(failure, errors.FellBehind):
+        position = trailers.get(AFTER_POSITION) or _wording.after_position(text)
+        failure.position = int(position) if position.isdecimal() else 0
     return failure
 
 
@@ -198,11 +207,13 @@ def _untrusted(validity: str, reason: str) -> errors.Unavailable:
 
 def _too_large(size: str, limit: str, is_response: bool) -> errors.Invalid:
     subject, hint = ("response", "request less at once") if is_response else ("request", "send less at once")
-    return errors.Invalid(
+    error = errors.Invalid(
         f"the {subject} has {size} bytes, but the limit of a message is {limit}; {hint}",
         hint=hint,
         maybe_done=is_response,
     )
+    vars(error)["_message_bytes_max"] = int(limit)
+    return error
 
 
 def _not_found(text: str, missing: str = "") -> errors.NotFound:

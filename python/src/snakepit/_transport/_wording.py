@@ -74,19 +74,14 @@ def exception_of_tool(text: str) -> tuple[str, str]:
 
 
 def ttl_limits_s(text: str) -> tuple[int, int] | None:
-    """The shortest and the longest time to live of the cluster, in its refusal of another one."""
+    """The shortest and the longest time to live of the cluster, in its stored refusal of another one."""
     match = re.match(r"the ttl is \d+ ms, it must be (\d+) to (\d+) ms", text)
     return None if match is None else (-(-int(match[1]) // 1000), int(match[2]) // 1000)
 
 
-def message_bytes_max(text: str) -> int:
-    """The limit for messages, in the refusal of a larger one; otherwise 0."""
-    return int(_find(r"(?:the limit of a message|message_bytes_max) is (\d+)", text) or 0)
-
-
-def last_position(text: str) -> int:
-    """The position at which a watch has fallen behind; 0 if it is not known."""
-    return int(_find(r"(\d+)\D*$", text) or 0)
+def after_position(text: str) -> str:
+    """The position at which a watch has fallen behind; empty if it is not known."""
+    return _find(r"(\d+)\D*$", text)
 
 
 def too_large(text: str) -> tuple[str, str, bool] | None:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from snakepit._client._ops import sessions
 from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._transport import _methods, _wording
+from snakepit._transport import _methods, _status
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _document, _export_parts
 from snakepit._values._document import Document
@@ -52,7 +52,7 @@ def import_session(document: Document, session_id: str) -> Steps[Imported]:
         try:
             whole = yield _import(export, session_id)
         except (Invalid, Exhausted) as error:
-            bytes_max = _wording.message_bytes_max(error.message)
+            bytes_max = _status.message_bytes_max(error)
             if not bytes_max or error.maybe_done:
                 raise
         else:

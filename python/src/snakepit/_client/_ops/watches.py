@@ -15,7 +15,7 @@ from typing import Final
 from snakepit._client._ops import history, lists, variables
 from snakepit._client._scope import Call, Page, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._transport import _attempts, _methods, _status, _wording
+from snakepit._transport import _attempts, _methods, _status
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
 from snakepit._values._change import Update, Version, decode_update
 from snakepit._values._variable import Variable, decode_variable
@@ -116,7 +116,8 @@ class WatchState:
         Raises the error if it ends the watch, or if no node worked for too long.
         """
         if isinstance(error, FellBehind):
-            raise _fell_behind(error, self._position) from error.__cause__
+            error.position = self._position or error.position
+            raise error
         if error is not None and not _status.is_resumable(error):
             raise error
         now = self._clock()
@@ -183,9 +184,3 @@ def _initial(variable: Variable, version: Version, position: int) -> Update:
         cause=version.cause,
         raft_index=0,
     )
-
-
-def _fell_behind(error: FellBehind, position: int) -> FellBehind:
-    """Set the position to continue from: that of the last update, or the one in the node's message."""
-    error.position = position or _wording.last_position(error.message)
-    return error

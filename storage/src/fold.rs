@@ -7,6 +7,7 @@ use snakepit_machine::{Changes, Event, LogPoint, Outcome, Overlay, Proposal, Row
 use crate::codec::meta::ChainMeta;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::head::StateSummary;
+use crate::job_ends::{JobEnd, job_end};
 use crate::records::{AppliedState, ApplyEntry, EntryId, EntryPayload};
 use crate::replay::{self, ReplayError};
 use crate::stored_event::StoredEvent;
@@ -26,6 +27,8 @@ pub(crate) struct Effects {
     pub events: Vec<NewEvent>,
     /// New nodes of the Merkle tree that have to be stored.
     pub nodes: Vec<(Subtree, Hash)>,
+    /// The jobs that the entries end. Replayed events do not count.
+    pub job_ends: Vec<JobEnd>,
     pub applied: AppliedState,
     pub chain: ChainMeta,
 }
@@ -145,6 +148,7 @@ impl Effects {
             changes: Changes::default(),
             events: Vec::with_capacity(events),
             nodes: Vec::new(),
+            job_ends: Vec::new(),
             applied: current.applied.clone(),
             chain: current.chain.clone(),
         }
@@ -183,6 +187,7 @@ impl Effects {
         }
         let (session_id, revision) = (event.session_id.clone(), event.revision);
         let calls = call_ids(&event);
+        self.job_ends.extend(job_end(&event.payload));
         let stored = StoredEvent::new(
             position,
             snakepit_proto::events::encode(event),

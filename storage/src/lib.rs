@@ -19,6 +19,7 @@ mod fold;
 mod head;
 pub mod history;
 pub mod identity;
+mod job_ends;
 mod job_listener;
 pub mod log_store;
 pub mod memory;

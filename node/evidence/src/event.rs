@@ -253,7 +253,10 @@ mod tests {
         let json = serde_json::to_value(payload::Change(&submitted)).unwrap();
         let options =
             json!({"idempotent": false, "retries": 0, "retry_delay_ms": null, "timeout_ms": null});
-        assert_eq!((&json["options"], &json["digest"]), (&options, &json!("ab01")));
+        assert_eq!(
+            (&json["options"], &json["digest"]),
+            (&options, &json!("ab01"))
+        );
     }
 
     #[test]
@@ -266,7 +269,10 @@ mod tests {
             ..Default::default()
         });
         let text = change(&ended);
-        assert!(text.ends_with("n: train cancelled: it was replaced"), "{text}");
+        assert!(
+            text.ends_with("n: train cancelled: it was replaced"),
+            "{text}"
+        );
         assert!(text.chars().count() < 80, "{text}");
     }
 

@@ -157,7 +157,8 @@ impl Journal {
             Payload::JobSubmitted(submit) => {
                 let Some(job) = &mut self.job else { return };
                 job.submit_call_id = event.cause.call_id;
-                (call.principal, self.is_verified) = (event.principal.name, event.principal.verified);
+                (call.principal, self.is_verified) =
+                    (event.principal.name, event.principal.verified);
                 self.origin = event.cause.node;
                 if submit.without_session {
                     call.session_id.clear();

@@ -500,5 +500,100 @@ KINDS = [
         f'{{"first":1,"last":300,"root":"{DIGEST.hex()}","hash":"{DIGEST[::-1].hex()}"}}',
         {"session_id": "", "revision": 0},
     ),
+    Sample(
+        "JobSubmitted",
+        {
+            "job_submitted": pb.JobSubmitted(
+                name="first",
+                tool="t",
+                pool="p",
+                user="ann",
+                key="0f",
+                arguments=b"\x00\x01\xff",
+                digest=DIGEST,
+                metadata={"a": "b"},
+                options=pb.JobOptions(idempotent=False, retries=0, timeout_ms=2**64 - 1),
+                serial=True,
+                without_session=True,
+                due_ms=1_700_000_000_123,
+                when_ended=["a", "é"],
+                cron="30 2 * * *",
+                retried=7,
+            )
+        },
+        f'{{"name":"first","tool":"t","pool":"p","user":"ann","key":"0f","arguments":{BYTES},'
+        f'"digest":"{DIGEST.hex()}","metadata":{{"a":"b"}},'
+        '"options":{"idempotent":false,"retries":0,"retry_delay_ms":null,"timeout_ms":18446744073709551615},'
+        '"serial":true,"without_session":true,"due_ms":1700000000123,"when_ended":["a","é"],'
+        '"cron":"30 2 * * *","retried":7}',
+    ),
+    Sample(
+        "JobSubmitted",
+        {"job_submitted": pb.JobSubmitted(name="first")},
+        '{"name":"first","tool":"","pool":"","user":"","key":"","arguments":null,"digest":"","metadata":{},'
+        '"options":null,"serial":false,"without_session":false,"due_ms":0,"when_ended":[],"cron":"","retried":0}',
+    ),
+    Sample(
+        "JobDue",
+        {"job_due": pb.JobDue(name="first", submitted=3, previous=4)},
+        '{"name":"first","submitted":3,"previous":4}',
+    ),
+    Sample(
+        "JobStarted",
+        {
+            "job_started": pb.JobStarted(
+                name="first",
+                submitted=3,
+                previous=4,
+                tool="t",
+                call_id="job:2:a",
+                pool="p",
+                node=2,
+                attempt=1,
+                rules=pb.JobRules(repeatable=True, timeout_ms=60, running_max=4, node_timeout_ms=10),
+                next_ms=5,
+                waited_ms=6,
+            )
+        },
+        '{"name":"first","submitted":3,"previous":4,"tool":"t","call_id":"job:2:a","pool":"p","node":2,'
+        '"attempt":1,"rules":{"repeatable":true,"retries":0,"timeout_ms":60,"running_max":4,'
+        '"node_timeout_ms":10},"next_ms":5,"waited_ms":6}',
+    ),
+    Sample(
+        "JobPostponed",
+        {
+            "job_postponed": pb.JobPostponed(
+                name="first",
+                submitted=3,
+                previous=5,
+                tool="t",
+                why="retry",
+                call_id="job:2:a",
+                call_outcome="raised",
+                call_position=6,
+                reason="it has raised",
+                due_ms=9,
+            )
+        },
+        '{"name":"first","submitted":3,"previous":5,"tool":"t","why":"retry","call_id":"job:2:a",'
+        '"call_outcome":"raised","call_position":6,"reason":"it has raised","due_ms":9}',
+    ),
+    Sample(
+        "JobEnded",
+        {
+            "job_ended": pb.JobEnded(
+                name="first", submitted=3, previous=7, tool="t", outcome="cancelled", call_outcome="cancelled"
+            )
+        },
+        '{"name":"first","submitted":3,"previous":7,"tool":"t","outcome":"cancelled","call_id":"",'
+        '"call_outcome":"cancelled","call_position":0,"reason":""}',
+        {"answer": pb.Answer(jobs_stopped=pb.JobsStoppedAnswer(names=["first", "second"]))},
+    ),
+    Sample(
+        "JobsPaused",
+        {"jobs_paused": pb.JobsPaused(node=2, paused=True, reason="maintenance")},
+        '{"node":2,"paused":true,"reason":"maintenance"}',
+        {"session_id": "", "revision": 0},
+    ),
 ]
 SAMPLES = KINDS + VALUES

@@ -161,11 +161,17 @@ def test_schema_matches_the_proto_file() -> None:
         descriptor.TYPE_BYTES: "bytes",
     }
 
+    def is_optional(field: Any) -> bool:
+        # The descriptor gives each optional field a oneof of its own.
+        return field.containing_oneof is not None and field.containing_oneof.name == f"_{field.name}"
+
     def kind(field: Any) -> str:
         message = field.message_type
         if message is not None and message.GetOptions().map_entry:
             return f"map {kind(message.fields_by_name['value'])}"
         name = kinds[field.type] if message is None else message.name
+        if is_optional(field):
+            return f"optional {name}"
         return f"repeated {name}" if field.is_repeated else str(name)
 
     theirs = {
@@ -173,7 +179,7 @@ def test_schema_matches_the_proto_file() -> None:
             field.number: (
                 field.name,
                 kind(field),
-                *([field.containing_oneof.name] if field.containing_oneof else []),
+                *([field.containing_oneof.name] if field.containing_oneof and not is_optional(field) else []),
             )
             for field in message.fields
         }
@@ -186,7 +192,7 @@ def test_schema_matches_the_proto_file() -> None:
     ("data", "reason"),
     [
         (b"\x58\x00", "unknown field 11"),
-        (b"\xa0\x06\x00", "unknown field 100"),
+        (b"\xc0\x3e\x00", "unknown field 1000"),
         (b"\x09" + bytes(8), "Event.position has the wire type 1"),
         (b"\x13", "Event.session_id has the wire type 3"),
         (b"\x08", "in the middle"),

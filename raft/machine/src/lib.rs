@@ -14,6 +14,7 @@ pub mod glob;
 pub mod incomplete;
 mod job;
 pub mod json;
+mod kept;
 mod lifetime;
 mod limits;
 mod list;
@@ -48,6 +49,7 @@ pub use job::{
     JobRow, JobRows, JobRules, JobState, JobWait, LineLinks, PausesRow, Postponement, ReadyKey,
     SessionJobsRow, ToolJobsRow, attempt_id, attempt_node, attempt_of, check_job_name,
 };
+pub use kept::Kept;
 pub use lifetime::Lifetime;
 pub use limits::{
     ACCESS_BYTES_MAX, BINDINGS_PER_SESSION_MAX, CALL_EXTRA_BYTES_MAX, CALL_READS_MAX,
@@ -67,7 +69,7 @@ pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};
 pub use row::{
-    BackupRow, Binding, ChunkRow, HeadRow, Kept, Lock, NodeRow, NodesRow, PoolRow, ProgramRow, Row,
+    BackupRow, Binding, ChunkRow, HeadRow, Lock, NodeRow, NodesRow, PoolRow, ProgramRow, Row,
     RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
     VariableRow,
 };

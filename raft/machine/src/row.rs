@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::stored::Token;
 use crate::{
-    Answer, AttemptRow, JobRow, ListItems, Origin, Past, PausesRow, ReadyKey, SessionJobsRow,
+    Answer, AttemptRow, JobRow, Kept, ListItems, Origin, Past, PausesRow, ReadyKey, SessionJobsRow,
     ToolJobsRow, Value,
 };
 
-/// Key of a row. Except for deadlines and indexes of jobs, keys of a session begin with its id, so that sessions can be spread over several
-/// Raft groups.
+/// Key of a row. Except for deadlines and indexes of jobs, keys of a session begin with its id, so that sessions can be
+/// spread over several Raft groups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RowKey {
     /// The row of the whole cluster.
@@ -213,17 +213,6 @@ pub struct HeadRow {
     pub subjects: u64,
     /// Position of the last change of a subject; 0 if none. Nodes compare it to detect changes.
     pub subjects_position: u64,
-}
-
-/// Epochs of stored answers or of ended jobs. Only the current one and the one before it are stored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
-    /// The current epoch, from 0.
-    pub epoch: u64,
-    /// Number of answers in the current epoch.
-    pub count: u64,
-    /// Time of its first answer, milliseconds since 1970.
-    pub began_ms: u64,
 }
 
 /// How nodes serve a session.

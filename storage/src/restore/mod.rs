@@ -14,7 +14,7 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    Body, Cause, Event, JOBS_SINCE, Payload, PauseJobs, RemovePool, RestoreCluster, RowKey,
+    Body, Cause, Event, JOBS_SINCE, PauseJobs, Payload, RemovePool, RestoreCluster, RowKey,
     RowsExt as _, stored,
 };
 
@@ -313,7 +313,8 @@ fn first_commands(
 fn count_open_jobs(state: &StateStore) -> io::Result<u64> {
     state.with_view(|view| {
         let tools = view.tools_with_jobs()?;
-        let counts = tools.map(|tool| tool.map(|(_, jobs)| jobs.waiting + jobs.ready + jobs.running));
+        let counts =
+            tools.map(|tool| tool.map(|(_, jobs)| jobs.waiting + jobs.ready + jobs.running));
         counts.sum()
     })
 }

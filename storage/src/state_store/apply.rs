@@ -141,6 +141,7 @@ impl StateStore {
             nodes,
         });
         drop(cache);
+        self.shared.job_ends.add(effects.job_ends);
         self.shared.job_listener.tell(&job_rows);
         Ok(effects.outcomes)
     }

@@ -22,13 +22,14 @@ mod snapshots;
 mod tree;
 mod view;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use rocksdb::ReadOptions;
-use snakepit_machine::{NodesRow, Outcome, Row, RowKey, Rows as _};
+use snakepit_machine::{JobOutcome, NodesRow, Outcome, Row, RowKey, Rows as _};
 use snakepit_proto::history::HistoryRank;
 
 use self::apply::ApplyContext;
@@ -40,6 +41,7 @@ use crate::fold;
 use crate::head::{Head, StateSummary};
 use crate::history::History;
 use crate::identity::{DataDir, DataLock};
+use crate::job_ends::JobEnds;
 use crate::job_listener::ListenerSlot;
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
 use crate::segment::SegmentFolder;
@@ -71,6 +73,7 @@ pub(crate) struct Shared {
     configs: SessionConfigs,
     history: OnceLock<History>,
     job_listener: ListenerSlot,
+    job_ends: JobEnds,
     /// Locked while entries are applied or a generation is replaced.
     apply: Mutex<ApplyContext>,
     /// Locked while a snapshot is built or installed, and before `apply` if both are needed; `None` if the store is
@@ -140,6 +143,7 @@ impl StateStore {
                 configs: SessionConfigs::default(),
                 history: OnceLock::new(),
                 job_listener: ListenerSlot::default(),
+                job_ends: JobEnds::default(),
                 apply: Mutex::default(),
                 snapshots: Mutex::new(snapshots),
                 read_only_lock: data_lock,
@@ -165,6 +169,12 @@ impl StateStore {
     /// Read from a consistent view of the latest state.
     pub fn with_view<T>(&self, read: impl FnOnce(&StateView<'_>) -> T) -> T {
         read(&StateView::new(&self.db()))
+    }
+
+    /// The numbers of jobs that applied entries have ended since the last call, by tool and outcome. Each run of a cron job
+    /// counts.
+    pub fn take_job_ends(&self) -> BTreeMap<(String, JobOutcome), u64> {
+        self.shared.job_ends.take()
     }
 
     /// Digest of all current rows. Reads all of them.

@@ -156,7 +156,9 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::JobPostponed(body) => {
             let text = match body.why.as_str() {
-                "retry" | "cron" => format!("{}, again at {}", body.call_outcome, time(body.due_ms)),
+                "retry" | "cron" => {
+                    format!("{}, again at {}", body.call_outcome, time(body.due_ms))
+                }
                 why => why.to_owned(),
             };
             return of_job(&body.name, &format!("{} {text}", body.tool));

@@ -19,12 +19,22 @@ fn a_late_start_begins_nothing() {
         assert_refused(&machine.run(T0, Body::StartJob(body.clone())), kind, text);
     };
     machine.accept(T0, Body::StartJob(first.clone()));
-    check(&mut machine, &of_other_node, RejectionKind::Conflict, "has changed");
+    check(
+        &mut machine,
+        &of_other_node,
+        RejectionKind::Conflict,
+        "has changed",
+    );
     let same_id = StartJob {
         call_id: first.call_id.clone(),
         ..machine.claim("b", ONCE)
     };
-    check(&mut machine, &same_id, RejectionKind::Invalid, "another job");
+    check(
+        &mut machine,
+        &same_id,
+        RejectionKind::Invalid,
+        "another job",
+    );
     machine.stop(T0, "a", StopOutcome::Lost);
     check(&mut machine, &first, RejectionKind::Conflict, "has changed");
     machine.accept(T0, cancel("a"));
@@ -34,12 +44,26 @@ fn a_late_start_begins_nothing() {
 #[test]
 fn an_attempt_names_its_node_in_one_form() {
     let mut machine = with_jobs(vec![job("a")]);
-    for call_id in ["", "x", "job:2", "job:2:", "job::x", "job:0:x", "job:02:x", "job:+2:x", "job:2:x/y"] {
+    for call_id in [
+        "",
+        "x",
+        "job:2",
+        "job:2:",
+        "job::x",
+        "job:0:x",
+        "job:02:x",
+        "job:+2:x",
+        "job:2:x/y",
+    ] {
         let body = StartJob {
             call_id: call_id.into(),
             ..machine.claim("a", ONCE)
         };
-        assert_refused(&machine.run(T0, Body::StartJob(body)), RejectionKind::Invalid, "not the id");
+        assert_refused(
+            &machine.run(T0, Body::StartJob(body)),
+            RejectionKind::Invalid,
+            "not the id",
+        );
     }
     assert_eq!(attempt_node("job:20:x"), Some(20));
     assert_eq!(attempt_of("job:2:x/y/z"), Some("job:2:x"));
@@ -69,11 +93,19 @@ fn running_max_counts_the_tool_in_all_sessions() {
     });
     machine.start(T0, "a", rules);
     machine.start(T0, "b", rules);
-    assert_refused(&machine.run(T0, in_other_session.clone()), RejectionKind::Exhausted, "running_max of 1");
+    assert_refused(
+        &machine.run(T0, in_other_session.clone()),
+        RejectionKind::Exhausted,
+        "running_max of 1",
+    );
     machine.end(T0, "a", "ok", None);
     machine.accept(T0, in_other_session);
     let foreign_end = commit_jobs(vec![], Some(attempt_end("job:2:t", "ok", None)));
-    assert_refused(&machine.run(T0, Body::CommitJobs(foreign_end)), RejectionKind::Fenced, "job:2:t");
+    assert_refused(
+        &machine.run(T0, Body::CommitJobs(foreign_end)),
+        RejectionKind::Fenced,
+        "job:2:t",
+    );
 }
 
 #[test]
@@ -93,11 +125,18 @@ fn failures_use_retries_and_losses_do_not() {
     machine.end(now, "a", "lost", Some(100));
     machine.start(now, "a", rules);
     machine.end(now, "a", "deadline", Some(0));
-    assert_eq!(machine.job("a").order, machine.head().position, "last in its queue");
+    assert_eq!(
+        machine.job("a").order,
+        machine.head().position,
+        "last in its queue"
+    );
     machine.start(now, "a", rules);
     machine.end(now, "a", "raised", Some(0));
     let job = machine.job("a");
-    assert_eq!((job.attempts, job.failures, job.losses, job.due_ms), (4, 2, 1, T0));
+    assert_eq!(
+        (job.attempts, job.failures, job.losses, job.due_ms),
+        (4, 2, 1, T0)
+    );
     assert_eq!((job.idempotency_key(), job.place), ("key".into(), FAILED));
 }
 
@@ -121,7 +160,11 @@ fn a_failure_can_forbid_a_retry_and_a_pause_has_a_limit() {
 fn the_fifth_loss_fails_a_job_and_orderly_stops_do_not_count() {
     let mut machine = with_jobs(vec![job("a")]);
     for _ in 0..JOB_LOSSES_MAX {
-        for outcome in [StopOutcome::Interrupted, StopOutcome::Returned { pause_ms: 0 }, StopOutcome::Lost] {
+        for outcome in [
+            StopOutcome::Interrupted,
+            StopOutcome::Returned { pause_ms: 0 },
+            StopOutcome::Lost,
+        ] {
             assert_eq!(machine.job("a").order, 2);
             machine.start(T0, "a", REPEATABLE);
             machine.stop(T0, "a", outcome);
@@ -154,7 +197,8 @@ fn an_end_must_fit_its_commit() {
     let mut machine = with_jobs(vec![job("a")]);
     let attempt = machine.start(T0, "a", REPEATABLE);
     let end = |outcome| commit_jobs(vec![], Some(attempt_end(&attempt, outcome, Some(0))));
-    let (mut with_change, mut with_job, mut with_other_call) = (end("raised"), end("lost"), end("ok"));
+    let (mut with_change, mut with_job, mut with_other_call) =
+        (end("raised"), end("lost"), end("ok"));
     with_change.commit.changes = vec![set_to("x", int(1))];
     with_job.submit = vec![job("b")];
     with_other_call.commit.call = Some(CommittedCall::End(call_end("s", "other").into()));
@@ -164,7 +208,11 @@ fn an_end_must_fit_its_commit() {
         (with_other_call, "another record"),
         (end("fine"), "not a valid call outcome"),
     ] {
-        assert_refused(&machine.run(T0, Body::CommitJobs(body)), RejectionKind::Invalid, text);
+        assert_refused(
+            &machine.run(T0, Body::CommitJobs(body)),
+            RejectionKind::Invalid,
+            text,
+        );
     }
 }
 
@@ -176,17 +224,41 @@ fn a_stop_skips_what_is_out_of_date() {
     machine.start(T0, "a", REPEATABLE);
     let b = machine.start(T0, "b", REPEATABLE);
     let jobs = [("a", &*old), ("b", &b), ("b", &b), ("c", &b), ("d", &b)];
-    let body = |term| Body::StopJobs(StopJobs { term, ..stop_jobs(&jobs, StopOutcome::Lost) });
-    assert_refused(&machine.run(T0, body(TERM - 1)), RejectionKind::Conflict, "term 6");
+    let body = |term| {
+        Body::StopJobs(StopJobs {
+            term,
+            ..stop_jobs(&jobs, StopOutcome::Lost)
+        })
+    };
+    assert_refused(
+        &machine.run(T0, body(TERM - 1)),
+        RejectionKind::Conflict,
+        "term 6",
+    );
     let effects = machine.run(T0, body(TERM));
-    assert_eq!((effects.events.len(), effects.outcome), (1, Ok(stopped(&["b"]))));
+    assert_eq!(
+        (effects.events.len(), effects.outcome),
+        (1, Ok(stopped(&["b"])))
+    );
     machine.run(T0, body(TERM)).assert_answer(stopped(&[]));
-    Machine::default().run(T0, body(0)).assert_answer(stopped(&[]));
+    Machine::default()
+        .run(T0, body(0))
+        .assert_answer(stopped(&[]));
     for (body, text) in [
-        (stop_jobs(&[("a", "")], StopOutcome::Lost), "call_id is empty"),
-        (stop_jobs(&[("a", ""); JOBS_STOPPED_MAX + 1], StopOutcome::Cancelled), "257 jobs"),
+        (
+            stop_jobs(&[("a", "")], StopOutcome::Lost),
+            "call_id is empty",
+        ),
+        (
+            stop_jobs(&[("a", ""); JOBS_STOPPED_MAX + 1], StopOutcome::Cancelled),
+            "257 jobs",
+        ),
     ] {
-        assert_refused(&machine.run(T0, Body::StopJobs(body)), RejectionKind::Invalid, text);
+        assert_refused(
+            &machine.run(T0, Body::StopJobs(body)),
+            RejectionKind::Invalid,
+            text,
+        );
     }
 }
 
@@ -201,21 +273,35 @@ fn a_pause_holds_back_only_starts() {
     let next = Body::StartJob(machine.claim("b", ONCE));
     for node in [2, 0] {
         machine.accept(T0, pause(node, true));
-        machine.run(T0, pause(node, true)).assert_answer(unchanged());
-        assert_refused(&machine.run(T0, next.clone()), RejectionKind::Refused, "paused on node 2");
+        machine
+            .run(T0, pause(node, true))
+            .assert_answer(unchanged());
+        assert_refused(
+            &machine.run(T0, next.clone()),
+            RejectionKind::Refused,
+            "paused on node 2",
+        );
         machine.accept(T0, running.clone());
     }
     let wait = machine.rows.job_wait(&machine.job("b")).unwrap().unwrap();
     assert_eq!(wait.to_string(), "jobs are paused: why");
     machine.end(T0, "a", "ok", None);
-    assert_refused(&machine.run(T0, pause(2, false)), RejectionKind::Refused, "all nodes");
+    assert_refused(
+        &machine.run(T0, pause(2, false)),
+        RejectionKind::Refused,
+        "all nodes",
+    );
     machine.accept(T0, pause(0, false));
     machine.accept(T0, next);
 
     for node in 1..=NODES_MAX as u64 {
         machine.accept(T0, pause(node, true));
     }
-    assert_refused(&machine.run(T0, pause(999, true)), RejectionKind::Exhausted, "100 nodes");
+    assert_refused(
+        &machine.run(T0, pause(999, true)),
+        RejectionKind::Exhausted,
+        "100 nodes",
+    );
     machine.accept(T0, pause(1, false));
     machine.accept(T0, pause(999, true));
 }

@@ -2,7 +2,7 @@
 
 use snakepit_machine::{
     Answer, AttemptRow, Body, CommittedCall, EndedCall, JobEnding, JobOptions, JobQueue, JobRow,
-    Kept, Payload, PausesRow, ReadyKey, Row, RowKey, SessionJobsRow, SessionRow, StopOutcome,
+    Kept, PausesRow, Payload, ReadyKey, Row, RowKey, SessionJobsRow, SessionRow, StopOutcome,
     ToolJobsRow, stored,
 };
 
@@ -288,7 +288,10 @@ fn a_start_begins_an_attempt() {
     let rows = vec![
         open(Some(running())),
         ready(2, None),
-        (RowKey::Attempt(ATTEMPT.into()), Some(Row::Attempt(attempt.into()))),
+        (
+            RowKey::Attempt(ATTEMPT.into()),
+            Some(Row::Attempt(attempt.into())),
+        ),
         counts([0, 0, 1]),
     ];
     let answer = Answer::CallStarted {
@@ -378,7 +381,12 @@ fn a_lost_job_returns_to_its_rank() {
         }),
         ..moved(running(), 4, T0 + 9)
     };
-    let rows = vec![open(Some(row)), ready(2, Some(4)), no_attempt(), counts([0, 1, 0])];
+    let rows = vec![
+        open(Some(row)),
+        ready(2, Some(4)),
+        no_attempt(),
+        counts([0, 1, 0]),
+    ];
     assert_effects(&effects, (4, T0 + 9), stopped(&["a"]), vec![payload], rows);
 }
 

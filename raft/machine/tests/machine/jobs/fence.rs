@@ -13,9 +13,16 @@ fn an_ended_attempt_and_its_calls_can_change_nothing() {
     for outcome in [StopOutcome::Lost, StopOutcome::Cancelled] {
         let mut machine = with_jobs(vec![job("a")]);
         let attempt = machine.start(T0, "a", REPEATABLE);
-        let calls = [attempt.clone(), format!("{attempt}/x"), format!("{attempt}/x/y")];
+        let calls = [
+            attempt.clone(),
+            format!("{attempt}/x"),
+            format!("{attempt}/x/y"),
+        ];
         for call in &calls {
-            machine.step(T0, &from_call(call, call, increment())).outcome.unwrap();
+            machine
+                .step(T0, &from_call(call, call, increment()))
+                .outcome
+                .unwrap();
         }
         machine.stop(T0, "a", outcome);
         if outcome == StopOutcome::Lost {
@@ -29,10 +36,17 @@ fn an_ended_attempt_and_its_calls_can_change_nothing() {
                 create("t", TTL_MS),
                 Body::StartCall(call_start("s", call)),
             ] {
-                assert_refused(&machine.step(T0, &from_call(call, "", body)), RejectionKind::Fenced, &attempt);
+                assert_refused(
+                    &machine.step(T0, &from_call(call, "", body)),
+                    RejectionKind::Fenced,
+                    &attempt,
+                );
             }
             let repeated = machine.step(T0, &from_call(call, call, increment()));
-            assert!(repeated.outcome.is_ok() && repeated.events.is_empty(), "it has its answer");
+            assert!(
+                repeated.outcome.is_ok() && repeated.events.is_empty(),
+                "it has its answer"
+            );
             let journal = from_call(call, "", Body::EndCall(call_end("s", call)));
             assert_eq!(event_names(&machine.step(T0, &journal)), ["CallEnded"]);
         }

@@ -15,7 +15,8 @@ const ALIVE: Answer = Answer::SessionDeleted {
 
 fn deadlines(machine: &Machine) -> Vec<RowKey> {
     let keys = machine.keys().into_iter();
-    keys.filter(|key| matches!(key, RowKey::Deadline(..))).collect()
+    keys.filter(|key| matches!(key, RowKey::Deadline(..)))
+        .collect()
 }
 
 fn is_known(machine: &Machine, name: &str) -> bool {
@@ -54,8 +55,16 @@ fn open_jobs_are_the_last_reason_against_a_deletion() {
     machine.register(T0, "s", "x", 1).outcome.unwrap();
     let lock = start_optimization("s", "x", "o", 5_000);
     machine.run_as("bo", "", T0, lock).outcome.unwrap();
-    assert_refused(&machine.run(T0, delete("s")), RejectionKind::Refused, "is locked");
-    assert_refused(&machine.run(T0, force_delete("s")), RejectionKind::Conflict, "has open jobs (1)");
+    assert_refused(
+        &machine.run(T0, delete("s")),
+        RejectionKind::Refused,
+        "is locked",
+    );
+    assert_refused(
+        &machine.run(T0, force_delete("s")),
+        RejectionKind::Conflict,
+        "has open jobs (1)",
+    );
     let nested = format!("{}/x", machine.start(T0, "a", ONCE));
     let effects = machine.step(T0, &from_call(&nested, "", force_delete("s")));
     assert_refused(&effects, RejectionKind::Refused, "its own session");
@@ -74,7 +83,11 @@ fn an_import_replaces_no_session_with_open_jobs() {
     machine.accept(T0, submit(vec![job("a")]));
     // This marks the import as incomplete.
     machine.accept(T0, set_ttl("s", TTL_MS + 1));
-    assert_refused(&machine.run(T0, body.clone()), RejectionKind::AlreadyExists, "session s exists");
+    assert_refused(
+        &machine.run(T0, body.clone()),
+        RejectionKind::AlreadyExists,
+        "session s exists",
+    );
     machine.accept(T0, cancel("a"));
     machine.accept(T0, body);
 }
@@ -100,7 +113,9 @@ fn the_number_of_ended_jobs_is_limited() {
     for (last, first, is_a_known) in [("b", "c", true), ("d", "e", false)] {
         let mut row = machine.rows.session_jobs("s").unwrap();
         row.ended.count = ENDED_JOBS_KEPT_MAX / 2 - 1;
-        machine.rows.put(RowKey::SessionJobs("s".into()), Row::SessionJobs(row));
+        machine
+            .rows
+            .put(RowKey::SessionJobs("s".into()), Row::SessionJobs(row));
         submit_and_cancel(&mut machine, T0, last);
         assert!(is_known(&machine, "a"));
         submit_and_cancel(&mut machine, T0, first);
@@ -147,7 +162,10 @@ fn the_past_of_a_session_needs_no_rows_of_jobs() {
     for event in &machine.events[point..] {
         replay(&mut past, event).unwrap();
     }
-    assert_eq!(past.session("s").unwrap(), machine.rows.session("s").unwrap());
+    assert_eq!(
+        past.session("s").unwrap(),
+        machine.rows.session("s").unwrap()
+    );
     assert_eq!(past.job("s", "b").unwrap(), None);
     // Where jobs have rows, an event without its job is damage.
     assert!(replay(&mut past.0, &machine.events[point]).is_err());

@@ -50,5 +50,8 @@ fn assert_refused(effects: &Effects, kind: RejectionKind, text: &str) {
     assert_eq!(rejection.kind, kind, "{rejection}");
     assert!(rejection.message.contains(text), "{rejection}");
     assert!(kind == RejectionKind::NotFound || rejection.message.contains("; hint: "));
-    assert_eq!((effects.events.len(), &effects.changes), (0, &Changes::default()));
+    assert_eq!(
+        (effects.events.len(), &effects.changes),
+        (0, &Changes::default())
+    );
 }

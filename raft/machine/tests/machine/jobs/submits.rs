@@ -27,7 +27,11 @@ fn a_name_stands_for_one_job_also_after_its_end() {
         let effects = machine.run(T0, replacing(Replace::Never, 1));
         effects.assert_answer(committed());
         for body in [replacing(Replace::Never, 2), other_tool.clone()] {
-            assert_refused(&machine.run(T0, body), RejectionKind::AlreadyExists, "job a@s exists");
+            assert_refused(
+                &machine.run(T0, body),
+                RejectionKind::AlreadyExists,
+                "job a@s exists",
+            );
         }
         machine.accept(T0, cancel("a"));
     }
@@ -39,7 +43,10 @@ fn a_replacement_cancels_the_open_job_once() {
     let attempt = machine.start(T0, "a", ONCE);
     let effects = machine.request(T0, "r", replacing(Replace::Always, 1));
     assert_eq!(event_names(&effects), ["JobEnded", "JobSubmitted"]);
-    assert_eq!((machine.place("a"), machine.job("a").submitted), (JobPlace::Ready, 5));
+    assert_eq!(
+        (machine.place("a"), machine.job("a").submitted),
+        (JobPlace::Ready, 5)
+    );
     let effects = machine.request(T0, "r", replacing(Replace::Always, 1));
     effects.assert_answer(committed());
     let write = from_call(&attempt, "", touch("s"));
@@ -58,7 +65,11 @@ fn a_replacement_cancels_the_open_job_once() {
 fn an_ended_job_is_retried_once() {
     let mut machine = Machine::with_session("s");
     let retry = |position| replacing(Replace::EndedAt(position), 1);
-    assert_refused(&machine.run(T0, retry(3)), RejectionKind::NotFound, "Job not found: a@s");
+    assert_refused(
+        &machine.run(T0, retry(3)),
+        RejectionKind::NotFound,
+        "Job not found: a@s",
+    );
     machine.accept(T0, submit(vec![job("a")]));
     assert_refused(&machine.run(T0, retry(2)), RejectionKind::Conflict, "a@s");
     machine.accept(T0, cancel("a"));
@@ -82,9 +93,17 @@ fn a_job_can_succeed_and_give_its_name_to_the_next_one() {
     let mut body = commit_jobs(vec![next], Some(attempt_end(&attempt, "ok", None)));
     body.commit.changes = vec![add("n", int(1))];
     let effects = machine.step(T0, &from_call(&attempt, "", Body::CommitJobs(body)));
-    assert_eq!(event_names(&effects), ["VariableRegistered", "JobEnded", "JobSubmitted"]);
-    assert!(matches!(effects.payloads()[1], Payload::JobEnded(body) if body.outcome == "succeeded"));
-    assert_eq!((machine.place("a"), machine.job("a").submitted), (JobPlace::Ready, 6));
+    assert_eq!(
+        event_names(&effects),
+        ["VariableRegistered", "JobEnded", "JobSubmitted"]
+    );
+    assert!(
+        matches!(effects.payloads()[1], Payload::JobEnded(body) if body.outcome == "succeeded")
+    );
+    assert_eq!(
+        (machine.place("a"), machine.job("a").submitted),
+        (JobPlace::Ready, 6)
+    );
 }
 
 #[test]
@@ -94,7 +113,10 @@ fn a_job_can_be_cancelled_by_its_submit() {
         ..job("a")
     }]);
     assert_eq!(machine.place("a"), CANCELLED);
-    assert_eq!(machine.job("a").ending.unwrap().reason.len(), JOB_REASON_BYTES_MAX);
+    assert_eq!(
+        machine.job("a").ending.unwrap().reason.len(),
+        JOB_REASON_BYTES_MAX
+    );
 }
 
 #[test]
@@ -103,14 +125,22 @@ fn one_refused_part_refuses_the_whole_command() {
     let end = attempt_end(&machine.start(T0, "a", REPEATABLE), "ok", None);
     let mut body = commit_jobs(vec![job("b"), job("c@")], Some(end));
     body.commit.changes = vec![set_to("x", int(1))];
-    assert_refused(&machine.run(T0, Body::CommitJobs(body.clone())), RejectionKind::Invalid, "contains @");
+    assert_refused(
+        &machine.run(T0, Body::CommitJobs(body.clone())),
+        RejectionKind::Invalid,
+        "contains @",
+    );
     body.submit.pop();
     body.commit.seen = vec![SeenVariable {
         name: "y".into(),
         id: "var_y_1".into(),
         version: 1,
     }];
-    assert_refused(&machine.run(T0, Body::CommitJobs(body)), RejectionKind::Conflict, "variable y");
+    assert_refused(
+        &machine.run(T0, Body::CommitJobs(body)),
+        RejectionKind::Conflict,
+        "variable y",
+    );
     let effects = Machine::default().run(T0, submit(vec![job("a")]));
     effects.assert_rejected(RejectionKind::NotFound, "Session not found: s");
 }
@@ -141,17 +171,30 @@ fn each_field_is_checked() {
     invalid("cron has 257", &|job| job.cron = long());
     invalid("digest has 0", &|job| job.digest.clear());
     invalid("value_bytes_max", &|job| job.arguments = vec![0; 5 << 20]);
-    invalid("metadata_bytes_max", &|job| job.metadata = map(&[("k", &"v".repeat(1 << 16))]));
+    invalid("metadata_bytes_max", &|job| {
+        job.metadata = map(&[("k", &"v".repeat(1 << 16))])
+    });
     invalid("retries is 1001", &|job| job.options = retries(1_001));
     invalid("ttl_max_ms", &|job| job.delay_ms = u64::MAX);
     invalid("ttl_max_ms", &|job| job.start_ms = T0 + max_ms + 1);
-    invalid("names 2001 jobs", &|job| job.when_ended = vec!["b".into(); 2_001]);
-    invalid("the name of the job has 257", &|job| job.when_ended = vec![long()]);
+    invalid("names 2001 jobs", &|job| {
+        job.when_ended = vec!["b".into(); 2_001]
+    });
+    invalid("the name of the job has 257", &|job| {
+        job.when_ended = vec![long()]
+    });
     invalid("a cron job", &|job| job.cron = "*".into());
-    invalid("a cron job", &|job| (job.cron, job.start_ms, job.delay_ms) = ("*".into(), T0, 1));
-    let at_limits = with(&|job| (job.name, job.options, job.delay_ms) = ("x".repeat(128), retries(1_000), max_ms));
+    invalid("a cron job", &|job| {
+        (job.cron, job.start_ms, job.delay_ms) = ("*".into(), T0, 1)
+    });
+    let at_limits = with(&|job| {
+        (job.name, job.options, job.delay_ms) = ("x".repeat(128), retries(1_000), max_ms)
+    });
     let leap_day = with(&|job| (job.cron, job.start_ms) = ("0 0 29 2 *".into(), 4 * max_ms));
-    assert_eq!([at_limits.outcome, leap_day.outcome], [Ok(committed()), Ok(committed())]);
+    assert_eq!(
+        [at_limits.outcome, leap_day.outcome],
+        [Ok(committed()), Ok(committed())]
+    );
 }
 
 #[test]
@@ -160,7 +203,10 @@ fn submits_count_as_changes_and_open_jobs_are_limited() {
     machine.limits.jobs_per_session_max = 3;
     let effects = machine.run(T0, submit(vec![job("c"), job("d")]));
     assert_refused(&effects, RejectionKind::Exhausted, "has 3 open jobs");
-    assert_eq!(effects.outcome.unwrap_err().limit(), Some("jobs_per_session_max"));
+    assert_eq!(
+        effects.outcome.unwrap_err().limit(),
+        Some("jobs_per_session_max")
+    );
     machine.accept(T0, submit(vec![job("c"), job("a")]));
     machine.accept(T0, replacing(Replace::Always, 2));
 
@@ -169,12 +215,20 @@ fn submits_count_as_changes_and_open_jobs_are_limited() {
     body.commit.changes = vec![set_to("x", text(&"x".repeat(3_000)))];
     let body = Body::CommitJobs(body);
     machine.limits.batch_variables_max = 2;
-    assert_refused(&machine.run(T0, body.clone()), RejectionKind::Invalid, "3 changes and jobs");
+    assert_refused(
+        &machine.run(T0, body.clone()),
+        RejectionKind::Invalid,
+        "3 changes and jobs",
+    );
     machine.limits = Limits {
         change_bytes_max: 6_000,
         ..Limits::default()
     };
-    assert_refused(&machine.run(T0, body), RejectionKind::Exhausted, "change_bytes_max");
+    assert_refused(
+        &machine.run(T0, body),
+        RejectionKind::Exhausted,
+        "change_bytes_max",
+    );
 }
 
 #[test]
@@ -185,14 +239,23 @@ fn a_transaction_can_submit_as_many_jobs_as_it_can_change_variables() {
         when_ended: names,
         ..job("last")
     });
-    assert_eq!(with_jobs(jobs).place("last"), JobPlace::Awaiting { jobs: 1_999 });
+    assert_eq!(
+        with_jobs(jobs).place("last"),
+        JobPlace::Awaiting { jobs: 1_999 }
+    );
 }
 
 #[test]
 fn after_an_erasure_jobs_can_only_be_stopped() {
     let mut machine = Machine::default();
     let (name, key_id) = ("ada".to_owned(), "0".repeat(32));
-    machine.accept(T0, Body::PutSubject(PutSubject { name: name.clone(), key_id }));
+    machine.accept(
+        T0,
+        Body::PutSubject(PutSubject {
+            name: name.clone(),
+            key_id,
+        }),
+    );
     let mut session = create("sealed:s", TTL_MS);
     if let Body::CreateSession(body) = &mut session {
         body.subject.clone_from(&name);
@@ -205,10 +268,17 @@ fn after_an_erasure_jobs_can_only_be_stopped() {
     };
     machine.accept(T0, sealed("a"));
     machine.accept(T0, Body::EraseSubject(EraseSubject { name }));
-    assert_refused(&machine.run(T0, sealed("b")), RejectionKind::Refused, "erased");
+    assert_refused(
+        &machine.run(T0, sealed("b")),
+        RejectionKind::Refused,
+        "erased",
+    );
     let mut fail = stop_jobs(&[("a", "")], StopOutcome::Failed);
     fail.session_id = "sealed:s".into();
-    assert_eq!(machine.run(T0, Body::StopJobs(fail)).outcome, Ok(stopped(&["a"])));
+    assert_eq!(
+        machine.run(T0, Body::StopJobs(fail)).outcome,
+        Ok(stopped(&["a"]))
+    );
 }
 
 #[test]
@@ -226,6 +296,10 @@ fn the_commands_need_their_version_and_two_work_on_full_disks() {
             (body.since(), body.has_values(), body.is_allowed_when_full()),
             (JOBS_SINCE, has_values, works_when_full)
         );
-        assert_refused(&machine.run(T0, body), RejectionKind::Refused, "jobs need version 9");
+        assert_refused(
+            &machine.run(T0, body),
+            RejectionKind::Refused,
+            "jobs need version 9",
+        );
     }
 }

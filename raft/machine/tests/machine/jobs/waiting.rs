@@ -66,16 +66,28 @@ fn serial_jobs_join_the_line_when_they_are_due() {
     assert_eq!(reason(&machine, "z"), "waits for its time");
     machine.accept(T0 + 10, wake("z"));
     assert_eq!(line(&machine), "abcz");
-    assert_eq!(reason(&machine, "c"), "waits for its turn, which job a has now");
-    assert_eq!([machine.place("a"), machine.place("x")], [JobPlace::Ready, JobPlace::Ready]);
+    assert_eq!(
+        reason(&machine, "c"),
+        "waits for its turn, which job a has now"
+    );
+    assert_eq!(
+        [machine.place("a"), machine.place("x")],
+        [JobPlace::Ready, JobPlace::Ready]
+    );
     let early = Body::StartJob(machine.claim("b", ONCE));
     assert_refused(&machine.run(T0 + 10, early), RejectionKind::Conflict, "b@s");
     machine.accept(T0 + 10, cancel("b"));
-    assert_eq!((line(&machine), machine.place("c")), ("acz".into(), JobPlace::Line));
+    assert_eq!(
+        (line(&machine), machine.place("c")),
+        ("acz".into(), JobPlace::Line)
+    );
     machine.accept(T0 + 10, cancel("z"));
     machine.start(T0 + 10, "a", ONCE);
     machine.accept(T0 + 10, cancel("a"));
-    assert_eq!((line(&machine), machine.place("c")), ("c".into(), JobPlace::Ready));
+    assert_eq!(
+        (line(&machine), machine.place("c")),
+        ("c".into(), JobPlace::Ready)
+    );
 }
 
 #[test]
@@ -89,11 +101,17 @@ fn a_serial_job_keeps_its_turn_between_attempts() {
     machine.stop(T0, "a", StopOutcome::Lost);
     machine.start(T0, "a", rules);
     machine.end(T0, "a", "raised", Some(10));
-    assert_eq!((line(&machine), machine.place("b")), ("ab".into(), JobPlace::Line));
+    assert_eq!(
+        (line(&machine), machine.place("b")),
+        ("ab".into(), JobPlace::Line)
+    );
     machine.accept(T0 + 10, wake("a"));
     machine.start(T0 + 10, "a", rules);
     machine.end(T0 + 10, "a", "raised", Some(10));
-    assert_eq!((line(&machine), machine.place("b")), ("b".into(), JobPlace::Ready));
+    assert_eq!(
+        (line(&machine), machine.place("b")),
+        ("b".into(), JobPlace::Ready)
+    );
 }
 
 #[test]
@@ -105,7 +123,10 @@ fn each_kind_of_end_counts_for_those_who_wait() {
         delay_ms: 10,
         ..after("late", &["ok", "ok"])
     };
-    machine.accept(T0, submit(vec![after("all", &names), late, after("now", &["ended"])]));
+    machine.accept(
+        T0,
+        submit(vec![after("all", &names), late, after("now", &["ended"])]),
+    );
     assert_eq!(reason(&machine, "all"), "waits for the end of 5 jobs");
     assert_eq!(machine.place("now"), JobPlace::Ready);
     for name in ["ok", "raised", "lost"] {
@@ -115,7 +136,10 @@ fn each_kind_of_end_counts_for_those_who_wait() {
     machine.accept(T0, cancel("cancelled"));
     assert_eq!(reason(&machine, "all"), "waits for the end of 1 job");
     machine.accept(T0, submit(vec![after("replaced", &["replaced"])]));
-    assert_eq!([machine.place("all"), machine.place("replaced")], [JobPlace::Ready, JobPlace::Ready]);
+    assert_eq!(
+        [machine.place("all"), machine.place("replaced")],
+        [JobPlace::Ready, JobPlace::Ready]
+    );
     assert_eq!(machine.place("late"), JobPlace::Timer { wake_ms: T0 + 10 });
 }
 
@@ -123,13 +147,22 @@ fn each_kind_of_end_counts_for_those_who_wait() {
 fn only_existing_jobs_that_end_can_be_awaited() {
     let mut machine = with_jobs(vec![cron("c")]);
     let mut wait_for = |name| machine.run(T0, submit(vec![after("a", &[name])]));
-    assert_refused(&wait_for("a"), RejectionKind::NotFound, "Job not found: a@s");
+    assert_refused(
+        &wait_for("a"),
+        RejectionKind::NotFound,
+        "Job not found: a@s",
+    );
     assert_refused(&wait_for("c"), RejectionKind::Invalid, "is a cron job");
 }
 
 #[test]
 fn a_new_job_with_an_old_name_does_not_inherit_what_it_waits_for() {
-    let mut machine = with_jobs(vec![job("a"), job("b"), after("w", &["a"]), after("w", &["b"])]);
+    let mut machine = with_jobs(vec![
+        job("a"),
+        job("b"),
+        after("w", &["a"]),
+        after("w", &["b"]),
+    ]);
     machine.accept(T0, cancel("a"));
     assert_eq!(machine.place("w"), JobPlace::Awaiting { jobs: 1 });
     machine.accept(T0, cancel("b"));
@@ -139,15 +172,25 @@ fn a_new_job_with_an_old_name_does_not_inherit_what_it_waits_for() {
 #[test]
 fn only_open_jobs_count_towards_the_limit_of_dependents() {
     let mut machine = with_jobs(vec![job("a")]);
-    let names: Vec<_> = (0..JOB_DEPENDENTS_MAX).map(|number| number.to_string()).collect();
+    let names: Vec<_> = (0..JOB_DEPENDENTS_MAX)
+        .map(|number| number.to_string())
+        .collect();
     for name in names.iter().chain(&names) {
         machine.accept(T0, submit(vec![after(name, &["a"])]));
     }
     assert_eq!(machine.job("a").dependents.len(), JOB_DEPENDENTS_MAX);
     let effects = machine.run(T0, submit(vec![after("more", &["a"])]));
-    assert_refused(&effects, RejectionKind::Exhausted, "16 jobs already wait for job a@s");
+    assert_refused(
+        &effects,
+        RejectionKind::Exhausted,
+        "16 jobs already wait for job a@s",
+    );
     machine.accept(T0, cancel("a"));
-    assert!(names.iter().all(|name| machine.place(name) == JobPlace::Ready));
+    assert!(
+        names
+            .iter()
+            .all(|name| machine.place(name) == JobPlace::Ready)
+    );
 }
 
 #[test]
@@ -157,9 +200,15 @@ fn a_cron_job_waits_again_after_each_kind_of_run() {
         let (now, wake_ms) = (T0 + 60 * run, T0 + 60 * (run + 1));
         assert_eq!(machine.job("c").idempotency_key(), format!("key-{now}"));
         start_run(&mut machine, now, ONCE, wake_ms);
-        assert_eq!(event_names(&machine.end(now, "c", outcome, Some(1))), ["JobPostponed"]);
+        assert_eq!(
+            event_names(&machine.end(now, "c", outcome, Some(1))),
+            ["JobPostponed"]
+        );
         let job = machine.job("c");
-        assert_eq!((job.place, job.runs, job.attempts), (JobPlace::Timer { wake_ms }, run, 0));
+        assert_eq!(
+            (job.place, job.runs, job.attempts),
+            (JobPlace::Timer { wake_ms }, run, 0)
+        );
         assert_eq!(job.ending.unwrap().call_outcome, outcome);
     }
     start_run(&mut machine, T0 + 240, ONCE, T0 + 300);
@@ -180,16 +229,25 @@ fn each_run_of_a_cron_job_has_its_own_retries_and_its_own_turn() {
     start_run(&mut machine, T0 + 60, rules, T0 + 120);
     machine.accept(T0 + 60, submit(vec![serial("b")]));
     machine.end(T0 + 60, "c", "raised", Some(0));
-    assert_eq!(machine.job("c").idempotency_key(), format!("key-{}", T0 + 60));
+    assert_eq!(
+        machine.job("c").idempotency_key(),
+        format!("key-{}", T0 + 60)
+    );
     start_run(&mut machine, T0 + 60, rules, T0 + 120);
     // The run lasts over three times, which become one run.
     let now = T0 + 250;
     machine.end(now, "c", "raised", Some(0));
-    assert_eq!((line(&machine), machine.job("c").failures), ("bc".into(), 0));
+    assert_eq!(
+        (line(&machine), machine.job("c").failures),
+        ("bc".into(), 0)
+    );
     machine.accept(now, cancel("b"));
     start_run(&mut machine, now, rules, T0 + 300);
     machine.end(now, "c", "ok", None);
-    assert_eq!((line(&machine), machine.place("c")), (String::new(), JobPlace::Timer { wake_ms: T0 + 300 }));
+    assert_eq!(
+        (line(&machine), machine.place("c")),
+        (String::new(), JobPlace::Timer { wake_ms: T0 + 300 })
+    );
 }
 
 #[test]
@@ -200,7 +258,11 @@ fn no_time_of_a_cron_job_runs_twice_and_the_last_one_ends_it() {
         next_ms: T0 + 60,
         ..machine.claim("c", ONCE)
     };
-    assert_refused(&machine.run(T0 + 60, Body::StartJob(claim)), RejectionKind::Invalid, "next time");
+    assert_refused(
+        &machine.run(T0 + 60, Body::StartJob(claim)),
+        RejectionKind::Invalid,
+        "next time",
+    );
     start_run(&mut machine, T0 + 60, ONCE, 0);
     machine.end(T0 + 60, "c", "ok", None);
     assert_eq!(machine.place("c"), SUCCEEDED);
@@ -209,12 +271,17 @@ fn no_time_of_a_cron_job_runs_twice_and_the_last_one_ends_it() {
 #[test]
 fn a_replacement_leaves_an_equal_open_cron_job_alone() {
     let mut machine = with_jobs(vec![cron("c")]);
-    machine.run(T0, submit(vec![cron("c")])).assert_answer(committed());
+    machine
+        .run(T0, submit(vec![cron("c")]))
+        .assert_answer(committed());
     let changed = submit(vec![SubmitJob {
         digest: vec![2; 32],
         ..cron("c")
     }]);
-    assert_eq!(event_names(&machine.run(T0, changed.clone())), ["JobEnded", "JobSubmitted"]);
+    assert_eq!(
+        event_names(&machine.run(T0, changed.clone())),
+        ["JobEnded", "JobSubmitted"]
+    );
     machine.accept(T0, cancel("c"));
     assert_eq!(event_names(&machine.run(T0, changed)), ["JobSubmitted"]);
 }

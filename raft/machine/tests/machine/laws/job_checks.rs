@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use snakepit_machine::{
     Dependent, Event, JOB_DEPENDENTS_MAX, JOB_LOSSES_MAX, JobPlace, JobRow, JobRows as _, JobRules,
-    JobState, MemoryRows, Payload, PausesRow, Row, RowKey, RowsExt as _, ToolJobsRow, attempt_node,
+    JobState, MemoryRows, PausesRow, Payload, Row, RowKey, RowsExt as _, ToolJobsRow, attempt_node,
     attempt_of,
 };
 
@@ -18,21 +18,35 @@ pub(super) fn check_job_rows(rows: &MemoryRows) {
             (RowKey::Job(session, name) | RowKey::EndedJob(session, _, name), Row::Job(job)) => {
                 assert_eq!((session, name), (&job.session_id, &job.name));
                 assert!(names.insert((session, name)), "{key:?} has two rows");
-                assert!(rows.session(session).unwrap().is_some(), "{key:?} is an orphan");
+                assert!(
+                    rows.session(session).unwrap().is_some(),
+                    "{key:?} is an orphan"
+                );
                 assert_eq!(job.state().is_open(), matches!(key, RowKey::Job(..)));
                 assert_eq!(rows.job(session, name).unwrap().as_ref(), Some(job));
                 match job.state().is_open() {
                     true => open.entry(session).or_default().push(job),
-                    false => assert!(job.ending.is_some() && job.line.is_none() && job.dependents.is_empty()),
+                    false => assert!(
+                        job.ending.is_some() && job.line.is_none() && job.dependents.is_empty()
+                    ),
                 }
             }
             (RowKey::SessionJobs(session), _) => {
-                assert!(rows.session(session).unwrap().is_some(), "{key:?} is an orphan");
+                assert!(
+                    rows.session(session).unwrap().is_some(),
+                    "{key:?} is an orphan"
+                );
                 open.entry(session).or_default();
             }
             (RowKey::Attempt(call_id), Row::Attempt(attempt)) => {
-                let job = rows.open_job(&attempt.session_id, &attempt.name).unwrap().unwrap();
-                assert_eq!((job.attempt_id(), job.position), (Some(&**call_id), attempt.position));
+                let job = rows
+                    .open_job(&attempt.session_id, &attempt.name)
+                    .unwrap()
+                    .unwrap();
+                assert_eq!(
+                    (job.attempt_id(), job.position),
+                    (Some(&**call_id), attempt.position)
+                );
                 assert_eq!(attempt_node(call_id), Some(attempt.node));
             }
             (RowKey::Ready(_) | RowKey::JobTimer(..) | RowKey::ToolJobs(_), _) => {
@@ -44,13 +58,19 @@ pub(super) fn check_job_rows(rows: &MemoryRows) {
     }
     assert_eq!(indexes, expected_indexes(open.values().flatten().copied()));
     for (session_id, jobs) in open {
-        assert_eq!(rows.session_jobs(session_id).unwrap().open, jobs.len() as u64);
+        assert_eq!(
+            rows.session_jobs(session_id).unwrap().open,
+            jobs.len() as u64
+        );
         check_line(rows, session_id, &jobs);
         for job in &jobs {
             check_waiting(job, &jobs);
             if let Some(call_id) = job.attempt_id() {
                 let attempt = rows.attempt(call_id).unwrap().unwrap();
-                assert_eq!((&attempt.session_id, &attempt.name), (&job.session_id, &job.name));
+                assert_eq!(
+                    (&attempt.session_id, &attempt.name),
+                    (&job.session_id, &job.name)
+                );
             }
         }
     }
@@ -65,10 +85,14 @@ fn expected_indexes<'a>(jobs: impl Iterator<Item = &'a JobRow>) -> BTreeMap<RowK
         counts.ready += u64::from(job.state() == JobState::Ready);
         counts.running += u64::from(job.state() == JobState::Running);
         rows.extend(match job.place {
-            JobPlace::Ready => Some((RowKey::Ready(job.ready_key().into()), Row::Ready(job.position))),
-            JobPlace::Timer { wake_ms } => {
-                Some((RowKey::JobTimer(wake_ms, job.session_id.clone(), job.name.clone()), Row::Deadline))
-            }
+            JobPlace::Ready => Some((
+                RowKey::Ready(job.ready_key().into()),
+                Row::Ready(job.position),
+            )),
+            JobPlace::Timer { wake_ms } => Some((
+                RowKey::JobTimer(wake_ms, job.session_id.clone(), job.name.clone()),
+                Row::Deadline,
+            )),
             _ => None,
         });
     }
@@ -84,7 +108,11 @@ fn check_line(rows: &MemoryRows, session_id: &str, jobs: &[&JobRow]) {
         let job = rows.open_job(session_id, &next).unwrap().unwrap();
         let links = job.line.clone().unwrap();
         assert_eq!(links.ahead, ahead);
-        assert_eq!(job.place == JobPlace::Line, length > 0, "only the first has the turn");
+        assert_eq!(
+            job.place == JobPlace::Line,
+            length > 0,
+            "only the first has the turn"
+        );
         (ahead, next, length) = (next, links.behind, length + 1);
     }
     assert_eq!(summary.last, ahead);
@@ -110,7 +138,11 @@ fn check_waiting(job: &JobRow, jobs: &[&JobRow]) {
         JobPlace::Awaiting { jobs } => Some(jobs as usize),
         _ => None,
     };
-    assert_eq!(Some(awaited).filter(|count| *count > 0), expected, "{job:?}");
+    assert_eq!(
+        Some(awaited).filter(|count| *count > 0),
+        expected,
+        "{job:?}"
+    );
     assert!(job.dependents.len() <= JOB_DEPENDENTS_MAX && job.losses < JOB_LOSSES_MAX);
 }
 
@@ -136,12 +168,21 @@ pub(super) fn check_job_events(events: &[Event]) {
         let session_id = event.session_id.as_str();
         if event.raft_index != index {
             index = event.raft_index;
-            may_write = lives.values().filter_map(|(_, life)| Some(life.attempt?.0)).collect();
+            may_write = lives
+                .values()
+                .filter_map(|(_, life)| Some(life.attempt?.0))
+                .collect();
         }
         if let Some(call_id) = attempt_of(&event.cause.call_id) {
-            assert!(may_write.contains(call_id), "{event:?} follows the end of its attempt");
+            assert!(
+                may_write.contains(call_id),
+                "{event:?} follows the end of its attempt"
+            );
         }
-        if matches!(event.payload, Payload::SessionDeleted(_) | Payload::SessionExpired(_)) {
+        if matches!(
+            event.payload,
+            Payload::SessionDeleted(_) | Payload::SessionExpired(_)
+        ) {
             assert!(lives.keys().all(|(session, _)| *session != session_id));
         }
         let Some(name) = event.payload.job() else {
@@ -173,9 +214,17 @@ pub(super) fn check_job_events(events: &[Event]) {
                 assert!(attempts.insert(&body.call_id), "a late copy has started");
                 assert!(life.attempt.replace((&body.call_id, rules)).is_none());
                 assert!(event.time_ms >= life.not_before_ms && body.submitted == submitted);
-                assert!(lives.values().all(|(other, _)| !life.awaited.contains(other)));
-                let running = lives.iter().filter(|(_, (_, other))| other.attempt.is_some());
-                let of_tool = running.clone().filter(|(_, (_, other))| other.tool == life.tool);
+                assert!(
+                    lives
+                        .values()
+                        .all(|(other, _)| !life.awaited.contains(other))
+                );
+                let running = lives
+                    .iter()
+                    .filter(|(_, (_, other))| other.attempt.is_some());
+                let of_tool = running
+                    .clone()
+                    .filter(|(_, (_, other))| other.tool == life.tool);
                 assert!(rules.running_max == 0 || (of_tool.count() as u64) < rules.running_max);
                 let mut of_session = running.filter(|((session, _), _)| *session == session_id);
                 assert!(!life.serial || of_session.all(|(_, (_, other))| !other.serial));
@@ -187,7 +236,10 @@ pub(super) fn check_job_events(events: &[Event]) {
                 life.not_before_ms = body.due_ms;
             }
             Payload::JobEnded(body) => {
-                assert_eq!(life.attempt.map_or("", |(call_id, _)| call_id), body.call_id);
+                assert_eq!(
+                    life.attempt.map_or("", |(call_id, _)| call_id),
+                    body.call_id
+                );
                 continue;
             }
             _ => {}

@@ -67,7 +67,9 @@ impl World {
             ..job(dice.of(&NAMES))
         };
         match (dice.below(8), dice.pick(&known)) {
-            (0, Some(old)) => (new.name, new.replace) = (old.name.clone(), Replace::EndedAt(old.position)),
+            (0, Some(old)) => {
+                (new.name, new.replace) = (old.name.clone(), Replace::EndedAt(old.position))
+            }
             (1, _) => (new.cron, new.start_ms) = ("*".into(), self.now_ms + 100),
             (2, _) => new.delay_ms = 100,
             (3 | 4, Some(first)) => {
@@ -109,7 +111,9 @@ impl World {
         let mut body = commit_jobs(vec![], Some(end).filter(|_| !dice.one_in(4)));
         body.commit.session_id.clone_from(&job.session_id);
         if dice.one_in(2) {
-            body.commit.call = Some(CommittedCall::End(call_end(&job.session_id, call_id).into()));
+            body.commit.call = Some(CommittedCall::End(
+                call_end(&job.session_id, call_id).into(),
+            ));
         }
         if outcome == "ok" {
             body.commit.changes = vec![add("n", int(1))];
@@ -130,7 +134,8 @@ impl World {
             StopOutcome::Returned { pause_ms: 100 },
         ]);
         let ends = matches!(outcome, StopOutcome::Cancelled | StopOutcome::Failed);
-        let jobs = self.jobs(|job| job.session_id == session_id && (ends || job.attempt_id().is_some()));
+        let jobs =
+            self.jobs(|job| job.session_id == session_id && (ends || job.attempt_id().is_some()));
         let jobs = (0..=dice.below(3)).filter_map(|_| {
             let job = dice.pick(&jobs)?;
             Some(StoppedJob {
@@ -164,7 +169,8 @@ impl World {
             15..20 => return self.of_attempt(&request_id, dice),
             20..25 => self.stop(session_id, dice),
             25..28 => {
-                let job = dice.pick(&self.jobs(|job| matches!(job.place, JobPlace::Timer { .. })))?;
+                let job =
+                    dice.pick(&self.jobs(|job| matches!(job.place, JobPlace::Timer { .. })))?;
                 Body::WakeJob(WakeJob {
                     session_id: job.session_id.clone(),
                     name: job.name.clone(),
@@ -282,7 +288,11 @@ fn random_lives_cover_every_change_of_a_job_and_every_rejection() {
                 Payload::JobSubmitted(body) if body.retried > 0 => "retried",
                 other => other.name(),
             });
-            let rejection = effects.outcome.as_ref().err().map(|error| error.kind.name());
+            let rejection = effects
+                .outcome
+                .as_ref()
+                .err()
+                .map(|error| error.kind.name());
             for name in events.chain(rejection) {
                 *counts.entry(name.into()).or_default() += 1;
             }

@@ -21,7 +21,7 @@ pub enum CallErrorKind {
     CircuitOpen,
     /// FAILED_PRECONDITION. The worker to which the session was bound has ended.
     WorkerLost,
-    /// FAILED_PRECONDITION. No worker of the pool can start; correct the problem.
+    /// FAILED_PRECONDITION. The pool cannot run the call, for example because no worker starts; correct the problem.
     Refused,
     /// DEADLINE_EXCEEDED. The deadline has passed.
     Deadline,
@@ -121,6 +121,14 @@ pub enum CallError {
         /// The requested tool.
         tool: String,
     },
+    /// The tool is durable, but the node that accepted the call did not know this.
+    #[error(
+        "tool {tool} is durable, but its call was not made a job; hint: the call did not run; call again, and upgrade all nodes if this remains"
+    )]
+    NeedsJob {
+        /// The tool.
+        tool: String,
+    },
     /// The tool failed repeatedly, and the pool refuses it for a while.
     #[error(
         "tool {tool} of pool {pool} has failed {failures} times in a row, its circuit is open; hint: the call did not run, retry after {} ms, or at once on another node",
@@ -205,7 +213,7 @@ impl CallError {
             Self::NoSuchTool { .. } | Self::NoSuchPool { .. } => CallErrorKind::NotFound,
             Self::CircuitOpen { .. } => CallErrorKind::CircuitOpen,
             Self::BoundWorkerGone { .. } => CallErrorKind::WorkerLost,
-            Self::NoWorkers { .. } => CallErrorKind::Refused,
+            Self::NoWorkers { .. } | Self::NeedsJob { .. } => CallErrorKind::Refused,
             Self::StillStarting {
                 deadline_passed: true,
                 ..

@@ -1,15 +1,11 @@
-//! Calls that are attempts of jobs, and the slots that they may use.
+//! What a call has in addition if it is an attempt of a job.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::worker;
-
-use crate::pool::Pool;
-use crate::pools::Pools;
-use crate::settings::Affinity;
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
@@ -58,42 +54,5 @@ impl JobAttempt {
             progress.binary_value = progress.binary_value.to_vec().into();
             *self.progress.lock() = Some(Box::new(progress));
         }
-    }
-}
-
-/// What a pool on this node can do for jobs now.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobRoom {
-    /// The name of the pool.
-    pub pool: String,
-    /// Number of slots that jobs may use, including those that they use now.
-    pub slots: usize,
-    /// Whether its workers are external processes.
-    pub offer: bool,
-    /// The tools whose circuit is not open, sorted, each with its `running_max`.
-    pub tools: Vec<(String, u32)>,
-}
-
-impl Pools {
-    /// The pools that can run jobs now. Those with strict affinity never do, because a job must be able to run anywhere.
-    pub fn job_rooms(&self) -> Vec<JobRoom> {
-        let now = Instant::now();
-        let room = |pool: &Arc<Pool>| {
-            let state = pool.state();
-            let slots = state.job_slots();
-            (slots > 0 && state.settings.affinity == Affinity::Hint).then(|| JobRoom {
-                pool: pool.name.clone(),
-                slots,
-                offer: pool.offer,
-                tools: state.job_tools(now),
-            })
-        };
-        self.all().iter().filter_map(room).collect()
-    }
-
-    /// The progress of the attempt with this call id, if it runs here.
-    pub fn job_progress(&self, call_id: &str) -> Option<worker::Progress> {
-        self.find_in_any(|pool| pool.state().running_job(call_id))?
-            .progress()
     }
 }

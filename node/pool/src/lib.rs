@@ -6,7 +6,7 @@
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `pool::shared` | what all pools of a node use |
 //! | `call`, `values`, `error` | input, result and errors of a call |
-//! | `job` | calls that are attempts of jobs, and the slots that they may use |
+//! | `job`, `job_rooms` | calls that are attempts of jobs, and the slots that they may use |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
 //! | `process` | worker processes: start, output, end and cleanup |
@@ -35,6 +35,7 @@ mod chunks;
 mod error;
 pub mod events;
 mod job;
+mod job_rooms;
 pub mod labels;
 mod metrics;
 mod pool;
@@ -63,7 +64,8 @@ pub use call::{
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
-pub use job::{JobAttempt, JobRoom};
+pub use job::JobAttempt;
+pub use job_rooms::JobRoom;
 pub use pools::Pools;
 pub use reads::Reads;
 pub use settings::{

@@ -96,19 +96,6 @@ impl Router {
         (journals.reduce(common).unwrap_or_default(), None)
     }
 
-    /// Like [`Self::treatment_of`], for a call with an idempotency key whose tool is not known. It waits for the tool,
-    /// unless the log has the call. A durable tool would refuse it otherwise, and the key would keep this answer.
-    pub(super) async fn treatment_after_start(
-        &self,
-        call: &ToolCall,
-    ) -> Result<(Journal, Option<bool>), Failure> {
-        if !self.has_started(call).await? {
-            self.wait_for_tool(call.tool(), &call.pool, call.deadline)
-                .await?;
-        }
-        Ok(self.treatment_of(call))
-    }
-
     /// All tools, sorted by name. `copy` copies what is needed of a description.
     pub(crate) fn tools(&self, copy: impl Fn(&ToolSpec) -> ToolSpec) -> Vec<ListedTool> {
         let mut tools: BTreeMap<String, ListedTool> = BTreeMap::new();
@@ -192,7 +179,7 @@ impl Router {
         Ok(())
     }
 
-    pub(super) fn has_tool(&self, tool: &str, pool: &str) -> bool {
+    fn has_tool(&self, tool: &str, pool: &str) -> bool {
         !self.pools.providers(tool, pool, |_| ()).is_empty()
             || !self.peers.providers(tool, pool, |_| ()).is_empty()
     }

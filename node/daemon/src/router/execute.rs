@@ -21,19 +21,17 @@ impl Router {
         context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         self.wait_for_pool_of(&call).await?;
-        let (journal, is_durable) = match self.treatment_of(&call) {
-            (_, None) if !call.idempotency_key.is_empty() => {
-                Box::pin(self.treatment_after_start(&call)).await?
-            }
-            known => known,
-        };
+        let (journal, is_durable) = self.treatment_of(&call);
         if is_durable == Some(true) {
             return Box::pin(self.call_durable(call, context)).await;
         }
         note_reads(&mut call, journal);
         call.atomic = self.can_commit(&call).await?;
         if !call.idempotency_key.is_empty() {
-            return Box::pin(self.run_once(call, journal, context)).await;
+            return match is_durable {
+                Some(_) => Box::pin(self.run_once(call, journal, context)).await,
+                None => Box::pin(self.run_once_or_submit(call, journal, context)).await,
+            };
         }
         match journal {
             Journal::Off => self.run(&call, &mut CallEnd::Off).await,

@@ -25,6 +25,7 @@ impl State {
         if ticket.call.job.is_some() {
             return self.admit_job(key, ticket, now);
         }
+        self.check_needs_no_job(&ticket)?;
         let worker = if !ticket.bound_to().is_empty() {
             self.bound_worker(&ticket)?
         } else if (self.has_waiting("") || self.is_job_next()) && !self.workers_differ {

@@ -33,6 +33,17 @@ impl State {
         !self.waiting_jobs.is_empty() && self.has_slot_for_job()
     }
 
+    /// Refuse the ordinary call of a durable tool. Its worker would answer with an exception, which an idempotency key keeps.
+    pub(super) fn check_needs_no_job(&self, ticket: &Ticket) -> Result<(), CallError> {
+        match self.spec(ticket.call.tool()) {
+            Some(spec) if spec.durable.is_some() && !ticket.is_stream() => {
+                let tool = spec.name.clone();
+                Err(CallError::NeedsJob { tool })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Assign an attempt to a worker or queue it. The runner of jobs limits their number. Returns whether it is queued.
     pub(super) fn admit_job(
         &mut self,

@@ -18,6 +18,7 @@ use crate::replica::history::event_at;
 use crate::router::Router;
 use crate::router::atomic::CONFLICTS_WITH_VALUES_MAX;
 use crate::telemetry::correlation::{self, CorrelationId};
+use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 impl Router {
     /// Runs the tool of an attempt once. Dropping the future cancels it.
@@ -41,10 +42,6 @@ impl Router {
         let is_last = attempt.job.row.losses + 1 >= JOB_LOSSES_MAX;
         match self.run_here(whole).await {
             Ok(response) => Ok(End::of_response(call, response)),
-            Err(Failure::Call(error @ CallError::Lost { maybe: true, .. })) => {
-                let cause = error.to_string();
-                Err(loss(&cause, attempt.rules.repeatable, is_last))
-            }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { .. })) => {
                 let reason = format!(
                     "the attempt has reached its time limit of {:?}, and may have done a part of its work; hint: raise timeout_s",
@@ -56,6 +53,11 @@ impl Router {
                 let reason = error.to_string();
                 Ok(End::of_error(call, error, reason))
             }
+            Err(failure) if failure.maybe_done() => Err(loss(
+                &failure.to_string(),
+                attempt.rules.repeatable,
+                is_last,
+            )),
             Err(failure) => Err(Stop::Postponed(failure.to_string())),
         }
     }
@@ -89,8 +91,11 @@ impl Router {
         };
         let time_limit = Duration::from_millis(attempt.rules.timeout_ms);
         let job = JobAttempt::new(description, time_limit, attempt.rules.repeatable);
+        let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let mut call = ToolCall {
             atomic: !request.session_id.is_empty(),
+            traceparent: trace(TRACEPARENT),
+            tracestate: trace(TRACESTATE),
             request,
             call_id: attempt.call_id.clone(),
             principal: row.principal.clone(),

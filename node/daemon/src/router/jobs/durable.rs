@@ -1,6 +1,8 @@
 //! Calls of durable tools. The node submits a job, and waits for its end.
 
-use snakepit_pool::ToolCall;
+use std::sync::Arc;
+
+use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 
 use crate::failure::Failure;
@@ -26,6 +28,22 @@ impl Router {
         self.replica
             .job_response(context, &session_id, &name, call.deadline)
             .await
+    }
+
+    /// Runs a call with an idempotency key whose tool is not known yet. It does not wait for the tool first, because the log
+    /// may have its response. If the tool turns out to be durable, its pool refuses the call, and it becomes a job.
+    pub(in crate::router) async fn run_once_or_submit(
+        self: &Arc<Self>,
+        call: ToolCall,
+        journal: Journal,
+        context: &RequestContext,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        match self.run_once(call.clone(), journal, context).await {
+            Err(failure) if !failure.maybe_done() && self.treatment_of(&call).1 == Some(true) => {
+                self.call_durable(call, context).await
+            }
+            result => result,
+        }
     }
 
     /// Refuses the stream of a serial tool. It could not wait for its turn.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use snakepit_machine::{JobOutcome, ToolJobsRow};
 use snakepit_storage::StateStore;
+use tokio::time::MissedTickBehavior;
 
 use super::JobWorkers;
 use crate::locks::Locked as _;
@@ -59,12 +60,21 @@ impl JobWorkers {
         let mut labels = Labels::default();
         labels.of(OTHER);
         drop(metrics::histogram!(WAIT));
+        let mut counted_at = None;
+        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            ticks.tick().await;
+            let position = Some(replica.state.head().position);
             for ((tool, outcome), count) in replica.state.take_job_ends() {
                 count_ends(labels.of(&tool), outcome, count);
             }
+            if position == counted_at {
+                continue;
+            }
             match replica.read_blocking(tools_with_jobs).await {
                 Ok(tools) => {
+                    counted_at = position;
                     for (tool, jobs) in labels.totals(&tools) {
                         set_open(&tool, jobs);
                     }
@@ -74,7 +84,6 @@ impl JobWorkers {
                 }
                 Err(failure) => tracing::debug!(?failure, "cannot count the open jobs"),
             }
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 }

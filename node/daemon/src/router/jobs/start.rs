@@ -89,8 +89,8 @@ impl JobWorkers {
         };
         let next_ms = match row.cron.as_str() {
             "" => 0,
-            // If no further time will come, this run is the last one.
-            text => cron::next_ms(text, replica.group.now_ms().max(row.due_ms)).unwrap_or(0),
+            // If this node does not know the time zone, another one starts the job. With 0, it would end for good.
+            text => cron::next_ms(text, replica.group.now_ms().max(row.due_ms))?,
         };
         Ok(Start::Claim { rules, next_ms })
     }

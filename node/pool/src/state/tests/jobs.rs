@@ -104,3 +104,23 @@ fn the_newest_progress_is_kept_unless_it_is_too_large() {
     bench.update(|state, now| state.handle_progress(1, items, now));
     assert_eq!(job.progress(), Some(item(2)));
 }
+
+#[test]
+fn a_durable_tool_runs_only_as_a_job() {
+    let mut bench = Bench::new(0, 1, 4);
+    let spec = ToolSpec {
+        name: "echo".into(),
+        durable: Some(Default::default()),
+        ..Default::default()
+    };
+    let hello = worker_proto::Hello {
+        tools: vec![spec],
+        ..Default::default()
+    };
+    bench.join(1, hello);
+    let (_, _, refusal) = bench.admit(call("echo"), Affinity::Hint);
+    let tool = "echo".to_owned();
+    assert_eq!(refusal, Some(CallError::NeedsJob { tool }));
+    let (key, _answer, _) = bench.job(false);
+    assert_eq!(bench.next_calls(1), Some(vec![key]));
+}

@@ -47,4 +47,20 @@ pub enum Bug {
     IgnoreLease,
     /// The leader answers reads from a lease that no majority has promised.
     ReadWithoutPromises,
+    /// An attempt of a job can write after its end.
+    NoFence,
+    /// A tool begins although its node does not know that it has the job.
+    RunBeforeClaim,
+    /// A late copy of a claim starts the next attempt of its job.
+    ClaimWithoutPosition,
+    /// A node that is cut off lets its repeatable attempts run on.
+    KeepRunningWhenCutOff,
+    /// A node counts its time without a leader from the last answer, not from the question.
+    CountFromAnswer,
+    /// A leader that has lost its majority or its term gives up the attempts of the nodes that it does not hear.
+    GiveUpInOldTerm,
+    /// The attempts that a node had before its restart never end.
+    ForgetAttemptsAfterRestart,
+    /// An atomic tool writes its changes in one command, and the end of its job in another.
+    EndApartFromCommit,
 }

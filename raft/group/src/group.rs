@@ -16,6 +16,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Routes, RoutesBuilder};
 
 use crate::error::TransferError;
+use crate::jobs::finder::Finder;
+use crate::jobs::index::JobIndex;
+use crate::jobs::leader::JobLeader;
+use crate::jobs::sweeper;
 use crate::members::addresses::Addresses;
 use crate::members::failover::{Contacts, Failover};
 use crate::members::introduction::Guard;
@@ -74,8 +78,10 @@ pub(crate) struct Inner {
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) store: Arc<StateBackend>,
     pub(crate) leadership: Leadership,
-    intake: Intake,
+    pub(crate) intake: Intake,
     reads: Reads,
+    pub(crate) job_index: Arc<JobIndex>,
+    pub(crate) job_leader: JobLeader,
     pub(crate) channels: Arc<Channels>,
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
@@ -221,7 +227,7 @@ impl Group {
             leadership: leadership.clone(),
             voted_term: options.reads_with_votes.then_some(voted_term),
             leases,
-            forwarder,
+            forwarder: forwarder.clone(),
             applied: state.applied_index(),
             clock: clock.clone(),
             rpc_timeout: options
@@ -229,6 +235,19 @@ impl Group {
                 .max(Duration::from_millis(options.election_timeout_min_ms)),
             stop: stop.clone(),
         });
+        let job_index = state.job_index();
+        let job_leader = JobLeader {
+            finder: Finder::start(
+                store.clone(),
+                job_index.clone(),
+                leadership.clone(),
+                stop.clone(),
+            ),
+            reads: reads.clone(),
+            leadership: leadership.clone(),
+            forwarder,
+            heard: Arc::default(),
+        };
         let sweeper = Sweeper {
             store: store.clone(),
             leadership: leadership.clone(),
@@ -259,6 +278,8 @@ impl Group {
                 leadership,
                 intake,
                 reads,
+                job_index,
+                job_leader,
                 channels,
                 state,
                 trust,
@@ -274,6 +295,7 @@ impl Group {
         };
         runtime::spawn(group.clone().follow_goal());
         runtime::spawn(group.clone().announce_moves());
+        runtime::spawn(sweeper::sweep(group.clone()));
         Ok(group)
     }
 
@@ -355,6 +377,7 @@ impl Group {
         let forward = ForwardService {
             intake: self.inner.intake.clone(),
             reads: self.inner.reads.clone(),
+            jobs: self.inner.job_leader.clone(),
             leadership: self.inner.leadership.clone(),
             channels: self.inner.channels.clone(),
             trust: self.inner.trust.clone(),
@@ -384,6 +407,7 @@ impl Group {
         planted!(IgnoreSeen => if let Body::Commit(commit) = &mut command.body {
             commit.seen.clear();
         });
+        planted!(NoFence => command.origin.call_id = command.origin.call_id.replacen("job:", "Job:", 1));
         let unknown = |reason: &str| Err(ProposeError::Unknown(reason.into()));
         let bytes = command.body.size_bytes();
         let (result, stage) =

@@ -9,6 +9,7 @@
 //! | `propose` | The path of a command from a client to the log of the leader, and the time of the cluster |
 //! | `read` | What a node checks before it answers a read from its own rows |
 //! | `members` | Who belongs to the group and who leads it, and which data directories may take part |
+//! | `jobs` | Which node runs a job, and what happens if that node is lost |
 //! | `store` | openraft's access to the Raft log, the state and the snapshots, and when old entries are deleted |
 //! | `network` | Messages that openraft sends to other nodes |
 //! | `server` | Messages that openraft receives from other nodes |
@@ -20,6 +21,7 @@ mod bugs;
 mod copies;
 mod error;
 mod group;
+mod jobs;
 mod members;
 mod network;
 mod options;
@@ -36,6 +38,8 @@ mod types;
 pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
 pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
+pub use jobs::runner::Runner;
+pub use jobs::workers::{Attempt, Ending, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers};
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
 pub use members::introduction::Guard;

@@ -22,6 +22,14 @@ pub(crate) async fn next_interval(interval: Duration, stop: &CancellationToken) 
     stop.run_until_cancelled(sleep(interval)).await.is_some()
 }
 
+/// A random id. In a simulation, it depends on the seed.
+pub(crate) fn new_uuid() -> uuid::Uuid {
+    let mut bytes = [0; 16];
+    let mut random = <Runtime as openraft::AsyncRuntime>::thread_rng();
+    rand::Rng::fill_bytes(&mut random, &mut bytes);
+    uuid::Builder::from_random_bytes(bytes).into_uuid()
+}
+
 /// Whether a known bug is enabled. Always false outside the simulation.
 #[cfg(not(feature = "simulation"))]
 pub(crate) const fn is_planted(_: crate::bugs::Bug) -> bool {

@@ -6,12 +6,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_machine::{Row, RowKey};
+use snakepit_machine::{AttemptRow, JobRow, Row, RowKey};
 use snakepit_storage::StateStorage;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::{Instant, lock};
+use crate::runtime::{self, Instant, lock};
 
 /// Maximum number of changes of queues that wait for the finder. With more, it reads the queues again.
 const QUEUE_CHANGES_MAX: usize = 65_536;
@@ -26,12 +26,24 @@ pub(crate) fn first_place(number: u64) -> Place {
     (number, String::new(), String::new())
 }
 
+/// The row of a job that has not ended.
+pub(crate) fn open_job(
+    store: &impl StateStorage,
+    session_id: &str,
+    name: &str,
+) -> io::Result<Option<Arc<JobRow>>> {
+    let key = RowKey::Job(session_id.to_owned(), name.to_owned());
+    Ok(match store.row(&key)? {
+        Some(Row::Job(job)) => Some(job),
+        _ => None,
+    })
+}
+
 /// An attempt that has not ended.
 #[derive(Clone, Debug)]
 pub(crate) struct OpenAttempt {
     pub(crate) call_id: String,
-    pub(crate) session_id: String,
-    pub(crate) name: String,
+    pub(crate) row: Arc<AttemptRow>,
 }
 
 /// Follows the rows of jobs in a store.
@@ -39,12 +51,13 @@ pub(crate) struct OpenAttempt {
 pub(crate) struct JobIndex {
     known: Mutex<Known>,
     changes: watch::Sender<()>,
+    has_timers: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Session and name of the attempts of all nodes, by call id. The slots of the cluster limit their number.
-    attempts: BTreeMap<String, (String, String)>,
+    /// The attempts of all nodes, by call id. The slots of the cluster limit their number.
+    attempts: BTreeMap<String, Arc<AttemptRow>>,
     /// The attempts that this process claims or runs, by call id.
     held: BTreeMap<String, Held>,
     /// No timer comes before this.
@@ -75,10 +88,9 @@ impl Known {
         let following = self.attempts.range(prefix.to_owned()..);
         following
             .take_while(move |(call_id, _)| call_id.starts_with(prefix))
-            .map(|(call_id, (session_id, name))| OpenAttempt {
+            .map(|(call_id, row)| OpenAttempt {
                 call_id: call_id.clone(),
-                session_id: session_id.clone(),
-                name: name.clone(),
+                row: row.clone(),
             })
     }
 }
@@ -89,6 +101,7 @@ impl JobIndex {
         let index = Arc::new(Self {
             known: Mutex::default(),
             changes: watch::Sender::new(()),
+            has_timers: Notify::new(),
         });
         index.reload(store)?;
         let listener = index.clone();
@@ -98,10 +111,12 @@ impl JobIndex {
 
     /// Begin again, because a snapshot has replaced the rows.
     pub(crate) fn reload(&self, store: &impl StateStorage) -> io::Result<()> {
-        let attempts = store.attempts()?.into_iter();
-        let attempts: BTreeMap<_, _> = attempts
-            .map(|(call_id, session_id, name)| (call_id, (session_id, name)))
-            .collect();
+        let mut attempts = BTreeMap::new();
+        for (call_id, ..) in store.attempts()? {
+            if let Some(Row::Attempt(row)) = store.row(&RowKey::Attempt(call_id.clone()))? {
+                attempts.insert(call_id, row);
+            }
+        }
         let has_jobs = !attempts.is_empty() || store.has_ready_jobs()?;
         let mut known = lock(&self.known);
         for call_id in std::mem::replace(&mut known.attempts, attempts).into_keys() {
@@ -111,6 +126,7 @@ impl JobIndex {
         }
         (known.timers_from, known.queue_changes) = (first_place(0), None);
         drop(known);
+        self.has_timers.notify_one();
         if has_jobs {
             self.changes.send_replace(());
         }
@@ -121,13 +137,13 @@ impl JobIndex {
         let mut known = lock(&self.known);
         for (key, row) in rows {
             match (key, row) {
-                (RowKey::Attempt(call_id), Some(Row::Attempt(job))) => {
-                    let job = (job.session_id.clone(), job.name.clone());
-                    known.attempts.insert(call_id.clone(), job);
+                (RowKey::Attempt(call_id), Some(Row::Attempt(row))) => {
+                    known.attempts.insert(call_id.clone(), row.clone());
                 }
                 (RowKey::Attempt(call_id), _) => known.end_attempt(call_id),
                 (RowKey::JobTimer(time_ms, ..), Some(_)) if *time_ms <= known.timers_from.0 => {
                     known.timers_from = first_place(*time_ms);
+                    self.has_timers.notify_one();
                 }
                 (RowKey::Ready(..), _) => match &mut known.queue_changes {
                     Some(changes) if changes.len() < QUEUE_CHANGES_MAX => {
@@ -156,6 +172,13 @@ impl JobIndex {
         std::mem::replace(&mut lock(&self.known).queue_changes, next)
     }
 
+    /// Wait until there may be a timer. Only one task may wait.
+    pub(crate) async fn until_timers(&self) {
+        while lock(&self.known).timers_from.0 == u64::MAX {
+            self.has_timers.notified().await;
+        }
+    }
+
     /// The place from which to search, if a timer may be due. The caller must then call [`Self::lower_timers`]. So timers
     /// that are written during the search are not missed.
     pub(crate) fn take_timers(&self, now_ms: u64) -> Option<Place> {
@@ -176,9 +199,11 @@ impl JobIndex {
         lock(&self.known).attempts_from("").collect()
     }
 
-    /// Whether an attempt has a call id that is or begins with this text.
-    pub(crate) fn has_attempt(&self, prefix: &str) -> bool {
-        lock(&self.known).attempts_from(prefix).next().is_some()
+    /// Wait until there is an attempt whose call id begins with this text.
+    pub(crate) async fn until_attempt(&self, prefix: &str) {
+        let exists = || lock(&self.known).attempts_from(prefix).next().is_some();
+        let mut changes = self.changes();
+        while !exists() && changes.changed().await.is_ok() {}
     }
 
     /// The attempts with this prefix that this process does not hold.
@@ -212,8 +237,9 @@ impl JobIndex {
 
     /// Extend the leases that have not ended. The leader may be giving up the other attempts at this moment.
     pub(crate) fn extend_leases(&self, until: Instant) {
+        let mut known = lock(&self.known);
         let now = Instant::now();
-        for held in lock(&self.known).held.values_mut() {
+        for held in known.held.values_mut() {
             if held.lease_end > now {
                 held.lease_end = held.lease_end.max(until);
             }
@@ -232,8 +258,16 @@ pub(crate) struct Hold {
 impl Hold {
     /// The end of the lease, if it is still to come. Until then, no leader gives up the attempt.
     pub(crate) fn lease_end(&self) -> Option<Instant> {
-        let end = lock(&self.index.known).held.get(&self.call_id)?.lease_end;
+        let known = lock(&self.index.known);
+        let end = known.held.get(&self.call_id)?.lease_end;
         (end > Instant::now()).then_some(end)
+    }
+
+    /// Wait until the lease has ended.
+    pub(crate) async fn lease_over(&self) {
+        while let Some(end) = self.lease_end() {
+            runtime::sleep_until(end).await;
+        }
     }
 }
 

@@ -11,12 +11,13 @@
 //! | `runner`, `slots` | Each node | Asks for as many jobs as its pools can run |
 //! | `attempt` | Each node | Claims one job, runs it, and ends it |
 //! | `liveness` | Each node | Tells the leader that the attempts still run, and ends those of an earlier process |
-//! | `workers`, `commands` | | What the runner needs from the daemon, and what it proposes |
+//! | `workers`, `leader`, `commands` | | What the runner needs from the daemon and from the leader, and what it proposes |
 
 mod attempt;
 mod commands;
 pub(crate) mod finder;
 pub(crate) mod index;
+pub(crate) mod leader;
 mod liveness;
 mod queues;
 pub(crate) mod runner;

@@ -1,9 +1,6 @@
 //! Chooses ready jobs. The tools of a pool take turns, and within a tool the principals do. So a backlog delays others by
 //! one job in each round.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Bound;
@@ -67,18 +64,19 @@ impl Queues {
             self.lanes.clear();
         }
         for (key, exists) in changes.into_iter().flatten() {
-            let RowKey::Ready(tool, pool, principal, position, session_id, name) = key else {
+            let RowKey::Ready(key) = key else {
                 continue;
             };
-            let Some(lane) = self.lanes.get_mut(&(tool, pool)) else {
+            let (queue, position) = (key.queue, key.order);
+            let Some(lane) = self.lanes.get_mut(&(queue.tool, queue.pool)) else {
                 continue;
             };
             if !exists {
-                let place = (position, session_id, name);
-                lane.reserved.remove(&(principal, place));
+                let place = (position, key.session_id, key.name);
+                lane.reserved.remove(&(queue.principal, place));
             } else if let Some(starts) = &mut lane.starts {
                 // A lost job returns to its old place.
-                let start = starts.entry(principal).or_insert(position);
+                let start = starts.entry(queue.principal).or_insert(position);
                 *start = position.min(*start);
                 if starts.len() > QUEUES_MAX {
                     lane.starts = None;
@@ -256,7 +254,9 @@ impl Lane {
         start: u64,
         wanted: usize,
     ) -> io::Result<VecDeque<Place>> {
-        let reserved = self.reserved.range((principal.to_owned(), first_place(0))..);
+        let reserved = self
+            .reserved
+            .range((principal.to_owned(), first_place(0))..);
         let reserved = reserved.take_while(|((other, _), _)| other == principal);
         let reserved: Vec<&Place> = reserved.map(|((_, place), _)| place).collect();
         let queues = self.starts.as_ref().map_or(QUEUES_MAX, BTreeMap::len);

@@ -95,6 +95,7 @@ impl Slots {
         let gained = state.slots().saturating_sub(before) as usize;
         self.add_free(&mut state, gained);
         self.changed.notify_one();
+        self.has_room.notify_one();
     }
 
     fn add_free(&self, state: &mut State, slots: usize) {
@@ -131,7 +132,7 @@ impl Slots {
     }
 
     /// Record how long a tool has run; `None` if its jobs must not be claimed ahead.
-    pub(super) fn record_time(&self, tool: &str, time: Option<Duration>) {
+    fn record_time(&self, tool: &str, time: Option<Duration>) {
         let times = &mut lock(&self.state).times;
         match (time, times.get_mut(tool)) {
             (Some(time), Some(average)) => *average = (*average * 3 + time) / 4,
@@ -158,6 +159,11 @@ impl Room {
     pub(super) fn widen(&mut self) {
         lock(&self.slots.state).taken += SLOT_SHARES - self.shares;
         self.shares = SLOT_SHARES;
+    }
+
+    /// See [`Slots::record_time`].
+    pub(super) fn record_time(&self, tool: &str, time: Option<Duration>) {
+        self.slots.record_time(tool, time);
     }
 
     /// Wait until the job has a slot to run in. Jobs get them in the order in which they wait.

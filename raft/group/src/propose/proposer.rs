@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ProposeError;
+use crate::jobs::index::open_job;
 use crate::members::leadership::Leadership;
 use crate::members::reports::Reports;
 use crate::options::RaftOptions;
@@ -205,6 +206,13 @@ impl Proposer {
                 return None;
             }
             self.add_members(&mut batches);
+            planted!(ClaimWithoutPosition => for command in batches.iter_mut().flat_map(|batch| &mut batch.commands) {
+                if let Body::StartJob(claim) = &mut command.body
+                    && let Ok(Some(job)) = open_job(&*self.store, &claim.session_id, &claim.name)
+                {
+                    claim.position = job.position;
+                }
+            });
             let proposal = Proposal {
                 time_ms: self.reports.clock.now_ms(),
                 version,

@@ -58,7 +58,7 @@ impl Forwarder {
         }
     }
 
-    fn client(&self, leader: u64, address: &NodeAddress) -> ForwardClient<PeerChannel> {
+    pub(crate) fn client(&self, leader: u64, address: &NodeAddress) -> ForwardClient<PeerChannel> {
         ForwardClient::new(self.channels.get(leader, address, Purpose::Forward))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)

@@ -1,4 +1,4 @@
-//! Serves proposals and read indexes to other nodes while this node is the leader.
+//! Serves proposals, read indexes and jobs to other nodes while this node is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::jobs::leader::JobLeader;
 use crate::members::leadership::Leadership;
 use crate::members::trust::SharedTrust;
 use crate::network::Channels;
@@ -33,6 +34,7 @@ const TAKE_BACK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct ForwardService {
     pub(crate) intake: Intake,
     pub(crate) reads: Reads,
+    pub(crate) jobs: JobLeader,
     pub(crate) leadership: Leadership,
     pub(crate) channels: Arc<Channels>,
     pub(crate) trust: SharedTrust,
@@ -102,6 +104,31 @@ impl forward_server::Forward for ForwardService {
         });
         let responses = responses.take_until(self.stop.clone().cancelled_owned());
         Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn find_jobs(
+        &self,
+        request: Request<peer::FindJobsRequest>,
+    ) -> Result<Response<peer::FindJobsResponse>, Status> {
+        let found = self.jobs.finder.find(request.into_inner()).await;
+        let found = found.ok_or_else(|| Status::unavailable("this node suggests no jobs now"))?;
+        if !found.jobs.is_empty() {
+            self.channels.await_commit(found.index);
+        }
+        Ok(Response::new(found))
+    }
+
+    async fn keep_alive(
+        &self,
+        request: Request<peer::KeepAliveRequest>,
+    ) -> Result<Response<peer::Barrier>, Status> {
+        let confirmed = self.jobs.hear(request.into_inner().node_id);
+        let Some(Some(Barrier { index, time_ms })) = self.stop.run_until_cancelled(confirmed).await
+        else {
+            return Err(Status::unavailable("this node does not lead a majority"));
+        };
+        self.channels.await_commit(index);
+        Ok(Response::new(peer::Barrier { index, time_ms }))
     }
 }
 

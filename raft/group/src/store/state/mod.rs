@@ -14,6 +14,7 @@ use snakepit_storage::{SnapshotRef, StateStorage};
 use tokio::sync::{Mutex, watch};
 
 use self::pending::{Pending, apply_error};
+use crate::jobs::index::JobIndex;
 use crate::read::applied::{AppliedIndex, ApplyDemand};
 use crate::runtime;
 use crate::store::convert;
@@ -42,6 +43,7 @@ struct Shared<S> {
     store: Arc<S>,
     applied: watch::Sender<u64>,
     demand: Arc<ApplyDemand>,
+    job_index: Arc<JobIndex>,
     lag_max: Duration,
     /// Held while entries are applied.
     pending: Mutex<Pending>,
@@ -63,6 +65,7 @@ impl<S: StateStorage> State<S> {
         let applied = store.applied()?.last.map_or(0, |id| id.index);
         Ok(Self {
             shared: Arc::new(Shared {
+                job_index: JobIndex::follow(&*store)?,
                 store,
                 applied: watch::Sender::new(applied),
                 demand: Arc::default(),
@@ -81,6 +84,10 @@ impl<S: StateStorage> State<S> {
     /// The last applied index.
     pub fn applied_index(&self) -> AppliedIndex {
         AppliedIndex::new(self.shared.applied.subscribe(), self.shared.demand.clone())
+    }
+
+    pub(crate) fn job_index(&self) -> Arc<JobIndex> {
+        self.shared.job_index.clone()
     }
 
     pub(crate) fn failure(&self) -> Option<&str> {
@@ -229,8 +236,12 @@ impl<S: StateStorage> RaftStateMachine<TypeConfig> for State<S> {
             ));
         }
         self.flush().await?;
-        self.blocking(move |store| store.install_snapshot(&snapshot.path))
-            .await?;
+        let job_index = self.job_index();
+        self.blocking(move |store| {
+            store.install_snapshot(&snapshot.path)?;
+            job_index.reload(store)
+        })
+        .await?;
         self.shared
             .applied
             .send_replace(last_entry.map_or(0, |id| id.index));

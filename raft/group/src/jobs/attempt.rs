@@ -1,0 +1,304 @@
+//! Claims one job, runs it, and ends it. The tool begins only after this node has applied its claim, and the node gives
+//! a job back only if it knows that the tool has not begun.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use snakepit_machine::{Body, JobRules, RejectionKind, StartJob, StopOutcome, attempt_id};
+use tokio_util::sync::CancellationToken;
+
+use super::commands::{self, loss_reason, stop_job};
+use super::index::{Hold, open_job};
+use super::liveness::{Liveness, NOT_BEGUN};
+use super::slots::Room;
+use super::workers::{Attempt, Ending, ReadyJob, Start, Stop, Workers};
+use crate::runtime::{self, Instant, planted};
+use crate::{Group, ProposeError};
+
+/// The pause before a command is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a job that cannot start keeps its room. Otherwise, the node would try the whole queue at full speed.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
+/// How long a job waits for a slot before its claim. The leader reserves it for longer.
+const SLOT_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long a job that was claimed ahead waits for a slot.
+const AHEAD_MAX: Duration = Duration::from_millis(100);
+/// After this time, a job that should have been quick takes the room of a whole slot.
+const SLOW_AFTER: Duration = Duration::from_millis(50);
+/// The pause of a job that its pool refuses for now, in milliseconds.
+const POSTPONED_MS: u64 = 1_000;
+
+/// What the attempts of a node share.
+pub(super) struct Attempts<W> {
+    pub(super) group: Group,
+    pub(super) workers: Arc<W>,
+    pub(super) liveness: Liveness,
+    /// Cancelled when no more tools may begin.
+    pub(super) closing: CancellationToken,
+    /// Cancelled when the tools must stop.
+    pub(super) interrupt: CancellationToken,
+}
+
+/// Why a claimed job does not begin.
+enum NotBegun {
+    /// No attempt exists, or it has ended.
+    NoAttempt,
+    /// The same, and other claims would be refused too.
+    Refused,
+    /// The attempt may exist, so the node must give the job back.
+    Claimed,
+}
+
+/// How the node ends an attempt that has no result.
+type Stopping = (StopOutcome, String);
+
+impl<W: Workers> Attempts<W> {
+    /// Do everything for a job that the leader has suggested.
+    pub(super) async fn take(&self, job: ReadyJob, mut room: Room) {
+        let prepared = self.prepare(&job, &mut room);
+        let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
+            return;
+        };
+        let call_id = attempt_id(self.group.local().id(), &runtime::new_uuid().to_string());
+        let lease_end = Instant::now() + self.liveness.lease();
+        let hold = self.group.inner.job_index.hold(call_id.clone(), lease_end);
+        let mut attempt = Attempt {
+            job,
+            call_id,
+            rules,
+            index: 0,
+            runs: 0,
+        };
+        let stopping = match self.begin(&mut attempt, next_ms, &hold, &mut room).await {
+            Ok(()) => self.run_and_end(&mut attempt, &hold, &mut room).await,
+            Err(NotBegun::NoAttempt) => None,
+            Err(NotBegun::Refused) => return self.pause().await,
+            Err(NotBegun::Claimed) => {
+                Some((StopOutcome::Returned { pause_ms: 0 }, NOT_BEGUN.to_owned()))
+            }
+        };
+        let Some((outcome, reason)) = stopping else {
+            return;
+        };
+        let body = stop_job(&attempt.job.row, &attempt.call_id, outcome, reason);
+        while !hold.ended.is_cancelled() {
+            match commands::propose(&self.group, body.clone()).await {
+                Ok(_) | Err(ProposeError::Stopping) => break,
+                Err(_) => runtime::sleep(RETRY_PAUSE).await,
+            }
+        }
+        if matches!(outcome, StopOutcome::Returned { pause_ms: 1.. }) {
+            self.pause().await;
+        }
+    }
+
+    async fn pause(&self) {
+        runtime::next_interval(REFUSAL_PAUSE, &self.closing).await;
+    }
+
+    /// The rules and the next time for the claim; `None` if the job is not claimed.
+    async fn prepare(&self, job: &ReadyJob, room: &mut Room) -> Option<(JobRules, u64)> {
+        let (outcome, reason) = match self.workers.rules(job).await {
+            Start::Claim { mut rules, next_ms } => {
+                let timeout_ms = self.liveness.node_timeout.as_millis();
+                rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
+                // If the node dies, a job that it has claimed ahead is lost without having run.
+                if !room.is_quick() || !rules.repeatable {
+                    room.widen();
+                    runtime::timeout(SLOT_WAIT_MAX, room.slot()).await.ok()?;
+                }
+                return Some((rules, next_ms));
+            }
+            Start::Skip => {
+                self.pause().await;
+                return None;
+            }
+            Start::Cancel(reason) => (StopOutcome::Cancelled, reason),
+            Start::Fail(reason) => (StopOutcome::Failed, reason),
+        };
+        // If this fails, the job is suggested again.
+        let body = stop_job(&job.row, "", outcome, reason);
+        if commands::propose(&self.group, body).await.is_err() {
+            self.pause().await;
+        }
+        None
+    }
+
+    /// Claim the job, and wait until its tool may begin.
+    async fn begin(
+        &self,
+        attempt: &mut Attempt,
+        next_ms: u64,
+        hold: &Hold,
+        room: &mut Room,
+    ) -> Result<(), NotBegun> {
+        let job = &attempt.job;
+        let claim = Body::StartJob(StartJob {
+            session_id: job.session_id.clone(),
+            name: job.name.clone(),
+            position: job.row.position,
+            call_id: attempt.call_id.clone(),
+            pool: job.pool.clone(),
+            rules: attempt.rules,
+            next_ms,
+        });
+        planted!(RunBeforeClaim => {
+            let group = self.group.clone();
+            runtime::spawn(async move { commands::propose(&group, claim).await });
+            return Ok(());
+        });
+        let mut applied = self.group.applied_index();
+        // The leader then tells this node at once that the claim is committed.
+        let demand = applied.follow();
+        attempt.index = self.claim(claim, hold).await?;
+        let is_ready = async {
+            applied.reach(attempt.index).await.ok()?;
+            drop(demand);
+            runtime::timeout(AHEAD_MAX, room.slot()).await.ok()
+        };
+        tokio::select! {
+            biased;
+            () = hold.ended.cancelled() => return Err(NotBegun::NoAttempt),
+            () = self.closing.cancelled() => return Err(NotBegun::Claimed),
+            () = hold.lease_over() => return Err(NotBegun::Claimed),
+            is_ready = is_ready => is_ready.ok_or(NotBegun::Claimed)?,
+        }
+        // The row was written a moment ago, so it is in memory.
+        let row = open_job(&*self.group.inner.store, &job.session_id, &job.name);
+        let row = row.map_err(|_| NotBegun::Claimed)?;
+        let row = row.filter(|row| row.attempt_id() == Some(&attempt.call_id));
+        attempt.job.row = row.ok_or(NotBegun::NoAttempt)?;
+        // With the rest of a lease, the tool might be stopped before the next `KeepAlive`, and that would count as a loss.
+        let needed = Instant::now() + self.liveness.lease() / 4;
+        match hold.lease_end() {
+            Some(end) if end >= needed => Ok(()),
+            _ => Err(NotBegun::Claimed),
+        }
+    }
+
+    /// Propose a claim until it has a definite answer, and return its log index.
+    async fn claim(&self, claim: Body, hold: &Hold) -> Result<u64, NotBegun> {
+        let mut is_in_doubt = false;
+        loop {
+            match commands::propose(&self.group, claim.clone()).await {
+                Ok(proposed) => match proposed.outcome {
+                    Ok(_) => return Ok(proposed.index),
+                    Err(rejection) => match rejection.kind {
+                        // The job has moved on, so no copy of the claim can take effect any more.
+                        RejectionKind::Conflict | RejectionKind::NotFound => {
+                            return Err(NotBegun::NoAttempt);
+                        }
+                        RejectionKind::Refused | RejectionKind::Exhausted => break,
+                        _ => {
+                            tracing::warn!(%rejection, "a job cannot be claimed");
+                            break;
+                        }
+                    },
+                },
+                Err(ProposeError::Unknown(_)) => is_in_doubt = true,
+                Err(ProposeError::NoLeader { .. }) if is_in_doubt => {}
+                Err(_) => break,
+            }
+            if !runtime::next_interval(RETRY_PAUSE, &self.closing).await
+                || hold.lease_end().is_none()
+            {
+                break;
+            }
+        }
+        if !is_in_doubt {
+            return Err(NotBegun::Refused);
+        }
+        self.liveness.abandon(&hold.call_id);
+        Err(NotBegun::Claimed)
+    }
+
+    /// Run the tool, and write its end. Returns `None` if the attempt has ended.
+    async fn run_and_end(
+        &self,
+        attempt: &mut Attempt,
+        hold: &Hold,
+        room: &mut Room,
+    ) -> Option<Stopping> {
+        loop {
+            let mut end = match self.run(attempt, hold, room).await {
+                Ok(end) => end,
+                Err(stopping) => return stopping,
+            };
+            room.leave();
+            loop {
+                match self.workers.end(attempt, &mut end).await {
+                    Ending::Done => return None,
+                    Ending::Stop(stop) => return Some(self.stopping(attempt, stop)),
+                    Ending::RunAgain => break,
+                    Ending::Retry if runtime::next_interval(RETRY_PAUSE, &hold.ended).await => {}
+                    Ending::Retry => return None,
+                }
+            }
+            attempt.runs += 1;
+            // If its slot is taken, it waits in the queue of the pool.
+            room.widen();
+        }
+    }
+
+    /// Run the tool once. The tool is cancelled before this returns, and so before the attempt is stopped.
+    async fn run(
+        &self,
+        attempt: &Attempt,
+        hold: &Hold,
+        room: &mut Room,
+    ) -> Result<W::End, Option<Stopping>> {
+        let (row, is_repeatable) = (&attempt.job.row, attempt.rules.repeatable);
+        // Nobody will start another job again, so it may run on.
+        let mut needs_lease = is_repeatable;
+        planted!(KeepRunningWhenCutOff => needs_lease = false);
+        let began = Instant::now();
+        let mut run = std::pin::pin!(self.workers.run(attempt));
+        let result = loop {
+            tokio::select! {
+                biased;
+                () = hold.ended.cancelled() => return Err(None),
+                () = self.interrupt.cancelled() => return Err(Some(self.interrupted(attempt))),
+                () = hold.lease_over(), if needs_lease => {
+                    let cause = format!(
+                        "node {} has reached no leader for {} ms, four fifths of jobs.node_timeout_ms",
+                        self.group.local().id(),
+                        self.liveness.lease().as_millis()
+                    );
+                    tracing::warn!(job = row.id(), cause, "stopping a job");
+                    return Err(Some((StopOutcome::Lost, loss_reason(&cause, true, row.losses))));
+                }
+                result = &mut run => break result,
+                () = runtime::sleep_until(began + SLOW_AFTER), if room.is_quick() => {
+                    room.widen();
+                    room.record_time(&row.tool, None);
+                }
+            }
+        };
+        let time = (is_repeatable && result.is_ok()).then(|| began.elapsed());
+        room.record_time(&row.tool, time);
+        result.map_err(|stop| Some(self.stopping(attempt, stop)))
+    }
+
+    fn stopping(&self, attempt: &Attempt, stop: Stop) -> Stopping {
+        match stop {
+            // A node that stops kills its workers.
+            Stop::Lost(_) if self.closing.is_cancelled() => self.interrupted(attempt),
+            Stop::Lost(reason) => (StopOutcome::Lost, reason),
+            Stop::Failed(reason) => (StopOutcome::Failed, reason),
+            Stop::Postponed(reason) => {
+                let pause_ms = if self.closing.is_cancelled() {
+                    0
+                } else {
+                    POSTPONED_MS
+                };
+                (StopOutcome::Returned { pause_ms }, reason)
+            }
+        }
+    }
+
+    fn interrupted(&self, attempt: &Attempt) -> Stopping {
+        let cause = format!("node {} has stopped", self.group.local().id());
+        let reason = loss_reason(&cause, attempt.rules.repeatable, 0);
+        (StopOutcome::Interrupted, reason)
+    }
+}

@@ -1,0 +1,243 @@
+//! Asks the leader for as many jobs as the pools of this node can run. Without jobs, it sleeps.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use snakepit_machine::{JobPlace, JobRow};
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
+use snakepit_storage::StateStorage;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::attempt::Attempts;
+use super::index::open_job;
+use super::liveness::Liveness;
+use super::slots::Slots;
+use super::workers::{ReadyJob, Workers};
+use super::{SLOT_SHARES, finder};
+use crate::runtime::{self, Instant};
+use crate::{Consistency, Group};
+
+/// Time between two looks at the pools, while there are jobs.
+const OFFERS_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the runner still asks for jobs after the last one. A follower that sleeps learns of a job later than the leader.
+const AWAKE_TIME: Duration = Duration::from_secs(5);
+/// Maximum time to get jobs from the leader, and then to apply their rows.
+const FIND_TIMEOUT: Duration = finder::WAIT_MAX.saturating_mul(2);
+/// The pause after a request for jobs has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long a node that stops tries to write the ends of its attempts.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of jobs that a node works on. Those that wait to write their end have no slot, but they count here.
+const JOBS_MAX: u32 = 65_536;
+
+/// Runs jobs on this node, until [`Runner::stop`] or the stop of the group.
+pub struct Runner {
+    /// Each job has a permit.
+    permits: Arc<Semaphore>,
+    closing: CancellationToken,
+    interrupt: CancellationToken,
+    /// Cancelled to end all tasks.
+    halt: CancellationToken,
+}
+
+impl Runner {
+    /// Begin no more tools, and wait up to `grace` for those that run. Then cancel the rest, and write that they were
+    /// interrupted. The group must still run. Attempts whose end is not written count as lost later.
+    pub async fn stop(&self, grace: Duration) {
+        self.closing.cancel();
+        let all_done = |limit| runtime::timeout(limit, self.permits.acquire_many(JOBS_MAX));
+        if all_done(grace).await.is_err() {
+            self.interrupt.cancel();
+            if all_done(LAST_WRITES_TIMEOUT).await.is_err() {
+                tracing::warn!(
+                    "the ends of some jobs were not written, so they will count as lost"
+                );
+            }
+        }
+        self.halt.cancel();
+    }
+}
+
+impl Group {
+    /// Run jobs on the workers of this node. A process calls this once. The leader gives up its attempts if it does not
+    /// hear from the node for `node_timeout`.
+    pub fn run_jobs<W: Workers>(&self, workers: Arc<W>, node_timeout: Duration) -> Runner {
+        let halt = self.inner.stop.child_token();
+        let runner = Runner {
+            permits: Arc::new(Semaphore::new(JOBS_MAX as usize)),
+            closing: halt.child_token(),
+            interrupt: CancellationToken::new(),
+            halt,
+        };
+        let search = Arc::new(Search {
+            attempts: Attempts {
+                group: self.clone(),
+                workers,
+                liveness: Liveness::new(self.clone(), node_timeout),
+                closing: runner.closing.clone(),
+                interrupt: runner.interrupt.clone(),
+            },
+            is_awake: watch::Sender::new(false),
+            permits: runner.permits.clone(),
+            halt: runner.halt.clone(),
+        });
+        let pools = search.clone().follow_pools();
+        runtime::spawn(runner.closing.clone().run_until_cancelled_owned(pools));
+        let liveness = async move { search.attempts.liveness.run().await };
+        runtime::spawn(runner.halt.clone().run_until_cancelled_owned(liveness));
+        runner
+    }
+}
+
+/// Looks for jobs, with one task for each pool.
+struct Search<W> {
+    attempts: Attempts<W>,
+    is_awake: watch::Sender<bool>,
+    permits: Arc<Semaphore>,
+    halt: CancellationToken,
+}
+
+/// The slots of each pool, and the guard that ends its task.
+type Pools = BTreeMap<String, (Arc<Slots>, DropGuard)>;
+
+impl<W: Workers> Search<W> {
+    async fn follow_pools(self: Arc<Self>) {
+        let inner = &self.attempts.group.inner;
+        let (mut changes, mut pools) = (inner.job_index.changes(), Pools::new());
+        loop {
+            changes.mark_unchanged();
+            let store = inner.store.clone();
+            let has_jobs = runtime::blocking(move || store.has_ready_jobs()).await;
+            if has_jobs.is_ok_and(|has_jobs| !has_jobs) {
+                self.is_awake.send_replace(false);
+                // The index outlives this task.
+                let _ = changes.changed().await;
+            }
+            let mut until = Instant::now() + AWAKE_TIME;
+            while Instant::now() < until {
+                self.update_pools(&mut pools);
+                let wake = |is_awake: &mut bool| !std::mem::replace(is_awake, true);
+                self.is_awake.send_if_modified(wake);
+                runtime::sleep(OFFERS_INTERVAL).await;
+                if changes.borrow_and_update().has_changed() {
+                    until = Instant::now() + AWAKE_TIME;
+                }
+            }
+        }
+    }
+
+    fn update_pools(self: &Arc<Self>, pools: &mut Pools) {
+        let offers = self.attempts.workers.offers();
+        pools.retain(|name, (slots, _)| {
+            if offers.iter().all(|offer| offer.name != *name) {
+                slots.set_offer(None);
+            }
+            !slots.is_unused()
+        });
+        for offer in offers {
+            let (slots, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
+                let (slots, gone) = (Arc::new(Slots::new()), self.attempts.closing.child_token());
+                let fill = self.clone().fill(slots.clone());
+                runtime::spawn(gone.clone().run_until_cancelled_owned(fill));
+                (slots, gone.drop_guard())
+            });
+            slots.set_offer(Some(offer));
+        }
+    }
+
+    /// Keep a pool busy.
+    async fn fill(self: Arc<Self>, slots: Arc<Slots>) {
+        let (group, mut is_awake) = (&self.attempts.group, self.is_awake.subscribe());
+        loop {
+            drop(is_awake.wait_for(|is_awake| *is_awake).await);
+            let request = slots.request(group.local().id()).await;
+            // The request has all changes so far. If it were dropped for one of them, its jobs would stay reserved.
+            slots.changed.notified().now_or_never();
+            let found = group.inner.job_leader.find_jobs(request.clone());
+            let found = tokio::select! {
+                biased;
+                found = runtime::timeout(FIND_TIMEOUT, found) => found,
+                () = slots.changed.notified() => continue,
+            };
+            let rows = match found {
+                Ok(Some(found)) => self.ready_rows(found).await,
+                _ => None,
+            };
+            let Some(rows) = rows else {
+                runtime::sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            for row in rows {
+                self.start(row, &request, &slots).await;
+            }
+        }
+    }
+
+    /// The rows of the suggested jobs that are still ready; `None` if this node cannot read them now.
+    async fn ready_rows(&self, found: FindJobsResponse) -> Option<Vec<Arc<JobRow>>> {
+        if found.jobs.is_empty() {
+            return Some(Vec::new());
+        }
+        let (group, deadline) = (&self.attempts.group, Instant::now() + FIND_TIMEOUT);
+        let mut applied = group.applied_index();
+        let reached = runtime::timeout_at(deadline, applied.reach(found.index));
+        reached.await.ok()?.ok()?;
+        let jobs: Arc<[Suggestion]> = found.jobs.into();
+        let read = || {
+            let (store, jobs) = (group.inner.store.clone(), jobs.clone());
+            runtime::blocking(move || read_ready(&*store, &jobs))
+        };
+        let mut rows = read().await;
+        // The leader may have seen the rows of an entry before it has counted that entry as applied.
+        if rows.as_ref().is_ok_and(|rows| rows.len() < jobs.len()) {
+            let barrier = group.barrier(Consistency::Linearizable, deadline);
+            barrier.await.ok()?;
+            rows = read().await;
+        }
+        let report = |error: &io::Error| tracing::error!(%error, "the rows of jobs cannot be read");
+        rows.inspect_err(report).ok()
+    }
+
+    async fn start(
+        self: &Arc<Self>,
+        row: Arc<JobRow>,
+        asked: &FindJobsRequest,
+        slots: &Arc<Slots>,
+    ) {
+        // The name may have passed to a job for another tool or pool.
+        let Some(tool) = asked.tools.iter().find(|tool| tool.name == row.tool) else {
+            return;
+        };
+        if row.pool != asked.pool && !(row.pool.is_empty() && tool.is_default) {
+            return;
+        }
+        let Ok(permit) = self.permits.clone().acquire_owned().await else {
+            return;
+        };
+        let room = slots.take(tool.shares.clamp(1, SLOT_SHARES));
+        let job = ReadyJob {
+            session_id: row.session_id.clone(),
+            name: row.name.clone(),
+            pool: asked.pool.clone(),
+            row,
+        };
+        let search = self.clone();
+        runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
+            search.attempts.take(job, room).await;
+            drop(permit);
+        }));
+    }
+}
+
+fn read_ready(store: &impl StateStorage, jobs: &[Suggestion]) -> io::Result<Vec<Arc<JobRow>>> {
+    let mut rows = Vec::with_capacity(jobs.len());
+    for job in jobs {
+        let row = open_job(store, &job.session_id, &job.name)?;
+        rows.extend(row.filter(|row| row.place == JobPlace::Ready));
+    }
+    Ok(rows)
+}

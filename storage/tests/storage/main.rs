@@ -6,6 +6,7 @@ mod cached_rows;
 mod commits;
 mod deleting;
 mod identity;
+mod jobs;
 mod kill;
 mod reading;
 mod restore;

@@ -3,9 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::suite::jobs::{at_latest_version, cancel, job, submit};
 use crate::suite::{apply, command, create, history, members, put_pool, wait};
 use snakepit_machine::{
-    Body, EraseSubject, Payload, PutSubject, PutUser, RemoveUser, RowsExt as _, VERSIONS,
+    Body, EraseSubject, JOBS_SINCE, JobRows as _, Payload, PutSubject, PutUser, RemoveUser,
+    RowsExt as _, VERSIONS,
 };
 use snakepit_storage::codec::keys::RowColumn;
 use snakepit_storage::identity::IdentityError;
@@ -274,4 +276,46 @@ fn a_restore_to_an_earlier_moment_undoes_no_removal() {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+/// The usual history, and then these commands in an entry that no node has applied.
+fn killed_with_jobs(bodies: Vec<Body>) -> [TempDir; 3] {
+    let mut entries = history();
+    entries.push(at_latest_version(6, 2_000, bodies));
+    killed_nodes(entries, [6, 6, 6])
+}
+
+#[test]
+fn a_restore_pauses_jobs_only_if_some_are_open() {
+    let submits = || submit("a", vec![job("first"), job("second")]);
+    let cancel_both = cancel("a", &["first", "second"]);
+    for (bodies, open_jobs) in [(vec![submits()], 2), (vec![submits(), cancel_both], 0)] {
+        let old = killed_with_jobs(bodies);
+        let dir = tempfile::tempdir().unwrap();
+        let restored = restore_all(&open(&old), dir.path(), RestoreOptions::default());
+        assert_eq!(restored.open_jobs, open_jobs);
+        let state = StateStore::open(dir.path()).unwrap();
+        let pauses = state.rows().pauses().unwrap();
+        assert_eq!(pauses.all, open_jobs > 0);
+        assert_eq!(pauses.reason.contains("job resume"), open_jobs > 0);
+        let first = state.rows().job("a", "first").unwrap().unwrap();
+        assert_eq!(first.state().is_open(), open_jobs > 0);
+    }
+}
+
+#[test]
+fn jobs_are_not_restored_to_a_node_with_an_earlier_version() {
+    let old = killed_with_jobs(vec![
+        submit("a", vec![job("first")]),
+        cancel("a", &["first"]),
+    ]);
+    let dir = tempfile::tempdir().unwrap();
+    let node = FirstNode {
+        machine_version: JOBS_SINCE - 1,
+        ..first_node(dir.path())
+    };
+    let options = RestoreOptions::default();
+    let error = restore(&open(&old), &node, options, &mut |_, _| Ok(())).unwrap_err();
+    let error = error.to_string();
+    assert!(error.contains("raise raft.machine_version_max"), "{error}");
 }

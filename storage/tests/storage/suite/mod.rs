@@ -1,5 +1,6 @@
 //! One test suite per trait, which runs against every implementation, and helpers for tests.
 
+pub mod jobs;
 pub mod log;
 pub mod state;
 

@@ -13,6 +13,7 @@ pub fn run<S: StateStorage>(mut new_state: impl FnMut() -> S) {
     grouping_does_not_matter(&new_state(), &new_state());
     snapshot_moves_the_state(&new_state(), &new_state());
     staging_folders_are_kept(&new_state());
+    super::jobs::run(new_state);
 }
 
 fn empty(state: &impl StateStorage) {

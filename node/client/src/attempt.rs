@@ -66,6 +66,10 @@ impl FailedAttempt {
             // The outer errors contain little more than "transport error".
             Some(innermost) => format!("{endpoint}: {innermost}"),
             // Servers give no reason for methods that they do not have.
+            None if code == Code::Unimplemented && status.message().is_empty() => join_hint(
+                &format!("{endpoint}: {code}"),
+                "if this is a node of an earlier release, upgrade it",
+            ),
             None if status.message().is_empty() => format!("{endpoint}: {code}"),
             None => status.message().to_owned(),
         };

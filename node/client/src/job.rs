@@ -1,6 +1,7 @@
 //! Jobs: tool calls that are written to their session first, and that any node runs later.
 
 mod id;
+mod pauses;
 mod request;
 mod status;
 
@@ -9,8 +10,7 @@ use std::time::Duration;
 use snakepit_machine::wording::{join_hint, without_hint};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
-    CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, PauseJobsRequest,
-    RetryJobRequest,
+    CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
 };
 use tokio::time::Instant;
 
@@ -20,10 +20,11 @@ use crate::error::Result;
 use crate::{Client, ClientError};
 
 pub use self::id::JobId;
+pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 pub use self::status::Job;
-/// The messages for an attempt of a job, the pauses of a cluster, and the numbers of a tool's jobs.
-pub use snakepit_proto::session::{JobAttempt, PauseJobsResponse as Pauses, ToolJobs};
+/// The messages for an attempt of a job, and for the numbers of a tool's jobs.
+pub use snakepit_proto::session::{JobAttempt, ToolJobs};
 
 /// Maximum number of jobs that a node puts on a page.
 const PAGE_MAX: u32 = 1_000;
@@ -48,7 +49,7 @@ pub struct JobPage {
     pub jobs: Vec<Job>,
     /// Token of the next page; empty on the last page.
     pub next: String,
-    /// The tools with ready or running jobs. Only the first page of all sessions has them, if the caller may use all.
+    /// The tools with open jobs. Only the first page of all sessions has them, if the caller may use all.
     pub tools: Vec<ToolJobs>,
 }
 
@@ -177,21 +178,6 @@ impl Client {
             }
         }
         Ok(jobs)
-    }
-
-    /// Start no more jobs on a node, or on all nodes with 0. Running jobs continue. Returns all pauses.
-    pub async fn pause_jobs(&self, node: u64) -> Result<Pauses> {
-        self.set_pause(node, true).await
-    }
-
-    /// End the pause of a node, or all pauses with 0. Returns the pauses that remain.
-    pub async fn resume_jobs(&self, node: u64) -> Result<Pauses> {
-        self.set_pause(node, false).await
-    }
-
-    async fn set_pause(&self, node: u64, paused: bool) -> Result<Pauses> {
-        let request = PauseJobsRequest { node, paused };
-        Ok(self.write(request, rpc!(Jobs::pause_jobs)).await?.value)
     }
 
     async fn get_job(&self, request: GetJobRequest) -> Result<Job> {

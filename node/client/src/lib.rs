@@ -16,6 +16,8 @@ mod attempt;
 mod audit;
 mod backoff;
 mod call;
+mod call_list;
+mod catalog;
 mod client;
 mod cluster;
 mod commit;
@@ -53,6 +55,7 @@ pub use audit::{
     EventFilter, EventQuery, EventStream, GetCheckpointResponse, ProveConsistencyResponse,
     ProveInclusionResponse, RowStream, Segment, StoredEvent,
 };
+pub use call_list::{CallCursor, CallQuery, EndedCalls, ListedCall, OpenCalls};
 pub use client::Client;
 pub use cluster::{Page, Tool, is_member};
 pub use commit::{Commit, Committed, ListChange, ListPart};

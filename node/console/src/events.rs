@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json};
 use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, StoredEvent};
 use snakepit_evidence::journal::{self, Journal};
 use snakepit_evidence::terminal::escape_name;
-use snakepit_machine::{Event, Payload};
+use snakepit_machine::{Event, Payload, attempt_node};
 use snakepit_proto::bridge::ExecuteToolRequest;
 
 use crate::html::{Table, Text};
@@ -46,12 +46,19 @@ pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal, C
         journal_of: call_id.to_owned(),
         ..EventQuery::default()
     };
-    query.filter.events = ["CallStarted", "CallEnded", "CallsRecorded"]
-        .map(str::to_owned)
-        .into();
+    // Nodes of earlier releases have no attempts, and refuse a filter with events that they do not know.
+    let is_attempt = attempt_node(call_id).is_some();
+    let kinds = Journal::EVENTS.into_iter();
+    let kinds = kinds.filter(|kind| is_attempt || !kind.starts_with("Job"));
+    query.filter.events = kinds.map(str::to_owned).collect();
     let mut journal = Journal::default();
     for event in read(client, query).await? {
         journal.add(call_id, event);
+    }
+    if let Some(query) = journal.submit_query() {
+        for event in read(client, query).await? {
+            journal.add(call_id, event);
+        }
     }
     Ok(journal)
 }
@@ -117,7 +124,10 @@ fn row(event: &Event) -> Vec<Text> {
             links::variable(&session, name, version(&event.payload)),
         )
         .code(),
-        None => Text::plain(change),
+        None => match event.payload.job() {
+            Some(name) => Text::link(change, links::job(&session, name)),
+            None => Text::plain(change),
+        },
     };
     let shown = calls.iter().take(CALLS_MAX);
     let through = match calls.len() {

@@ -59,6 +59,9 @@ pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -
         .route("/variable", get(pages::variable::page))
         .route("/value", get(pages::variable::whole_value))
         .route("/call", get(pages::call::page))
+        .route("/calls", get(pages::calls::page))
+        .route("/job", get(pages::job::page))
+        .route("/jobs", get(pages::jobs::page))
         .route("/log", get(pages::log::page))
         .route("/event", get(pages::log::event))
         .route("/tools", get(pages::tools::page))
@@ -73,6 +76,14 @@ pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -
         .route(
             "/workers",
             get(changes::workers::form).post(changes::workers::submit),
+        )
+        .route(
+            "/cancel",
+            get(changes::job::cancel_form).post(changes::job::cancel),
+        )
+        .route(
+            "/retry",
+            get(changes::job::retry_form).post(changes::job::retry),
         )
         .route("/version", get(live::poll))
         .route(

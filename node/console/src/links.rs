@@ -60,6 +60,10 @@ pub(crate) fn call(id: &str, session: &str) -> String {
     url("/call", &[("id", id), ("session", session)])
 }
 
+pub(crate) fn job(session: &str, name: &str) -> String {
+    url("/job", &[("session", session), ("name", name)])
+}
+
 pub(crate) fn event(position: u64) -> String {
     format!("/event?position={position}")
 }

@@ -23,6 +23,8 @@ pub(crate) enum Subject<'a> {
     Cluster,
     /// The events of one session.
     Session(&'a str),
+    /// The events of one session, and the progress of its jobs, which only their nodes know.
+    Jobs(&'a str),
 }
 
 /// The version of a page. Call this before the page reads anything, so that it misses no change.
@@ -33,6 +35,7 @@ pub(crate) async fn start(request: &Request, subject: Subject<'_>) -> Result<Liv
         Subject::Log => url("/version", &[]),
         Subject::Cluster => url("/version", &[("of", "cluster")]),
         Subject::Session(id) => url("/version", &[("session", id)]),
+        Subject::Jobs(id) => url("/version", &[("of", "jobs"), ("session", id)]),
     };
     Ok(Live { url, version })
 }
@@ -42,6 +45,7 @@ pub(crate) async fn poll(request: Request) -> Result<Json<Value>> {
     let subject = match (request.text("of"), request.text("session")) {
         ("cluster", _) => Subject::Cluster,
         (_, "") => Subject::Log,
+        ("jobs", id) => Subject::Jobs(id),
         (_, id) => Subject::Session(id),
     };
     let client = request.quick_client();
@@ -59,24 +63,24 @@ pub(crate) async fn poll(request: Request) -> Result<Json<Value>> {
 }
 
 async fn version(client: &Client, status: &StatusResponse, subject: Subject<'_>) -> String {
+    let interval = status.uptime_ms / NODES_INTERVAL_MS;
     match subject {
         Subject::Log => status.position.to_string(),
-        Subject::Cluster => format!(
-            "{}.{}",
-            status.position,
-            status.uptime_ms / NODES_INTERVAL_MS
-        ),
-        Subject::Session(id) => {
-            let query = EventQuery {
-                session: id.to_owned(),
-                limit: 1,
-                ..EventQuery::default()
-            };
-            // Without the right to read events, any event may be one of this session.
-            let newest = client.newest_events(query).await;
-            let position =
-                newest.map(|(events, _)| events.first().map_or(0, |event| event.position));
-            position.unwrap_or(status.position).to_string()
-        }
+        Subject::Cluster => format!("{}.{interval}", status.position),
+        Subject::Session(id) => last_event(client, status, id).await.to_string(),
+        Subject::Jobs(id) => format!("{}.{interval}", last_event(client, status, id).await),
     }
+}
+
+/// The position of the newest event of a session.
+async fn last_event(client: &Client, status: &StatusResponse, session: &str) -> u64 {
+    let query = EventQuery {
+        session: session.to_owned(),
+        limit: 1,
+        ..EventQuery::default()
+    };
+    // Without the right to read events, any event may be one of this session.
+    let newest = client.newest_events(query).await;
+    let position = newest.map(|(events, _)| events.first().map_or(0, |event| event.position));
+    position.unwrap_or(status.position)
 }

@@ -1,12 +1,14 @@
 //! What a node says about a job.
 
 use std::ops::Deref;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_proto::session;
 
 use super::JobId;
+use super::request::millis;
 use crate::error::Result;
 use crate::json::any_to_json;
 use crate::{CallAnswer, ClientError};
@@ -53,13 +55,19 @@ impl Job {
         matches!(self.state.as_str(), "failed" | "cancelled")
     }
 
-    /// The duration of its latest attempt, up to `now_ms` if that still runs. `None` if it is not known.
-    pub fn duration_ms(&self, now_ms: u64) -> Option<u64> {
+    /// The duration of its latest attempt, up to now if that still runs. `None` if it is not known.
+    pub fn duration_ms(&self) -> Option<u64> {
         match self.state.as_str() {
-            _ if self.started_ms == 0 => None,
-            "running" => Some(now_ms.saturating_sub(self.started_ms)),
+            // It has had no attempt, or it has ended between two of them.
+            _ if self.started_ms == 0 || self.call_id.is_empty() => None,
+            "running" => Some(since(self.started_ms)),
             _ => self.ended_ms.checked_sub(self.started_ms),
         }
+    }
+
+    /// The time since it was due or last started, by the clock of this machine.
+    pub fn overdue_ms(&self) -> u64 {
+        since(self.due_ms.max(self.submitted_ms).max(self.started_ms))
     }
 
     /// What the tool has returned or raised in the latest attempt, if the caller may see it.
@@ -122,6 +130,12 @@ impl Job {
             _ => ClientError::Refused(text),
         })
     }
+}
+
+/// The time since a moment in milliseconds since 1970; 0 for a later one.
+fn since(time_ms: u64) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    millis(now.unwrap_or_default()).saturating_sub(time_ms)
 }
 
 #[cfg(test)]

@@ -78,6 +78,20 @@ impl Field {
         Self::new(name, "", value, Input::Hidden)
     }
 
+    /// A choice of one of some words, or of all of them.
+    pub fn filter<'a>(
+        name: &str,
+        label: &str,
+        value: &str,
+        words: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let words = words
+            .into_iter()
+            .map(|word| (word.to_owned(), word.to_owned()));
+        let choices = [(String::new(), "all".to_owned())].into_iter().chain(words);
+        Self::new(name, label, value, Input::Choice(choices.collect()))
+    }
+
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self

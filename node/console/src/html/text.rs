@@ -3,7 +3,7 @@
 use std::ops::Add;
 
 use askama::Template;
-use snakepit_evidence::format::{cut, time};
+use snakepit_evidence::format::{cut, human_ms, time};
 
 /// Maximum length of a piece, in characters. Names and values of users can be much longer.
 const CHARS_MAX: usize = 2_000;
@@ -68,6 +68,19 @@ impl Text {
 
     pub fn count(number: u64) -> Self {
         Self::plain(count(number)).number()
+    }
+
+    /// Milliseconds; a dash if they are not known.
+    pub fn duration(ms: Option<u64>) -> Self {
+        ms.map_or_else(Self::none, |ms| Self::plain(human_ms(ms)).number())
+    }
+
+    /// A dash if the text is empty.
+    pub fn or_none(text: &str) -> Self {
+        match text {
+            "" => Self::none(),
+            text => Self::plain(text),
+        }
     }
 
     pub fn none() -> Self {

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
+use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, ListedCall};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::Event;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -77,8 +77,7 @@ fn facts(journal: &Journal) -> Block {
     let call = &journal.call;
     let outcome = match call.outcome.as_str() {
         "" => Text::plain("has not ended"),
-        "ok" => Text::good("ok"),
-        other => Text::bad(format!("{other} {}", call.error_type).trim_end()),
+        outcome => outcome_name(outcome, &call.error_type),
     };
     let milliseconds = |us: u64| Text::plain(format!("{:.1} ms", us as f64 / 1_000.0));
     let mut facts = vec![
@@ -87,6 +86,15 @@ fn facts(journal: &Journal) -> Block {
         ("Started", Text::time(call.started_ms)),
         ("Through", Text::plain(format!("node {}", journal.origin))),
     ];
+    if let Some(job) = &journal.job {
+        let (name, session) = job.id.split_once('@').unwrap_or_default();
+        let attempt = format!(", attempt {}, ", job.attempt);
+        let submit = Text::link("its submit", links::event(job.submit_position));
+        facts.push((
+            "Job",
+            Text::link(name, links::job(session, name)) + &*attempt + submit,
+        ));
+    }
     if !call.worker.is_empty() {
         let worker = Text::link(&call.worker, url("/log", &[("worker", &call.worker)]));
         facts.extend([
@@ -96,7 +104,7 @@ fn facts(journal: &Journal) -> Block {
             ("Worker", worker + &*format!(" on node {}", call.node)),
         ]);
     }
-    let calls = Text::link("its calls", url("/log", &[("tool", &call.tool)]));
+    let calls = Text::link("its calls", url("/calls", &[("tool", &call.tool)]));
     facts.push((
         "Tool",
         Text::join([
@@ -110,6 +118,15 @@ fn facts(journal: &Journal) -> Block {
         Text::link(&call.call_id, links::event(position)).code(),
     ));
     Block::Facts(facts)
+}
+
+/// How a call has ended, or what it does until then.
+pub(super) fn outcome_name(outcome: &str, error_type: &str) -> Text {
+    match outcome {
+        "ok" => Text::good(outcome),
+        _ if ListedCall::OPEN.contains(&outcome) => Text::plain(outcome),
+        _ => Text::bad(format!("{outcome} {error_type}").trim_end()),
+    }
 }
 
 /// The changes of a call, the newest first, and whether there may be more.
@@ -135,7 +152,10 @@ async fn writes(
         ..EventQuery::default()
     };
     let (mut events, next) = events::newest(client, query).await?;
-    events.retain(|event| event.payload.calls().is_empty());
+    // The end of an attempt is no change that its tool has made.
+    events.retain(|event| {
+        event.payload.calls().is_empty() && event.payload.previous_of_job().is_none()
+    });
     Ok((events, next.is_some()))
 }
 

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, EventQuery, Session, SessionQuery, StatusResponse};
 
 use super::nodes::{self, Node};
-use super::{ROWS, activity};
+use super::{ROWS, activity, jobs};
 use crate::events;
 use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, plural};
 use crate::links::{self, url};
@@ -96,7 +96,8 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
         let note = "The console reaches no leader with a majority of the nodes. Without one, the cluster serves no reads and writes.";
         Block::Note(Text::plain(note))
     });
-    note.into_iter().chain([Block::Facts(facts)]).collect()
+    let notes = note.into_iter().chain(jobs::pauses(status));
+    notes.chain([Block::Facts(facts)]).collect()
 }
 
 /// Whether all nodes have the same events, as far as all have them. `None` if the user may not know.

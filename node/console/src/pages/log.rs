@@ -77,16 +77,8 @@ pub(crate) async fn page(request: Request) -> Result {
 }
 
 fn filters(request: &Request) -> Form {
-    let kinds = Payload::NAMES
-        .iter()
-        .map(|&name| (name.to_owned(), name.to_owned()));
-    let kinds = [(String::new(), "all".to_owned())].into_iter().chain(kinds);
-    let kind = Field::new(
-        "event",
-        "Event",
-        request.text("event"),
-        Input::Choice(kinds.collect()),
-    );
+    let kinds = Payload::NAMES.iter().copied();
+    let kind = Field::filter("event", "Event", request.text("event"), kinds);
     let others =
         FILTERS.map(|(name, label)| Field::new(name, label, request.text(name), Input::Line));
     Form::search("/log", "Filter", [kind].into_iter().chain(others))

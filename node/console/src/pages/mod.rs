@@ -2,7 +2,10 @@
 
 mod activity;
 pub(crate) mod call;
+pub(crate) mod calls;
 pub(crate) mod home;
+pub(crate) mod job;
+pub(crate) mod jobs;
 pub(crate) mod log;
 pub(crate) mod nodes;
 mod reads;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use snakepit_client::{SessionView, VariableView, ViewSessionRequest};
 
-use super::ROWS;
 use super::values::{self, VALUE_CHARS};
+use super::{ROWS, jobs};
 use crate::events::{author, through};
 use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Table, Text, Timeline};
 use crate::links::{self, field, url};
@@ -67,6 +67,11 @@ pub(crate) async fn page(request: Request) -> Result {
         "" => None,
         moment => Some(view_at(&request, &address, moment).await?),
     };
+    // Past states have no jobs.
+    let jobs = match view.exists && view.position == view.last_position {
+        true => jobs::of_session(&request.client, id).await,
+        false => Vec::new(),
+    };
     let moments = [
         Field::hidden("id", id),
         Field::new("at", "Moment", address.at, Input::Line).hint("now, position or time"),
@@ -89,7 +94,8 @@ pub(crate) async fn page(request: Request) -> Result {
             "variables",
             "Variables",
             variables(&address, &view, other.as_ref()),
-        ))
+        )
+        .part("jobs", if jobs.is_empty() { "" } else { "Open jobs" }, jobs))
 }
 
 async fn view_at(request: &Request, address: &Address<'_>, moment: &str) -> Result<SessionView> {
@@ -144,7 +150,13 @@ fn facts(id: &str, view: &SessionView) -> Block {
     }
     let log = Text::link("all events", url("/log", &[("session", id)]));
     let tools = Text::link("call a tool", url("/tools", &[("session", id)]));
-    facts.push(("More", Text::join([log, tools])));
+    let calls = Text::link("its calls", url("/calls", &[("session", id)]));
+    let jobs = Text::link("its jobs", url("/jobs", &[("session", id)]));
+    let jobs = view.exists.then_some(jobs);
+    facts.push((
+        "More",
+        Text::join([log, calls].into_iter().chain(jobs).chain([tools])),
+    ));
     Block::Facts(facts)
 }
 

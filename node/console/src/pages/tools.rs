@@ -23,12 +23,16 @@ pub(crate) async fn page(request: Request) -> Result {
                 SessionUse::None | SessionUse::Unspecified => Text::none(),
             },
             Text::join(tool.nodes.iter().map(|node| Text::count(*node))),
-            Text::link("its calls", url("/log", &[("tool", &spec.name)])).unbroken(),
+            Text::join(
+                [("its calls", "/calls"), ("its jobs", "/jobs")].map(|(label, path)| {
+                    Text::link(label, url(path, &[("tool", &spec.name)])).unbroken()
+                }),
+            ),
         ]
     });
     let table = Table::new(
         "Tools",
-        &["Tool", "Description", "Session", "Nodes", "Log"],
+        &["Tool", "Description", "Session", "Nodes", "Lists"],
         rows,
     );
     let next = tools.get(ROWS as usize).map(|next| {

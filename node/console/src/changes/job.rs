@@ -1,0 +1,87 @@
+//! Cancels a job, or submits it again.
+
+use axum::http::StatusCode;
+use axum::response::Redirect;
+use snakepit_client::Job;
+
+use crate::html::{Block, Field, Form, Page, Problem, Result, Text};
+use crate::links;
+use crate::pages::job::{above, facts, id};
+use crate::request::Request;
+
+pub(crate) async fn cancel_form(request: Request) -> Result {
+    let job = request.client.job_status(&id(&request)?).await?;
+    if !job.is_open() {
+        return Err(has_ended(&job));
+    }
+    let effect = "This ends the job, and stops its tool if that runs. What the job has written or submitted stays.";
+    Ok(form(&job, "/cancel", "Cancel", effect))
+}
+
+pub(crate) async fn cancel(request: Request) -> Result<Redirect> {
+    let job = confirmed(&request).await?;
+    match request.client.cancel_job(&job.id()).await? {
+        true => Ok(links::redirect(&links::job(&job.session_id, &job.name))),
+        false => Err(has_ended(&job)),
+    }
+}
+
+pub(crate) async fn retry_form(request: Request) -> Result {
+    let job = request.client.job_status(&id(&request)?).await?;
+    if !job.can_retry() {
+        return Err(conflict(format!(
+            "the state of job {} is {}; hint: retry jobs that have failed or are cancelled",
+            job.id(),
+            job.state
+        )));
+    }
+    let effect = "This submits the job again in your name, with the same arguments and options. It waits for no delay and no other jobs, but a cron job waits for its next time. What earlier attempts have done may happen again.";
+    Ok(form(&job, "/retry", "Retry", effect))
+}
+
+pub(crate) async fn retry(request: Request) -> Result<Redirect> {
+    let job = confirmed(&request).await?;
+    request.client.retry_job(&job.id()).await?;
+    Ok(links::redirect(&links::job(&job.session_id, &job.name)))
+}
+
+fn form(job: &Job, action: &'static str, verb: &str, effect: &str) -> Page {
+    let fields = [
+        Field::hidden("session", &job.session_id),
+        Field::hidden("name", &job.name),
+        Field::hidden("position", job.position.to_string()),
+    ];
+    let back = Text::link("Back to the job", links::job(&job.session_id, &job.name));
+    let blocks = [
+        facts(job),
+        Block::Text(Text::plain(effect)),
+        Form::change(action, &format!("{verb} the job"), fields).into(),
+        Block::Steps(vec![back]),
+    ];
+    Page::new(format!("{verb} {}", job.name))
+        .above(above(job))
+        .part("change", "", blocks)
+}
+
+/// The job that the form has shown. An old or repeated form must not change a later job with the same name.
+async fn confirmed(request: &Request) -> Result<Job> {
+    let job = request.client.job_status(&id(request)?).await?;
+    if job.position != request.number("position")? {
+        return Err(conflict(format!(
+            "job {} was submitted again meanwhile, so nothing was changed; hint: open its page again",
+            job.id()
+        )));
+    }
+    Ok(job)
+}
+
+fn has_ended(job: &Job) -> Problem {
+    conflict(format!(
+        "job {} has ended already; hint: its page says how",
+        job.id()
+    ))
+}
+
+fn conflict(message: String) -> Problem {
+    Problem::new(StatusCode::CONFLICT, message)
+}

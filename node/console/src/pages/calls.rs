@@ -1,0 +1,133 @@
+//! The calls that run now, and those that have ended, with filters.
+
+use std::cmp::Reverse;
+
+use futures_util::future::join_all;
+use snakepit_client::{CallCursor, CallQuery, ListedCall};
+
+use super::{ROWS, call, nodes};
+use crate::events::{call_link, who};
+use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Table, Text, count, plural};
+use crate::links::{self, field, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+const FILTERS: [&str; 3] = ["outcome", "tool", "session"];
+const COLUMNS: &[&str] = &[
+    "Call", "Outcome", "Duration", "Session", "Who", "Node", "Ended",
+];
+
+pub(crate) async fn page(request: Request) -> Result {
+    let [outcome, tool, session] = FILTERS.map(|name| request.text(name));
+    if !outcome.is_empty() && ListedCall::outcomes().all(|known| known != outcome) {
+        return Err(Problem::invalid(format!(
+            "outcome is {outcome:.100}; hint: choose one on the page of calls"
+        )));
+    }
+    let query = CallQuery {
+        tool: tool.to_owned(),
+        session: session.to_owned(),
+        outcomes: outcome.split_whitespace().map(str::to_owned).collect(),
+        since_ms: 0,
+    };
+    let from = CallCursor {
+        to: request.number("to")?,
+        skip: usize::try_from(request.number("skip")?).unwrap_or(usize::MAX),
+    };
+    let live = live::start(&request, Subject::Cluster).await?;
+    let fields = [
+        Field::filter("outcome", "Outcome", outcome, ListedCall::outcomes()),
+        Field::new("tool", "Tool", tool, Input::Line),
+        Field::new("session", "Session", session, Input::Line),
+    ];
+    let filters = Form::search("/calls", "Filter", fields).into();
+    let mut page = Page::new("Calls").part("filters", "", [filters]);
+    if from.to == 0 && query.wants_open() {
+        page = page.part("open", "Now", open(&request, &query).await?);
+    }
+    if query.wants_ended() {
+        page = page.part("ended", "Ended", ended(&request, &query, from).await);
+    }
+    Ok(if from.to == 0 { page.live(live) } else { page })
+}
+
+/// The calls that run or wait for a worker, the oldest one first.
+async fn open(request: &Request, query: &CallQuery) -> Result<Vec<Block>> {
+    let client = request.quick_client();
+    let status = client.status().await?;
+    let nodes = nodes::ask(&client, &status).await;
+    let lists = join_all(nodes.values().map(|node| node.client.open_calls(query))).await;
+    let mut silent: Vec<_> = status.members.iter().map(|member| member.node_id).collect();
+    let (mut calls, mut hidden) = (Vec::new(), 0);
+    for (id, list) in nodes.keys().zip(lists) {
+        if let Ok(list) = list {
+            silent.retain(|node| node != id);
+            calls.extend(list.calls);
+            hidden += list.left_out;
+        }
+    }
+    calls.sort_by_key(|call| Reverse(call.duration_ms));
+    hidden += calls.len().saturating_sub(ROWS as usize) as u64;
+    let note = |node| Block::Note(Text::plain(format!("Node {node} does not list its calls.")));
+    let mut blocks: Vec<_> = silent.into_iter().map(note).collect();
+    let rows = calls.iter().take(ROWS as usize).map(row);
+    let columns = &COLUMNS[..COLUMNS.len() - 1];
+    blocks.push(Table::new("Calls that have not ended", columns, rows).or("No calls were found."));
+    if hidden > 0 {
+        let text = format!("{} not shown.", plural(hidden, "further call"));
+        blocks.push(Block::Text(Text::dim(text)));
+    }
+    Ok(blocks)
+}
+
+/// The calls in the log, the newest one first.
+async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Block> {
+    let found = request.client.find_ended_calls(query, ROWS as usize, from);
+    let found = match found.await {
+        Ok(found) => found,
+        Err(error) => return vec![Block::problem(&error)],
+    };
+    let step = |label: &str, CallCursor { to, skip }| {
+        let (to, skip) = (field(to), field(skip as u64));
+        let filters = FILTERS.map(|name| (name, request.text(name)));
+        let fields = [&filters[..], &[("to", &*to), ("skip", &*skip)]].concat();
+        Text::link(label, url("/calls", &fields))
+    };
+    let older = found
+        .next
+        .map(|next| match found.calls.len() == ROWS as usize {
+            true => step("Older calls →", next),
+            false => {
+                Text::dim(format!("Searched back to event {}. ", count(next.to + 1)))
+                    + step("Search further back →", next)
+            }
+        });
+    let newest = (from.to > 0).then(|| step("Newest calls", CallCursor::default()));
+    let table = Table::new(
+        "Calls that have ended",
+        COLUMNS,
+        found.calls.iter().map(row),
+    );
+    vec![
+        table.or("No calls were found. Pools whose journal is off record none."),
+        Block::Steps(newest.into_iter().chain(older).collect()),
+    ]
+}
+
+fn row(call: &ListedCall) -> Vec<Text> {
+    vec![
+        call_link(&call.tool, &call.id, &call.session),
+        call::outcome_name(&call.outcome, &call.error_type),
+        Text::duration(call.duration_ms),
+        match call.session.as_str() {
+            "" => Text::none(),
+            session => Text::link(session, links::session(session, 0)),
+        },
+        who(&call.principal, false),
+        match call.node {
+            0 => Text::none(),
+            node => Text::count(node),
+        },
+        Text::time(call.ended_ms),
+    ]
+}

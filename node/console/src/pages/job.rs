@@ -1,0 +1,200 @@
+//! A job: its state, its arguments and its result, and its attempts.
+
+use snakepit_client::{Job, JobAttempt, JobId};
+use snakepit_evidence::format::human_ms;
+use snakepit_machine::wording::{split_hint, without_hint};
+use snakepit_proto::session::Submit;
+
+use super::{ROWS, call, values};
+use crate::events::{call_link, who};
+use crate::html::{Block, Page, Result, Table, Text, plural};
+use crate::links::{self, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+pub(crate) async fn page(request: Request) -> Result {
+    let id = id(&request)?;
+    let live = live::start(&request, Subject::Jobs(&id.session)).await?;
+    let job = request.client.job_details(&id).await?;
+    let steps = Block::Steps(action(&job).into_iter().collect());
+    let summary = reason(&job).into_iter().chain([facts(&job), steps]);
+    Ok(Page::new(&job.name)
+        .above(above(&job))
+        .live(live)
+        .part("facts", "", summary)
+        .part(
+            "values",
+            "Arguments and result",
+            arguments_and_result(&job)?,
+        )
+        .part("attempts", "Attempts", attempts(&job)))
+}
+
+/// The job that the address or the form names.
+pub(crate) fn id(request: &Request) -> Result<JobId> {
+    Ok(JobId::new(
+        request.required("name")?,
+        request.required("session")?,
+    ))
+}
+
+pub(crate) fn above(job: &Job) -> Text {
+    let session = Text::link(&job.session_id, links::session(&job.session_id, 0));
+    Text::link("Jobs", "/jobs".into()) + " / " + session + " / Job"
+}
+
+pub(super) fn state(job: &Job) -> Text {
+    match job.state.as_str() {
+        "succeeded" => Text::good(&job.state),
+        "failed" => Text::bad(&job.state),
+        "cancelled" => Text::dim(&job.state),
+        _ => Text::plain(&job.state),
+    }
+}
+
+/// A link to the change that the state of a job allows.
+pub(super) fn action(job: &Job) -> Option<Text> {
+    let fields = [("session", &*job.session_id), ("name", &job.name)];
+    let link = |label, path| Text::link(label, url(path, &fields)).unbroken();
+    match job.is_open() {
+        true => Some(link("Cancel", "/cancel")),
+        false => job.can_retry().then(|| link("Retry", "/retry")),
+    }
+}
+
+fn reason(job: &Job) -> Option<Block> {
+    let text = match split_hint(&job.reason) {
+        ("", _) => return None,
+        (reason, None) => format!("Reason: {reason}."),
+        (reason, Some(hint)) => format!("Reason: {reason}. Hint: {hint}."),
+    };
+    Some(Block::Note(Text::plain(text)))
+}
+
+pub(crate) fn facts(job: &Job) -> Block {
+    let submitted = Text::link(
+        format!("event {}", job.position),
+        links::event(job.position),
+    );
+    let mut facts = vec![
+        ("State", state(job)),
+        (
+            "Tool",
+            Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
+        ),
+        ("Acts for", who(&job.principal, job.principal_verified)),
+        ("Submitted", Text::time(job.submitted_ms) + ", " + submitted),
+    ];
+    if job.is_open() && job.due_ms > job.submitted_ms {
+        facts.push(("Due", Text::time(job.due_ms)));
+    }
+    if !job.is_open() {
+        facts.push(("Ended", Text::time(job.ended_ms)));
+    }
+    if job.attempt > 0 {
+        facts.push(("Attempts", Text::count(job.attempt.into())));
+    }
+    if let Some(duration_ms) = job.duration_ms() {
+        facts.push(("Duration", Text::duration(Some(duration_ms))));
+    }
+    facts.extend(job.submit.iter().flat_map(|submit| options(job, submit)));
+    facts.push(("Id", Text::plain(job.id().to_string()).code()));
+    Block::Facts(facts)
+}
+
+/// The options that the submit has set.
+fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
+    let given = |text: &str| (!text.is_empty()).then(|| Text::plain(text));
+    let time = |ms| Text::plain(human_ms(ms));
+    let awaited = submit.when_ended.iter().take(ROWS as usize);
+    let awaited = awaited.map(|name| Text::link(name, links::job(&job.session_id, name)));
+    let more = submit.when_ended.len().saturating_sub(ROWS as usize) as u64;
+    let more = (more > 0).then(|| Text::dim(plural(more, "further job")));
+    let options = [
+        ("Cron", given(&submit.cron).map(Text::code)),
+        (
+            "Starts after",
+            (!submit.when_ended.is_empty()).then(|| Text::join(awaited.chain(more))),
+        ),
+        ("Pool", given(&submit.pool)),
+        (
+            "Idempotent",
+            submit
+                .idempotent
+                .map(|is| Text::plain(if is { "yes" } else { "no" })),
+        ),
+        (
+            "Retries",
+            submit.retries.map(|number| Text::count(number.into())),
+        ),
+        ("First pause", submit.retry_delay_ms.map(time)),
+        ("Time limit", submit.timeout_ms.map(time)),
+    ];
+    let options = options.into_iter();
+    options
+        .filter_map(|(name, text)| Some((name, text?)))
+        .collect()
+}
+
+fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
+    if !job.refusal.is_empty() {
+        let text = format!("They are not shown: {}.", without_hint(&job.refusal));
+        return Ok(vec![Block::Text(Text::dim(text))]);
+    }
+    let arguments = job.arguments()?.unwrap_or_default();
+    let mut blocks = vec![match arguments.is_empty() {
+        true => Block::Text(Text::dim("It has no arguments.")),
+        false => values::block(&arguments.into()),
+    }];
+    if let Some(progress) = job.progress()? {
+        blocks.extend([
+            Block::Text(Text::plain("Its progress:")),
+            values::block(&progress),
+        ]);
+    }
+    if let Some(answer) = job.answer()? {
+        blocks.extend(call::outcome(&answer.outcome));
+    }
+    Ok(blocks)
+}
+
+/// The attempts, the newest one first.
+fn attempts(job: &Job) -> Vec<Block> {
+    let row = |attempt: &JobAttempt| {
+        let duration_ms = match attempt.ended_ms {
+            0 => job.duration_ms(),
+            ended_ms => ended_ms.checked_sub(attempt.started_ms),
+        };
+        let error = match (attempt.error_message.as_str(), attempt.reason.as_str()) {
+            ("", reason) => Text::or_none(without_hint(reason)),
+            (message, _) => Text::plain(message),
+        };
+        let outcome = match attempt.outcome.as_str() {
+            "" => "running",
+            outcome => outcome,
+        };
+        vec![
+            Text::count(attempt.number.into()),
+            call::outcome_name(outcome, &attempt.error_type),
+            error,
+            Text::time(attempt.started_ms),
+            Text::duration(duration_ms),
+            Text::count(attempt.node),
+            call_link(&job.tool, &attempt.call_id, &job.session_id),
+        ]
+    };
+    let columns = [
+        "Attempt", "Outcome", "Error", "Started", "Duration", "Node", "Call",
+    ];
+    let rows = job.history.iter().rev().take(ROWS as usize).map(row);
+    let table = Table::new("Attempts", &columns, rows).or("It has not started.");
+    let earlier = (job.history.len() > ROWS as usize).then(|| {
+        let fields = [
+            ("event", "JobStarted"),
+            ("tool", &job.tool),
+            ("session", &job.session_id),
+        ];
+        Block::Steps(vec![Text::link("Earlier attempts →", url("/log", &fields))])
+    });
+    [table].into_iter().chain(earlier).collect()
+}

@@ -1,0 +1,148 @@
+//! Lists of jobs: those of the cluster with filters, and the open ones of a session.
+
+use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses, StatusResponse, ToolJobs};
+use snakepit_evidence::format::cut_middle;
+use snakepit_machine::wording::without_hint;
+
+use super::{ROWS, job};
+use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, count};
+use crate::links::{self, url};
+use crate::live::{self, Subject};
+use crate::request::Request;
+
+/// Maximum number of jobs on the page of their session.
+const SESSION_ROWS: u32 = 10;
+/// Maximum length of a name in a table. Random names are longer, and differ at their end.
+const NAME_CHARS: usize = 24;
+const COLUMNS: &[&str] = &[
+    "Job",
+    "Session",
+    "Tool",
+    "State",
+    "Reason",
+    "Attempts",
+    "Duration",
+    "Submitted",
+    "Action",
+];
+
+pub(crate) async fn page(request: Request) -> Result {
+    let filters = ["state", "tool", "session"].map(|name| (name, request.text(name)));
+    let [(_, state), (_, tool), (_, session)] = filters;
+    let after = request.text("after");
+    let live = live::start(&request, Subject::Cluster).await?;
+    let query = JobQuery {
+        session: session.to_owned(),
+        states: state.split_whitespace().map(str::to_owned).collect(),
+        tool: tool.to_owned(),
+        node: 0,
+    };
+    let found = request.client.find_jobs(&query, ROWS, after).await?;
+    let status = request.quick_client().status().await?;
+    let step = |label, after| {
+        let fields = [&filters[..], &[("after", after)]].concat();
+        Text::link(label, url("/jobs", &fields))
+    };
+    // A node searches a limited number of jobs, so a short page need not be the last one.
+    let more = match found.jobs.len() == ROWS as usize {
+        true => "More jobs →",
+        false => "Search further →",
+    };
+    let steps = [
+        (!after.is_empty()).then(|| step("First jobs", "")),
+        (!found.next.is_empty()).then(|| step(more, &found.next)),
+    ];
+    let list = [
+        table("Jobs", &found.jobs).or("No jobs were found."),
+        Block::Steps(steps.into_iter().flatten().collect()),
+    ];
+    let fields = [
+        Field::filter("state", "State", state, Job::STATES),
+        Field::new("tool", "Tool", tool, Input::Line),
+        Field::new("session", "Session", session, Input::Line),
+    ];
+    Ok(Page::new("Jobs")
+        .live(live)
+        .part("pauses", "", pauses(&status))
+        .part("numbers", "", numbers(&found.tools))
+        .part(
+            "filters",
+            "",
+            [Form::search("/jobs", "Filter", fields).into()],
+        )
+        .part("jobs", "", list))
+}
+
+/// A note if some node starts no jobs.
+pub(super) fn pauses(status: &StatusResponse) -> Option<Block> {
+    let pauses = Pauses::from(status);
+    pauses.any().then(|| {
+        let text = Text::plain(format!("At present, {pauses}. To start them again, run "));
+        Block::Note(text + Text::plain("snakepit job resume").code() + ".")
+    })
+}
+
+/// The open jobs of a session; nothing if it has none.
+pub(super) async fn of_session(client: &Client, session: &str) -> Vec<Block> {
+    let query = JobQuery {
+        session: session.to_owned(),
+        states: Job::OPEN.map(str::to_owned).into(),
+        ..JobQuery::default()
+    };
+    match client.find_jobs(&query, SESSION_ROWS, "").await {
+        Ok(found) if found.jobs.is_empty() => Vec::new(),
+        Ok(found) => {
+            let all = Text::link("More jobs →", url("/jobs", &[("session", session)]));
+            let more = (!found.next.is_empty()).then(|| Block::Steps(vec![all]));
+            let table = table("Open jobs", &found.jobs).into();
+            [table].into_iter().chain(more).collect()
+        }
+        // The session has ended, or the node runs a release without jobs.
+        Err(ClientError::NotFound(_) | ClientError::Other(_)) => Vec::new(),
+        Err(error) => vec![Block::problem(&error)],
+    }
+}
+
+/// The numbers of open jobs by tool. The tools with the most jobs that wait for a worker come first.
+fn numbers(tools: &[ToolJobs]) -> Vec<Block> {
+    let mut tools: Vec<_> = tools.iter().collect();
+    tools.sort_by_key(|jobs| std::cmp::Reverse(jobs.ready));
+    let rows = tools.iter().take(ROWS as usize).map(|jobs| {
+        let address = |state: &str| url("/jobs", &[("state", state), ("tool", &jobs.tool)]);
+        let number = |state: &str, number: u64| match number {
+            0 => Text::dim("0"),
+            _ => Text::link(count(number), address(state)).number(),
+        };
+        vec![
+            Text::link(&jobs.tool, address("")),
+            number("waiting", jobs.waiting),
+            number("ready", jobs.ready),
+            number("running", jobs.running),
+        ]
+    });
+    let columns = ["Tool with open jobs", "Waiting", "Ready", "Running"];
+    let table = Table::new("Open jobs by tool", &columns, rows);
+    let hidden = tools.len().saturating_sub(ROWS as usize) as u64;
+    let hidden = (hidden > 0).then(|| Text::dim(format!("{} are not shown.", count(hidden))));
+    let table = (!tools.is_empty()).then(|| table.into());
+    table.into_iter().chain(hidden.map(Block::Text)).collect()
+}
+
+fn table(label: &'static str, jobs: &[Job]) -> Table {
+    Table::new(label, COLUMNS, jobs.iter().map(row))
+}
+
+fn row(job: &Job) -> Vec<Text> {
+    let (session, name) = (&job.session_id, &job.name);
+    vec![
+        Text::link(cut_middle(name, NAME_CHARS), links::job(session, name)).unbroken(),
+        Text::link(session, links::session(session, 0)),
+        Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
+        job::state(job),
+        Text::or_none(without_hint(&job.reason)),
+        Text::count(job.attempt.into()),
+        Text::duration(job.duration_ms()),
+        Text::time(job.submitted_ms),
+        job::action(job).unwrap_or_else(Text::none),
+    ]
+}

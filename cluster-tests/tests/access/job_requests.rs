@@ -36,7 +36,9 @@ fn in_states(session: &str, states: &[&str]) -> ListJobsRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_about_jobs_are_checked_and_take_effect_once() {
     let spec = Spec::nodes(1).set("limits.value_bytes_max", 1_024);
-    let spec = spec.set("limits.watches_max", 1).set("limits.jobs_per_session_max", 600);
+    let spec = spec
+        .set("limits.watches_max", 1)
+        .set("limits.jobs_per_session_max", 600);
     let cluster = Cluster::start(spec).await;
     let caller = Caller::of(&cluster, 1).await;
     for session in ["checks", "once", "lists", "waits", "deleted"] {
@@ -77,39 +79,87 @@ async fn wrong_submits_change_nothing(cluster: &Cluster, caller: &Caller) {
     }
     let mut calls = cluster.calls(1);
     let request = with_change(vec![idle("first")]);
-    assert_refused(calls.sessions.commit(request.clone()).await, invalid, "CommitJobs");
+    assert_refused(
+        calls.sessions.commit(request.clone()).await,
+        invalid,
+        "CommitJobs",
+    );
     let without_session = CommitRequest {
         session_id: String::new(),
         ..request.clone()
     };
-    assert_refused(caller.jobs().commit_jobs(without_session).await, invalid, "only submit");
-    assert_refused(calls.bridge.get_variable(get("checks", "n")).await, Code::NotFound, "n");
-    let missing = assert_refused(caller.wait("checks", "first", 0).await, Code::NotFound, "first@checks");
+    assert_refused(
+        caller.jobs().commit_jobs(without_session).await,
+        invalid,
+        "only submit",
+    );
+    assert_refused(
+        calls.bridge.get_variable(get("checks", "n")).await,
+        Code::NotFound,
+        "n",
+    );
+    let missing = assert_refused(
+        caller.wait("checks", "first", 0).await,
+        Code::NotFound,
+        "first@checks",
+    );
     assert_eq!(header_of(&missing, MISSING), "job");
+    assert_refused(
+        caller.wait(&"s".repeat(100_000), "a", 0).await,
+        invalid,
+        "session_id",
+    );
 
-    let response = caller.jobs().commit_jobs(request).await.unwrap().into_inner();
+    let response = caller
+        .jobs()
+        .commit_jobs(request)
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(response.changed["n"].version, 1);
     let job = caller.get("checks", "first").await;
-    assert!(job.state == "ready" && job.reason.contains("absent"), "{job:?}");
+    assert!(
+        job.state == "ready" && job.reason.contains("absent"),
+        "{job:?}"
+    );
 }
 
 async fn repeated_requests_get_their_first_answer(caller: &Caller) {
-    let nightly = changed(|job| (job.cron, job.replace) = ("30 2 29 2 * Europe/Berlin".into(), true));
+    let nightly =
+        changed(|job| (job.cron, job.replace) = ("30 2 29 2 * Europe/Berlin".into(), true));
     caller.submit("once", [nightly.clone()]).await.unwrap();
     let first = caller.get("once", "a").await;
-    assert_eq!((&*first.state, first.due_ms % 86_400_000), ("waiting", 90 * 60_000));
+    assert_eq!(
+        (&*first.state, first.due_ms % 86_400_000),
+        ("waiting", 90 * 60_000)
+    );
     caller.submit("once", [nightly]).await.unwrap();
     assert_eq!(caller.get("once", "a").await, first);
-    assert_refused(caller.retry("once", "a").await, Code::FailedPrecondition, "has not ended");
+    assert_refused(
+        caller.retry("once", "a").await,
+        Code::FailedPrecondition,
+        "has not ended",
+    );
 
-    assert_refused(caller.cancel("once", &["a", "b"]).await, Code::NotFound, "b@once");
+    assert_refused(
+        caller.cancel("once", &["a", "b"]).await,
+        Code::NotFound,
+        "b@once",
+    );
     for _ in 0..2 {
-        let cancelled = caller.with(REQUEST_ID, "cancel").cancel("once", &["a"]).await;
+        let cancelled = caller
+            .with(REQUEST_ID, "cancel")
+            .cancel("once", &["a"])
+            .await;
         assert_eq!(cancelled.unwrap(), ["a"]);
     }
     assert!(caller.cancel("once", &["a"]).await.unwrap().is_empty());
     for _ in 0..2 {
-        caller.with(REQUEST_ID, "retry").retry("once", "a").await.unwrap();
+        caller
+            .with(REQUEST_ID, "retry")
+            .retry("once", "a")
+            .await
+            .unwrap();
     }
     let again = caller.get("once", "a").await;
     assert_eq!((again.due_ms, again.submit), (first.due_ms, first.submit));
@@ -118,7 +168,10 @@ async fn repeated_requests_get_their_first_answer(caller: &Caller) {
     let replace = changed(|job| job.replace = true);
     let mut positions = Vec::new();
     for _ in 0..2 {
-        let keeper = caller.with(REQUEST_ID, "submit").submit("", [replace.clone()]).await;
+        let keeper = caller
+            .with(REQUEST_ID, "submit")
+            .submit("", [replace.clone()])
+            .await;
         assert_eq!(keeper.unwrap(), "jobs:local");
         positions.push(caller.get("", "a").await.position);
     }
@@ -137,7 +190,10 @@ async fn lists_have_filters_and_pages(caller: &Caller) {
     let names = async |request| caller.ids(request).await.concat().replace("@lists", "");
     assert_eq!(names(in_states("lists", &[])).await, "bdeac");
     assert_eq!(names(in_states("lists", &["cancelled"])).await, "ac");
-    assert_eq!(names(in_states("lists", &["waiting", "ready"])).await, "bde");
+    assert_eq!(
+        names(in_states("lists", &["waiting", "ready"])).await,
+        "bde"
+    );
     assert_eq!(names(in_states("lists", &["running", "failed"])).await, "");
     let by_tool = ListJobsRequest {
         tool: "other".into(),
@@ -145,10 +201,17 @@ async fn lists_have_filters_and_pages(caller: &Caller) {
     };
     assert_eq!(names(by_tool.clone()).await, "e");
     let tools = &caller.pages(by_tool).await.unwrap()[0].tools;
-    assert_eq!((&*tools[0].tool, tools[0].waiting, tools[0].ready), ("other", 1, 0));
+    assert_eq!(
+        (&*tools[0].tool, tools[0].waiting, tools[0].ready),
+        ("other", 1, 0)
+    );
     let wrong = caller.pages(in_states("lists", &["done"])).await;
     assert_refused(wrong, Code::InvalidArgument, "succeeded");
-    assert_refused(caller.pages(in_states("none", &[])).await, Code::NotFound, "none");
+    assert_refused(
+        caller.pages(in_states("none", &[])).await,
+        Code::NotFound,
+        "none",
+    );
 }
 
 async fn waiting_requests_count_as_watches(caller: &Caller) {
@@ -165,7 +228,11 @@ async fn waiting_requests_count_as_watches(caller: &Caller) {
 }
 
 async fn pauses_are_in_the_status(cluster: &Cluster, caller: &Caller) {
-    assert_refused(caller.pause(7, true).await, Code::InvalidArgument, "not a member");
+    assert_refused(
+        caller.pause(7, true).await,
+        Code::InvalidArgument,
+        "not a member",
+    );
     for (node, paused, expected, reason) in [
         (1, true, (false, vec![1]), Some("jobs are paused on node 1")),
         (0, true, (true, vec![1]), Some("jobs are paused")),
@@ -176,24 +243,37 @@ async fn pauses_are_in_the_status(cluster: &Cluster, caller: &Caller) {
         let status = cluster.status(1).await;
         assert_eq!((status.jobs_paused, status.jobs_paused_nodes), expected);
         let job = caller.get("checks", "first").await;
-        let is_right = reason.map_or(!job.reason.contains("paused"), |text| job.reason.starts_with(text));
+        let is_right = reason.map_or(!job.reason.contains("paused"), |text| {
+            job.reason.starts_with(text)
+        });
         assert!(is_right, "{job:?}");
     }
 }
 
 async fn a_deletion_cancels_the_jobs_of_its_session(cluster: &Cluster, caller: &Caller) {
-    let mut jobs: Vec<_> = (0..JOBS_STOPPED_MAX * 2).map(|number| idle(&number.to_string())).collect();
+    let mut jobs: Vec<_> = (0..JOBS_STOPPED_MAX * 2)
+        .map(|number| idle(&number.to_string()))
+        .collect();
     jobs.push(Submit {
         when_ended: vec!["0".into()],
         ..idle("last")
     });
     caller.submit("deleted", jobs.clone()).await.unwrap();
-    let more: Vec<_> = (0..100).map(|number| idle(&format!("more-{number}"))).collect();
-    let full = assert_refused(caller.submit("deleted", more).await, Code::ResourceExhausted, "600");
+    let more: Vec<_> = (0..100)
+        .map(|number| idle(&format!("more-{number}")))
+        .collect();
+    let full = assert_refused(
+        caller.submit("deleted", more).await,
+        Code::ResourceExhausted,
+        "600",
+    );
     assert_eq!(header_of(&full, LIMIT), "jobs_per_session_max");
 
     let mut bridge = cluster.calls(1).bridge;
-    bridge.cleanup_session(caller.request(clean_up("deleted", false))).await.unwrap();
+    bridge
+        .cleanup_session(caller.request(clean_up("deleted", false)))
+        .await
+        .unwrap();
     let events = cluster.events(1).await.into_iter();
     let events = events.filter(|event| event.session_id == "deleted");
     let ended = events.filter_map(|event| match event.payload {
@@ -203,7 +283,11 @@ async fn a_deletion_cancels_the_jobs_of_its_session(cluster: &Cluster, caller: &
     let ended: Vec<_> = ended.collect();
     // The end of job 0 must not let the last one start.
     assert_eq!((ended.len(), &*ended[0]), (jobs.len(), "last"));
-    let missing = assert_refused(caller.wait("deleted", "0", 0).await, Code::NotFound, "deleted");
+    let missing = assert_refused(
+        caller.wait("deleted", "0", 0).await,
+        Code::NotFound,
+        "deleted",
+    );
     assert_eq!(header_of(&missing, MISSING), "session");
 }
 
@@ -227,9 +311,23 @@ async fn open_jobs_keep_their_session(cluster: &Cluster, caller: &Caller) {
                 pattern: "short-*".into(),
                 ..Default::default()
             };
-            let page = calls.cluster.clone().list_sessions(request).await.unwrap().into_inner();
-            let ids: Vec<_> = page.sessions.iter().map(|session| &session.session_id).collect();
-            if ids == expected { Ok(page.sessions) } else { Err(format!("{ids:?}")) }
+            let page = calls
+                .cluster
+                .clone()
+                .list_sessions(request)
+                .await
+                .unwrap()
+                .into_inner();
+            let ids: Vec<_> = page
+                .sessions
+                .iter()
+                .map(|session| &session.session_id)
+                .collect();
+            if ids == expected {
+                Ok(page.sessions)
+            } else {
+                Err(format!("{ids:?}"))
+            }
         })
         .await
     };

@@ -3,10 +3,13 @@
 use std::path::Path;
 
 use serde_json::json;
+use snakepit_cluster_tests::calls::clean_up;
 use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::raw::{any, assert_refused, with_metadata};
 use snakepit_cluster_tests::tools::{Lines, call, in_session, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
+use snakepit_proto::bridge::InitializeSessionRequest;
+use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient;
 use snakepit_proto::cluster::ListCallsRequest;
 use snakepit_proto::cluster::cluster_client::ClusterClient;
 use snakepit_proto::headers::{AUTHORIZATION, PRINCIPAL};
@@ -50,18 +53,30 @@ impl Caller {
     }
 
     pub fn request<T>(&self, message: T) -> Request<T> {
-        let headers = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let headers = self
+            .headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()));
         with_metadata(message, &headers.collect::<Vec<_>>())
     }
 
     /// Returns the session that keeps the jobs.
-    pub async fn submit(&self, session: &str, submits: impl Into<Vec<Submit>>) -> Result<String, Status> {
+    pub async fn submit(
+        &self,
+        session: &str,
+        submits: impl Into<Vec<Submit>>,
+    ) -> Result<String, Status> {
         let request = self.request(CommitRequest {
             session_id: session.into(),
             submits: submits.into(),
             ..CommitRequest::default()
         });
-        Ok(self.jobs().commit_jobs(request).await?.into_inner().session_id)
+        Ok(self
+            .jobs()
+            .commit_jobs(request)
+            .await?
+            .into_inner()
+            .session_id)
     }
 
     /// A job with all that the caller may see.
@@ -100,7 +115,12 @@ impl Caller {
             session_id: session.into(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         });
-        Ok(self.jobs().cancel_jobs(request).await?.into_inner().cancelled)
+        Ok(self
+            .jobs()
+            .cancel_jobs(request)
+            .await?
+            .into_inner()
+            .cancelled)
     }
 
     pub async fn pause(&self, node: u64, paused: bool) -> Result<PauseJobsResponse, Status> {
@@ -109,11 +129,16 @@ impl Caller {
     }
 
     /// All pages of a list.
-    pub async fn pages(&self, mut request: ListJobsRequest) -> Result<Vec<ListJobsResponse>, Status> {
+    pub async fn pages(
+        &self,
+        mut request: ListJobsRequest,
+    ) -> Result<Vec<ListJobsResponse>, Status> {
         let mut pages = Vec::new();
         loop {
             let page = self.jobs().list_jobs(self.request(request.clone())).await?;
-            request.page_token.clone_from(&page.get_ref().next_page_token);
+            request
+                .page_token
+                .clone_from(&page.get_ref().next_page_token);
             pages.push(page.into_inner());
             if request.page_token.is_empty() {
                 return Ok(pages);
@@ -125,14 +150,19 @@ impl Caller {
     pub async fn ids(&self, request: ListJobsRequest) -> Vec<String> {
         let pages = self.pages(request).await.unwrap();
         let jobs = pages.iter().flat_map(|page| &page.jobs);
-        jobs.map(|job| format!("{}@{}", job.name, job.session_id)).collect()
+        jobs.map(|job| format!("{}@{}", job.name, job.session_id))
+            .collect()
     }
 
     /// A running job, when it has reported progress.
     async fn with_progress(&self, session: &str, name: &str) -> Job {
         eventually("the job reports progress", || async {
             let job = self.get(session, name).await;
-            if job.progress.is_some() { Ok(job) } else { Err(format!("{job:?}")) }
+            if job.progress.is_some() {
+                Ok(job)
+            } else {
+                Err(format!("{job:?}"))
+            }
         })
         .await
     }
@@ -151,7 +181,8 @@ pub(super) fn job(name: &str, tool: &str, text: &str) -> Submit {
 /// A job that runs until a file exists.
 fn held(name: &str, gate: &Path) -> Submit {
     let mut held = job(name, "hold", SECRET);
-    held.parameters.insert("gate".into(), any("string", json!(gate).to_string()));
+    held.parameters
+        .insert("gate".into(), any("string", json!(gate).to_string()));
     held
 }
 
@@ -161,7 +192,11 @@ fn secrets_in(job: &Job) -> [bool; 4] {
     let text = |any: Option<&prost_types::Any>| any.is_some_and(|any| contains(&any.value, SECRET));
     let result = job.result.as_ref();
     [
-        text(job.submit.as_ref().and_then(|submit| submit.parameters.get("text"))),
+        text(
+            job.submit
+                .as_ref()
+                .and_then(|submit| submit.parameters.get("text")),
+        ),
         text(job.progress.as_ref()),
         text(result.and_then(|result| result.result.as_ref())) || has(&result),
         has(&job.history),
@@ -171,7 +206,9 @@ fn secrets_in(job: &Job) -> [bool; 4] {
 async fn start(spec: Spec, nodes: &[u64]) -> Cluster {
     let cluster = Cluster::start(spec.adapter("private_jobs")).await;
     for node in nodes {
-        cluster.wait_for_tool(*node, &call("echo", json!({"text": ""}))).await;
+        cluster
+            .wait_for_tool(*node, &call("echo", json!({"text": ""})))
+            .await;
     }
     cluster
 }
@@ -189,13 +226,21 @@ async fn values_of_jobs_are_for_their_user_and_jobs_end_with_its_rights() {
 
     only_the_user_and_auditors_see_values(&ann, &bob, &auditor).await;
     tools_have_the_rights_of_their_caller(&ann, &bob).await;
-    each_user_has_a_session_for_jobs(&ann, &bob).await;
+    each_user_has_a_session_for_jobs(&ann, &bob, &auditor).await;
 
     // The jobs are ready before the rights end, and start afterwards.
     admin.pause(0, true).await.unwrap();
     let cid = Caller::user(&cluster, "cid").await;
-    for (caller, session, name) in [(&ann, "a/1", "ann"), (&ann, "", "own"), (&bob, "a/1", "bob"), (&cid, "a/1", "cid")] {
-        caller.submit(session, [job(name, "echo", "x")]).await.unwrap();
+    for (caller, session, name) in [
+        (&ann, "a/1", "ann"),
+        (&ann, "", "own"),
+        (&bob, "a/1", "bob"),
+        (&cid, "a/1", "cid"),
+    ] {
+        caller
+            .submit(session, [job(name, "echo", "x")])
+            .await
+            .unwrap();
     }
     for words in ["set ann --sessions c/*", "rm bob", "set cid --role worker"] {
         let words: Vec<_> = ["user"].into_iter().chain(words.split(' ')).collect();
@@ -208,34 +253,65 @@ async fn values_of_jobs_are_for_their_user_and_jobs_end_with_its_rights() {
         ("cid", "its user cid may no longer call tools"),
     ] {
         let job = admin.ended("a/1", name, "cancelled").await;
-        assert!(job.reason.starts_with(reason) && job.history.is_empty(), "{job:?}");
+        assert!(
+            job.reason.starts_with(reason) && job.history.is_empty(),
+            "{job:?}"
+        );
     }
     ann.ended("", "own", "succeeded").await;
     admin.retry("a/1", "bob").await.unwrap();
-    assert_eq!(admin.ended("a/1", "bob", "succeeded").await.principal, "root");
+    assert_eq!(
+        admin.ended("a/1", "bob", "succeeded").await.principal,
+        "root"
+    );
 }
 
 async fn only_the_user_and_auditors_see_values(ann: &Caller, bob: &Caller, auditor: &Caller) {
     let (customer, gate) = (ann.with(PRINCIPAL, "cust-7"), Lines::default());
-    customer.submit("a/1", [job("failed", "fail", SECRET)]).await.unwrap();
+    customer
+        .submit("a/1", [job("failed", "fail", SECRET)])
+        .await
+        .unwrap();
     let failed = ann.ended("a/1", "failed", "failed").await;
-    assert_eq!((&*failed.principal, failed.principal_verified), ("ann/cust-7", true));
-    customer.submit("a/1", [held("held", &gate.path())]).await.unwrap();
+    assert_eq!(
+        (&*failed.principal, failed.principal_verified),
+        ("ann/cust-7", true)
+    );
+    customer
+        .submit("a/1", [held("held", &gate.path())])
+        .await
+        .unwrap();
     for reader in [ann, &customer, auditor] {
         let running = reader.with_progress("a/1", "held").await;
         assert_eq!(secrets_in(&running), [true, true, false, false]);
-        assert_eq!(secrets_in(&reader.get("a/1", "failed").await), [true, false, true, true]);
+        assert_eq!(
+            secrets_in(&reader.get("a/1", "failed").await),
+            [true, false, true, true]
+        );
     }
     // A declared name gives no rights.
     let other = bob.with(PRINCIPAL, "ann");
     for (name, state) in [("held", "running"), ("failed", "failed")] {
         let job = other.get("a/1", name).await;
-        assert_eq!((&*job.state, &*job.refusal_kind, job.history.len()), (state, "denied", 1));
-        assert!(secrets_in(&job) == [false; 4] && !job.reason.contains(SECRET), "{job:?}");
+        assert_eq!(
+            (&*job.state, &*job.refusal_kind, job.history.len()),
+            (state, "denied", 1)
+        );
+        assert!(
+            secrets_in(&job) == [false; 4] && !job.reason.contains(SECRET),
+            "{job:?}"
+        );
     }
-    assert_eq!(other.get("a/1", "failed").await.history[0].error_type, "ValueError");
+    assert_eq!(
+        other.get("a/1", "failed").await.history[0].error_type,
+        "ValueError"
+    );
     // Otherwise, the job would become his.
-    assert_refused(other.retry("a/1", "failed").await, Code::PermissionDenied, "only for the user");
+    assert_refused(
+        other.retry("a/1", "failed").await,
+        Code::PermissionDenied,
+        "only for the user",
+    );
 
     let running = ListJobsRequest {
         node: 1,
@@ -247,11 +323,15 @@ async fn only_the_user_and_auditors_see_values(ann: &Caller, bob: &Caller, audit
 
     // Running calls are shown to those who may use their session.
     let gate = Lines::default();
-    bob.submit("b/1", [held("held", &gate.path())]).await.unwrap();
+    bob.submit("b/1", [held("held", &gate.path())])
+        .await
+        .unwrap();
     let attempt = bob.with_progress("b/1", "held").await.call_id;
     for (caller, expected) in [(bob, &[attempt][..]), (ann, &[])] {
         let mut client = ClusterClient::new(caller.channel.clone());
-        let calls = client.list_calls(caller.request(ListCallsRequest::default())).await;
+        let calls = client
+            .list_calls(caller.request(ListCallsRequest::default()))
+            .await;
         let calls = calls.unwrap().into_inner().calls.into_iter();
         assert_eq!(calls.map(|call| call.call_id).collect::<Vec<_>>(), expected);
     }
@@ -260,14 +340,33 @@ async fn only_the_user_and_auditors_see_values(ann: &Caller, bob: &Caller, audit
 }
 
 async fn tools_have_the_rights_of_their_caller(ann: &Caller, bob: &Caller) {
-    ann.submit("a/1", [job("reads", "result_of", "held")]).await.unwrap();
+    ann.submit("a/1", [job("reads", "result_of", "held")])
+        .await
+        .unwrap();
     assert!(secrets_in(&ann.ended("a/1", "reads", "succeeded").await)[2]);
-    bob.submit("a/1", [job("spies", "result_of", "held")]).await.unwrap();
-    let error = bob.ended("a/1", "spies", "failed").await.result.unwrap().error_message;
-    assert!(error.contains("only for the user") && !error.contains(SECRET), "{error}");
+    bob.submit("a/1", [job("spies", "result_of", "held")])
+        .await
+        .unwrap();
+    let error = bob
+        .ended("a/1", "spies", "failed")
+        .await
+        .result
+        .unwrap()
+        .error_message;
+    assert!(
+        error.contains("only for the user") && !error.contains(SECRET),
+        "{error}"
+    );
 
-    ann.submit("a/1", [job("waits", "result_of", "waits")]).await.unwrap();
-    let error = ann.ended("a/1", "waits", "failed").await.result.unwrap().error_message;
+    ann.submit("a/1", [job("waits", "result_of", "waits")])
+        .await
+        .unwrap();
+    let error = ann
+        .ended("a/1", "waits", "failed")
+        .await
+        .result
+        .unwrap()
+        .error_message;
     assert!(error.contains("cannot wait"), "{error}");
 
     for tool in ["submit_plain", "submit_atomic"] {
@@ -280,26 +379,69 @@ async fn tools_have_the_rights_of_their_caller(ann: &Caller, bob: &Caller) {
     }
 }
 
-async fn each_user_has_a_session_for_jobs(ann: &Caller, bob: &Caller) {
+async fn each_user_has_a_session_for_jobs(ann: &Caller, bob: &Caller, auditor: &Caller) {
     assert_refused(ann.wait("", "x", 0).await, Code::NotFound, "x@jobs:ann");
+    let denied = Code::PermissionDenied;
+    // Bob has no patterns. He can neither make her session before she does, nor use it later.
+    let mut bridge = BridgeServiceClient::new(bob.channel.clone());
+    let create = |id: &str| {
+        bob.request(InitializeSessionRequest {
+            session_id: id.into(),
+            ..InitializeSessionRequest::default()
+        })
+    };
+    assert_refused(
+        bridge.initialize_session(create("jobs:ann")).await,
+        denied,
+        "another user",
+    );
+    bridge.initialize_session(create("jobs:42")).await.unwrap();
     for (caller, session) in [(ann, "jobs:ann"), (bob, "jobs:bob")] {
         let keeper = caller.submit("", [job("x", "echo", session)]).await;
         assert_eq!(keeper.unwrap(), session);
         caller.ended(session, "x", "succeeded").await;
     }
-    for session in ["jobs:bob", "jobs:local", "b/1"] {
-        assert_refused(ann.wait(session, "x", 0).await, Code::PermissionDenied, "may not use");
+    for (caller, session) in [
+        (ann, "jobs:bob"),
+        (ann, "b/1"),
+        (bob, "jobs:ann"),
+        (bob, "jobs:local"),
+    ] {
+        assert_refused(caller.wait(session, "x", 0).await, denied, "may not use");
+        assert_refused(caller.cancel(session, &["x"]).await, denied, "may not use");
+        assert_refused(caller.retry(session, "x").await, denied, "may not use");
+        assert_refused(
+            caller.submit(session, [job("y", "echo", "")]).await,
+            denied,
+            "may not use",
+        );
     }
+    let deletion = bob.request(clean_up("jobs:ann", true));
+    assert_refused(
+        bridge.cleanup_session(deletion).await,
+        denied,
+        "another user",
+    );
+
     let one_by_one = ListJobsRequest {
         page_size: 1,
         ..ListJobsRequest::default()
     };
-    let own = ann.ids(one_by_one.clone()).await;
-    let mut all = bob.ids(one_by_one.clone()).await;
-    let others: Vec<_> = all.extract_if(.., |id| !own.contains(id)).collect();
-    assert_eq!((all, others), (own, vec!["held@b/1".to_owned(), "x@jobs:bob".to_owned()]));
+    for (caller, hidden) in [
+        (ann, &["held@b/1", "x@jobs:bob"][..]),
+        (bob, &["x@jobs:ann"]),
+    ] {
+        let own = caller.ids(one_by_one.clone()).await;
+        let mut all = auditor.ids(one_by_one.clone()).await;
+        let others: Vec<_> = all.extract_if(.., |id| !own.contains(id)).collect();
+        assert_eq!(all, own);
+        assert_eq!(others, hidden);
+    }
     let pages = format!("{:?}", ann.pages(one_by_one).await.unwrap());
-    assert!(!pages.contains("b/1") && !pages.contains("jobs:bob"), "{pages}");
+    assert!(
+        !pages.contains("b/1") && !pages.contains("jobs:bob"),
+        "{pages}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -326,25 +468,52 @@ async fn jobs_of_sealed_sessions_are_encrypted_and_end_with_their_subject() {
     assert_refused(other, Code::AlreadyExists, "echo@sealed:ada-1");
     let atomic = call("submit_atomic", json!({"text": "next"}));
     run_tool(&cluster.client_of(2), in_session(atomic, SEALED)).await;
-    assert!(caller.ended(SEALED, "next", "succeeded").await.result.is_some());
+    assert!(
+        caller
+            .ended(SEALED, "next", "succeeded")
+            .await
+            .result
+            .is_some()
+    );
 
     let gate = Lines::default();
     let waiting = Submit {
         when_ended: vec!["running".into()],
         ..job("waiting", "echo", SECRET)
     };
-    caller.submit(SEALED, [held("running", &gate.path()), waiting]).await.unwrap();
+    caller
+        .submit(SEALED, [held("running", &gate.path()), waiting])
+        .await
+        .unwrap();
     caller.with_progress(SEALED, "running").await;
     cluster.client().erase_subject("ada").await.unwrap();
     assert_eq!(secrets_in(&caller.get(SEALED, "running").await), [false; 4]);
     std::fs::write(gate.path(), "").unwrap();
-    for (name, state, attempts) in [("running", "failed", 1), ("waiting", "failed", 0), ("echo", "succeeded", 1)] {
+    for (name, state, attempts) in [
+        ("running", "failed", 1),
+        ("waiting", "failed", 0),
+        ("echo", "succeeded", 1),
+    ] {
         let job = caller.ended(SEALED, name, state).await;
-        assert_eq!((secrets_in(&job), &*job.refusal_kind), ([false; 4], "refused"));
-        assert!(job.refusal.contains("erased") && job.history.len() == attempts, "{job:?}");
+        assert_eq!(
+            (secrets_in(&job), &*job.refusal_kind),
+            ([false; 4], "refused")
+        );
+        assert!(
+            job.refusal.contains("erased") && job.history.len() == attempts,
+            "{job:?}"
+        );
     }
-    assert_refused(caller.submit(SEALED, [job("new", "echo", "")]).await, Code::FailedPrecondition, "erased");
-    assert_refused(caller.retry(SEALED, "fail").await, Code::FailedPrecondition, "erased");
+    assert_refused(
+        caller.submit(SEALED, [job("new", "echo", "")]).await,
+        Code::FailedPrecondition,
+        "erased",
+    );
+    assert_refused(
+        caller.retry(SEALED, "fail").await,
+        Code::FailedPrecondition,
+        "erased",
+    );
 
     let bytes = all_bytes(&cluster.client()).await;
     assert!(contains(&bytes, "submit_atomic") && !contains(&bytes, SECRET));
@@ -358,12 +527,19 @@ async fn jobs_of_sealed_sessions_are_encrypted_and_end_with_their_subject() {
 async fn jobs_that_tools_submit_in_a_replay_never_run() {
     let cluster = start(Spec::nodes(1).workers(1), &[1]).await;
     let mark = [("snakepit.replay".to_owned(), "yes".to_owned())];
-    cluster.client().create_session("fork", None, mark.into()).await.unwrap();
+    cluster
+        .client()
+        .create_session("fork", None, mark.into())
+        .await
+        .unwrap();
     let caller = Caller::of(&cluster, 1).await;
     for tool in ["submit_plain", "submit_atomic"] {
         // The call that is replayed can be a job itself.
         let next = format!("after-{tool}");
-        caller.submit("fork", [job(tool, tool, &next)]).await.unwrap();
+        caller
+            .submit("fork", [job(tool, tool, &next)])
+            .await
+            .unwrap();
         caller.ended("fork", tool, "succeeded").await;
         let job = caller.get("fork", &next).await;
         assert_eq!((&*job.state, job.attempt), ("cancelled", 0), "{job:?}");

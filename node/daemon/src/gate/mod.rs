@@ -35,7 +35,9 @@ use tower::Layer;
 pub(crate) use self::foreign_pages::is_local_host;
 pub(crate) use self::history::HistoryGate;
 pub(crate) use self::metrics::MetricsGate;
-pub(crate) use self::permissions::{INVITATION, role_names, roles_may_audit, roles_may_call};
+pub(crate) use self::permissions::{
+    INVITATION, role_names, roles_keep_to_own_jobs, roles_may_audit, roles_may_call,
+};
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;
 use self::refusals::Refusals;
@@ -62,7 +64,7 @@ static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
     Arc::new(VerifiedUser {
         name: VerifiedUser::NODE_KEY.to_owned(),
         roles: vec!["admin".to_owned()],
-        sessions: Vec::new(),
+        ..VerifiedUser::default()
     })
 });
 

@@ -133,6 +133,11 @@ pub(crate) fn roles_may_audit(roles: &[String]) -> bool {
     is_allowed(roles, Audit)
 }
 
+/// Whether a user with these roles must stay out of the sessions for the jobs of other users. Auditors can only read them.
+pub(crate) fn roles_keep_to_own_jobs(roles: &[String]) -> bool {
+    is_allowed(roles, Write) && !is_allowed(roles, Grant)
+}
+
 /// The roles that have a permission.
 pub(super) fn roles_with(permission: Permission) -> impl Iterator<Item = &'static str> {
     let roles = ROLES.iter();

@@ -230,12 +230,14 @@ impl Users {
 
 /// The users by their tokens, without those that have ended.
 fn by_token(
-    rows: &BTreeMap<String, UserRow>,
+    rows: &Arc<BTreeMap<String, UserRow>>,
     now_ms: u64,
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
-    for (name, row) in rows {
-        let user = Arc::new(VerifiedUser::of_row(name, row));
+    for (name, row) in rows.iter() {
+        let Some(user) = VerifiedUser::named(name, rows).map(Arc::new) else {
+            continue;
+        };
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()
@@ -305,7 +307,7 @@ mod tests {
             }],
         };
         Known {
-            users: by_token(&[("ann".to_owned(), row)].into(), 1_000),
+            users: by_token(&Arc::new([("ann".to_owned(), row)].into()), 1_000),
             is_outdated: false,
         }
     }

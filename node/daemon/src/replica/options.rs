@@ -1,5 +1,6 @@
 //! What a caller says about its request besides the message. Headers have the same names in all protocols.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, check_length};
+use crate::gate::roles_keep_to_own_jobs;
 use crate::telemetry::correlation;
 use crate::telemetry::trace::TraceContext;
 
@@ -42,7 +44,7 @@ pub(super) fn jobs_session(user: &str) -> String {
 
 /// A user whom this node has verified, for example by a token. The check of a connection adds it to the extensions of
 /// each request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct VerifiedUser {
     /// The name of the user.
     pub name: String,
@@ -50,31 +52,66 @@ pub struct VerifiedUser {
     pub roles: Vec<String>,
     /// Patterns of the sessions that the user may use; empty: all sessions.
     pub sessions: Vec<String>,
+    /// The users whose sessions for jobs are closed to this one. `None` if it may use those of all.
+    pub others: Option<Arc<BTreeMap<String, UserRow>>>,
+}
+
+/// Leaves out `others`: a node compares all its users many times a second, and each one would compare all rows.
+impl PartialEq for VerifiedUser {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, &self.roles, &self.sessions) == (&other.name, &other.roles, &other.sessions)
+    }
 }
 
 impl VerifiedUser {
     /// The name of callers with the node key. No row has it.
     pub(crate) const NODE_KEY: &str = "node-key";
 
-    pub(crate) fn of_row(name: &str, row: &UserRow) -> Self {
-        Self {
+    /// The user with this name, if there is one.
+    pub(crate) fn named(name: &str, users: &Arc<BTreeMap<String, UserRow>>) -> Option<Self> {
+        let row = users.get(name)?;
+        Some(Self {
             name: name.to_owned(),
             roles: row.roles.clone(),
             sessions: row.sessions.clone(),
-        }
+            others: roles_keep_to_own_jobs(&row.roles).then(|| users.clone()),
+        })
     }
 
     /// Whether the user may use a session. Data that belongs to no session is allowed, and so is the session of its
     /// own jobs.
     pub(crate) fn may_use(&self, session_id: &str) -> bool {
+        if self.is_of_other_user(session_id) {
+            // Earlier releases have allowed this id for any session, so an administrator can open it by its exact name.
+            return self.sessions.iter().any(|pattern| pattern == session_id);
+        }
         let matches = |pattern: &String| glob::matches(pattern, session_id);
-        session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches) || session_id == jobs_session(&self.name)
+        session_id.is_empty()
+            || self.sessions.is_empty()
+            || self.sessions.iter().any(matches)
+            || session_id == jobs_session(&self.name)
+    }
+
+    /// Whether a session keeps the jobs of somebody else, and is closed to this user. Other ids that begin in the same
+    /// way, such as `jobs:42`, are ordinary ones.
+    pub(super) fn is_of_other_user(&self, session_id: &str) -> bool {
+        let (Some(users), Some(owner)) = (&self.others, session_id.strip_prefix(JOBS_PREFIX))
+        else {
+            return false;
+        };
+        let has_owner = match owner {
+            "local" => true,
+            "local_" => users.contains_key("local"),
+            name => users.contains_key(name),
+        };
+        has_owner && session_id != jobs_session(&self.name)
     }
 
     /// The same user for the requests of a tool. Its sessions are those of the call, whoever runs the tool.
     pub(crate) fn for_tools(&self) -> Self {
         Self {
             sessions: Vec::new(),
+            others: None,
             ..self.clone()
         }
     }
@@ -266,8 +303,8 @@ mod tests {
     fn patterns_limit_the_sessions_of_a_user() {
         let user = |sessions: &[&str]| VerifiedUser {
             name: "ann".into(),
-            roles: Vec::new(),
             sessions: sessions.iter().map(|&pattern| pattern.into()).collect(),
+            ..VerifiedUser::default()
         };
         assert!(user(&[]).may_use("any"));
         let limited = user(&["team-a/*", "shared"]);
@@ -282,6 +319,40 @@ mod tests {
         ] {
             assert_eq!(limited.may_use(session_id), allowed, "{session_id}");
         }
-        assert_ne!(jobs_session("local"), jobs_session(""));
+    }
+
+    #[test]
+    fn the_session_for_the_jobs_of_a_user_is_closed_to_other_clients() {
+        let row = |role: &str, sessions: &[&str]| UserRow {
+            roles: vec![role.into()],
+            sessions: sessions.iter().map(|&pattern| pattern.into()).collect(),
+            tokens: Vec::new(),
+        };
+        let sessions = ["jobs:ann", "jobs:local", "jobs:local_", "jobs:42"];
+        let cases = [
+            ("ann", row("client", &["a"]), [true, false, false, false]),
+            ("bob", row("client", &[]), [false, false, false, true]),
+            (
+                "cid",
+                row("client", &["jobs:*"]),
+                [false, false, false, true],
+            ),
+            (
+                "dan",
+                row("client", &["*", "jobs:ann"]),
+                [true, false, false, true],
+            ),
+            ("local", row("client", &[]), [false, false, true, true]),
+            ("eve", row("auditor", &[]), [true; 4]),
+            ("root", row("admin", &[]), [true; 4]),
+        ];
+        let users = cases
+            .iter()
+            .map(|(name, row, _)| ((*name).to_owned(), row.clone()));
+        let users = Arc::new(users.collect());
+        for (name, _, expected) in cases {
+            let user = VerifiedUser::named(name, &users).unwrap();
+            assert_eq!(sessions.map(|id| user.may_use(id)), expected, "{name}");
+        }
     }
 }

@@ -173,10 +173,13 @@ impl RequestContext {
         if let Some(user) = &self.user
             && !user.may_use(session_id)
         {
+            let hint = match user.is_of_other_user(session_id) {
+                true => "it keeps the jobs of another user, so submit shared jobs to an ordinary session".into(),
+                false => format!("its sessions are {}", user.sessions.join(", ")),
+            };
             return Err(Failure::denied(format!(
-                "user {} may not use session {session_id:?}; hint: its sessions are {}",
-                user.name,
-                user.sessions.join(", ")
+                "user {} may not use session {session_id:?}; hint: {hint}",
+                user.name
             )));
         }
         match &self.call {

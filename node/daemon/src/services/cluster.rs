@@ -71,7 +71,9 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         rank: history.rank,
         is_copy: history.is_copy,
     });
-    let pauses = node.replica.read_blocking(|state| state.rows().pauses().map_err(invalid_data));
+    let pauses = node
+        .replica
+        .read_blocking(|state| state.rows().pauses().map_err(invalid_data));
     let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
@@ -189,7 +191,9 @@ async fn list_sessions(scope: Scope, request: ListSessionsRequest) -> Reply<List
                 state.find_sessions(super::rows::pattern(&request.pattern), &request.page_token)?
             {
                 let row = row?;
-                let is_alive = state.is_alive(&row, barrier.time_ms).map_err(invalid_data)?;
+                let is_alive = state
+                    .is_alive(&row, barrier.time_ms)
+                    .map_err(invalid_data)?;
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
                 if !(is_alive && is_allowed && is_selected(&row, &request, barrier.time_ms)) {
                     continue;
@@ -242,10 +246,10 @@ async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersR
 
 async fn list_calls(scope: Scope, request: ListCallsRequest) -> Reply<ListCallsResponse> {
     let mut calls = scope.node.router.pools.running_calls(&request.tool);
-    if let Some(user) = scope.context.user.as_ref().filter(|user| !user.sessions.is_empty()) {
-        // Calls without a session would show what other users do.
+    if let Some(user) = &scope.context.user {
+        // Calls without a session would show a limited user what others do.
         calls.retain(|call| match call.session_id.as_str() {
-            "" => call.principal.split('/').next() == Some(&user.name),
+            "" => user.sessions.is_empty() || call.principal.split('/').next() == Some(&user.name),
             session_id => user.may_use(session_id),
         });
     }

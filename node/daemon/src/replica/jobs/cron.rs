@@ -34,7 +34,7 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     let pattern = pattern.map_err(|error| invalid(&error))?;
     let after_s = i64::try_from(after_ms / 1_000).unwrap_or(i64::MAX);
     let after = Timestamp::from_second(after_s).map_err(|error| invalid(&error))?;
-    let next = pattern.find_next_occurrence(&after.to_zoned(zone), false);
+    let next = pattern.find_next_occurrence(&after.to_zoned_datetime(zone), false);
     let next = next.map_err(|_| invalid(&"no such time will come"))?;
     Ok(next.timestamp().as_millisecond().unsigned_abs())
 }
@@ -124,7 +124,10 @@ mod tests {
             ("@daily", "5 fields"),
             ("0 30 2 * * * UTC", "5 fields"),
             ("0 30 2 * * *", "* is no time zone"),
-            ("30 2 * * * Europe/Atlantis", "Europe/Atlantis is no time zone"),
+            (
+                "30 2 * * * Europe/Atlantis",
+                "Europe/Atlantis is no time zone",
+            ),
             ("0 0 30 2 *", "no such time"),
             ("61 * * * *", "61 * * * *"),
             ("*/0 * * * *", "*/0"),
@@ -133,7 +136,10 @@ mod tests {
         ] {
             let failure = next_ms(text, ms("2027-01-01T00:00Z")).unwrap_err();
             let is_explained = failure.to_string().contains(problem);
-            assert!(matches!(failure, Failure::Invalid(_)) && is_explained, "{failure}");
+            assert!(
+                matches!(failure, Failure::Invalid(_)) && is_explained,
+                "{failure}"
+            );
         }
         assert!(next_ms("* * * * *", u64::MAX).is_err());
     }

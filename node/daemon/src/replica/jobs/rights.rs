@@ -1,20 +1,35 @@
 //! Whose a job is, who sees its values, and whether it may still run.
 
-use snakepit_machine::{JobRow, Principal, RowsExt as _};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _, attempt_of};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::gate::{roles_may_audit, roles_may_call};
 use crate::replica::options::{VerifiedUser, jobs_session};
 use crate::replica::{Replica, RequestContext};
 
 impl Replica {
-    /// The user behind a principal; empty if it has had no token. Tools know only the principal of their call.
-    pub(super) fn user_of(&self, principal: &Principal) -> Result<String, Failure> {
+    /// The user for whom a request acts; empty if its caller has had no token.
+    pub(super) fn user_of(&self, context: &RequestContext) -> Result<String, Failure> {
+        let Origin {
+            principal, call_id, ..
+        } = &*context.origin;
         let name = principal.name.split('/').next().unwrap_or_default();
-        let is_user = principal.verified
-            && name != VerifiedUser::NODE_KEY
-            // The Unix user who runs the node is verified too.
-            && (self.user.as_deref() != Some(name) || self.state.rows().users()?.contains_key(name));
+        if !principal.verified || name == VerifiedUser::NODE_KEY {
+            return Ok(String::new());
+        }
+        // The Unix user who runs a node is verified too, and a user of the cluster can have the same name.
+        let rows = self.state.rows();
+        let is_user = if call_id.is_empty() {
+            context.user.is_some()
+        } else if let Some(id) = attempt_of(call_id)
+            && let Some(attempt) = rows.attempt(id)?
+            && let Some(job) = rows.open_job(&attempt.session_id, &attempt.name)?
+        {
+            !job.user.is_empty()
+        } else {
+            // An ordinary call has only its principal. If in doubt, the job gets the limits of the user.
+            self.user.as_deref() != Some(name) || rows.users()?.contains_key(name)
+        };
         Ok(if is_user { name } else { "" }.to_owned())
     }
 
@@ -25,7 +40,7 @@ impl Replica {
         requested: &str,
     ) -> Result<String, Failure> {
         match requested {
-            "" => Ok(jobs_session(&self.user_of(&context.origin.principal)?)),
+            "" => Ok(jobs_session(&self.user_of(context)?)),
             named => Ok(named.to_owned()),
         }
     }
@@ -37,10 +52,16 @@ impl Replica {
         context: &mut RequestContext,
         requested: &str,
     ) -> Result<String, Failure> {
-        if let Some(call) = &mut context.call
-            && call.session_id.is_empty()
+        check_length("session_id", requested, ID_BYTES_MAX)?;
+        if context
+            .call
+            .as_ref()
+            .is_some_and(|call| call.session_id.is_empty())
         {
-            call.session_id = jobs_session(&self.user_of(&context.origin.principal)?);
+            let own = self.session_of_jobs(context, "")?;
+            if let Some(call) = &mut context.call {
+                call.session_id = own;
+            }
         }
         let session_id = self.session_of_jobs(context, requested)?;
         context.check_session(&session_id)?;
@@ -57,7 +78,7 @@ impl Replica {
         // A caller that needs no token can read the log, as auditors can. A tool has none of these rights.
         let reads_log = |user: &VerifiedUser| roles_may_audit(&user.roles);
         if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
-            || self.user_of(&context.origin.principal)? == job.user
+            || self.user_of(context)? == job.user
         {
             return Ok(());
         }
@@ -77,7 +98,7 @@ impl Replica {
             return Ok(None);
         }
         let users = self.state.rows().users()?;
-        let problem = match users.get(name).map(|row| VerifiedUser::of_row(name, row)) {
+        let problem = match VerifiedUser::named(name, &users) {
             None => "was removed",
             Some(user) if !roles_may_call(&user.roles) => "may no longer call tools",
             Some(user) if !user.may_use(session_id) => "may no longer use its session",

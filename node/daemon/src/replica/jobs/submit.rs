@@ -48,7 +48,9 @@ pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) ->
         binary_parameters: request.binary_parameters,
         parameters_if_declared: request.parameters_if_declared,
         pool: metadata.remove("pool").unwrap_or_default(),
-        idempotent: idempotent.is_some_and(|text| text == "true").then_some(true),
+        idempotent: idempotent
+            .is_some_and(|text| text == "true")
+            .then_some(true),
         metadata,
         ..Submit::default()
     }
@@ -74,7 +76,9 @@ impl Replica {
         };
         let copy = session_id.is_empty().then(|| body.clone());
         let committed = match (self.commit_jobs(context, body).await, copy) {
-            (Err(Failure::Rejected(rejection)), Some(body)) if rejection.missing_session().is_some() => {
+            (Err(Failure::Rejected(rejection)), Some(body))
+                if rejection.missing_session().is_some() =>
+            {
                 self.create_jobs_session(context, &keeper).await?;
                 self.commit_jobs(context, body).await
             }
@@ -150,7 +154,7 @@ impl Replica {
             false => "",
         };
         Ok(SubmitJob {
-            user: self.user_of(&context.origin.principal)?,
+            user: self.user_of(context)?,
             metadata: ids.map(|(key, id)| (key.to_owned(), id)).collect(),
             without_session: session_id.is_empty(),
             cancel_reason: cancel_reason.to_owned(),
@@ -169,7 +173,9 @@ impl Replica {
         }
         if self.state.rows().session(session_id)?.is_none() {
             // Another node may have made the fork a moment ago.
-            let barrier = self.group.barrier(Consistency::Linearizable, context.deadline);
+            let barrier = self
+                .group
+                .barrier(Consistency::Linearizable, context.deadline);
             barrier.await?;
         }
         let session = self.state.rows().session(session_id)?;
@@ -194,7 +200,8 @@ impl Replica {
         check_times(&submit, limits.ttl_max_ms)?;
         // These ids differ between equal submits, so they are no arguments.
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
-        job.metadata.extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
+        job.metadata
+            .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
         let arguments = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
@@ -223,7 +230,11 @@ impl Replica {
         arguments.extend(optional.encode_to_vec());
         Ok(SubmitJob {
             name,
-            replace: if replace { Replace::Always } else { Replace::Never },
+            replace: if replace {
+                Replace::Always
+            } else {
+                Replace::Never
+            },
             key: uuid::Uuid::new_v4().simple().to_string(),
             digest,
             arguments,
@@ -313,7 +324,11 @@ fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
 }
 
 fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
-    let starts = [submit.delay_ms > 0, submit.start_at_ms > 0, !submit.cron.is_empty()];
+    let starts = [
+        submit.delay_ms > 0,
+        submit.start_at_ms > 0,
+        !submit.cron.is_empty(),
+    ];
     if starts.into_iter().filter(|is_set| *is_set).count() > 1 {
         return Err(Rejection::invalid(format!(
             "job {} has more than one of a delay, a start time and cron; hint: give only one",

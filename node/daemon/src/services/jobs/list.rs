@@ -4,14 +4,15 @@ use std::io;
 use std::sync::Arc;
 
 use snakepit_machine::{
-    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobRow, JobRows as _, JobState, Rejection, RowsExt as _, attempt_node,
+    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobRow, JobRows as _, JobState, Rejection, RowsExt as _,
+    attempt_node,
 };
 use snakepit_proto::session::{ListJobsRequest, ListJobsResponse, ToolJobs};
 use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
 use super::reasons;
-use crate::failure::{Failure, check_length};
-use crate::replica::{VerifiedUser, job_state, JOBS_PREFIX};
+use crate::failure::Failure;
+use crate::replica::{JOBS_PREFIX, VerifiedUser, job_state};
 use crate::services::room::Room;
 use crate::services::rows::page_size;
 use crate::services::{Reply, Scope};
@@ -28,14 +29,16 @@ const PAGE_BYTES: usize = 2 << 20;
 pub(super) async fn handle(mut scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
     let (node, context) = (&scope.node, &mut scope.context);
     if !request.session_id.is_empty() {
-        check_length("session_id", &request.session_id, ID_BYTES_MAX)?;
         node.replica.enter_jobs(context, &request.session_id)?;
     } else if context.call.is_some() {
         return Err(Failure::denied(
             "a tool cannot list the jobs of all sessions; hint: name its session".into(),
         ));
     }
-    let (states, size) = (states(&request.states)?, page_size("page_size", request.page_size, PAGE_SIZE)?);
+    let (states, size) = (
+        states(&request.states)?,
+        page_size("page_size", request.page_size, PAGE_SIZE)?,
+    );
     let search = Search {
         state: node.replica.state.clone(),
         states,
@@ -46,9 +49,9 @@ pub(super) async fn handle(mut scope: Scope, request: ListJobsRequest) -> Reply<
         request,
     };
     let barrier = node.replica.barrier(context).await?;
-    let read = node.replica.read_blocking(move |state| {
-        Ok(state.with_view(|rows| search.page(rows, barrier.time_ms)))
-    });
+    let read = node
+        .replica
+        .read_blocking(move |state| Ok(state.with_view(|rows| search.page(rows, barrier.time_ms))));
     let mut page = read.await??;
     reasons::add(node, &mut page.jobs).await?;
     Ok((barrier.index, page))
@@ -59,12 +62,16 @@ fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
         JobState::from_name(name).ok_or_else(|| {
             let all: Vec<_> = JobState::ALL.iter().map(|state| state.name()).collect();
             let all = all.join(", ");
-            Failure::Invalid(format!("{name:?} is no state of a job; hint: use one of {all}"))
+            Failure::Invalid(format!(
+                "{name:?} is no state of a job; hint: use one of {all}"
+            ))
         })
     };
     let named: Vec<_> = names.iter().map(state).collect::<Result<_, _>>()?;
     let all = JobState::ALL.iter().copied();
-    Ok(all.filter(|state| named.is_empty() || named.contains(state)).collect())
+    Ok(all
+        .filter(|state| named.is_empty() || named.contains(state))
+        .collect())
 }
 
 /// The place of a job in the list. A page begins after it.
@@ -78,7 +85,10 @@ struct Cursor {
 
 impl Cursor {
     fn token(&self) -> String {
-        let epoch = self.epoch.map(|epoch| epoch.to_string()).unwrap_or_default();
+        let epoch = self
+            .epoch
+            .map(|epoch| epoch.to_string())
+            .unwrap_or_default();
         format!("{epoch}/{}@{}", self.name, self.session_id)
     }
 
@@ -123,7 +133,9 @@ impl Search {
     fn page(&self, rows: &StateView<'_>, now_ms: u64) -> Result<ListJobsResponse, Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
         let cursor = Cursor::of_token(token).ok_or_else(|| {
-            Failure::Invalid("page_token is wrong; hint: send that of the previous page, or none".into())
+            Failure::Invalid(
+                "page_token is wrong; hint: send that of the previous page, or none".into(),
+            )
         })?;
         let mut page = ListJobsResponse::default();
         if !session_id.is_empty() {
@@ -133,7 +145,12 @@ impl Search {
             if is_alive.transpose()? != Some(true) && !session_id.starts_with(JOBS_PREFIX) {
                 return Err(Rejection::no_session(session_id).into());
             }
-        } else if token.is_empty() && self.user.as_ref().is_none_or(|user| user.sessions.is_empty()) {
+        } else if token.is_empty()
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| user.sessions.is_empty())
+        {
             for tool in rows.tools_with_jobs()?.take(TOOLS_MAX) {
                 let (tool, jobs) = tool?;
                 page.tools.push(ToolJobs {
@@ -149,7 +166,12 @@ impl Search {
         Ok(page)
     }
 
-    fn fill(&self, rows: &StateView<'_>, mut cursor: Cursor, page: &mut ListJobsResponse) -> Result<(), Failure> {
+    fn fill(
+        &self,
+        rows: &StateView<'_>,
+        mut cursor: Cursor,
+        page: &mut ListJobsResponse,
+    ) -> Result<(), Failure> {
         let (mut room, mut searched) = (Room::new(self.bytes_max), 0);
         let mut found = self.find(rows, &cursor)?;
         loop {
@@ -164,13 +186,25 @@ impl Search {
                 found = self.find(rows, &cursor)?;
                 continue;
             };
-            if self.user.as_ref().is_some_and(|user| !user.may_use(&row.session_id)) {
+            if self
+                .user
+                .as_ref()
+                .is_some_and(|user| !user.may_use(&row.session_id))
+            {
                 // No page ends here, because its token would name a session of others.
-                found = self.find(rows, &Cursor::after_session(&row.session_id, epoch.is_some()))?;
+                found = self.find(
+                    rows,
+                    &Cursor::after_session(&row.session_id, epoch.is_some()),
+                )?;
                 continue;
             }
-            let job = self.selects(&row).then(|| job_state(rows, &row)).transpose()?;
-            let is_full = job.as_ref().is_some_and(|job| page.jobs.len() == self.size || !room.take(job));
+            let job = self
+                .selects(&row)
+                .then(|| job_state(rows, &row))
+                .transpose()?;
+            let is_full = job
+                .as_ref()
+                .is_some_and(|job| page.jobs.len() == self.size || !room.take(job));
             if is_full || searched == SEARCHED_MAX {
                 page.next_page_token = cursor.token();
                 return Ok(());
@@ -197,7 +231,8 @@ impl Search {
         };
         Ok(match after.epoch {
             Some(epoch) if wants(|state| !state.is_open()) => {
-                let jobs = rows.ended_jobs(session_id, Some((&after.session_id, epoch, &after.name)))?;
+                let jobs =
+                    rows.ended_jobs(session_id, Some((&after.session_id, epoch, &after.name)))?;
                 Box::new(jobs.map(|job| job.map(|(epoch, job)| (Some(epoch), job))))
             }
             None if wants(|state| matches!(state, JobState::Waiting | JobState::Ready)) => {
@@ -219,13 +254,18 @@ impl Search {
             let node = self.request.node;
             if (node == 0 || attempt_node(&call_id) == Some(node))
                 && ["", &session_id].contains(&&*self.request.session_id)
-                && self.user.as_ref().is_none_or(|user| user.may_use(&session_id))
+                && self
+                    .user
+                    .as_ref()
+                    .is_none_or(|user| user.may_use(&session_id))
                 && (&session_id, &name) > (&after.session_id, &after.name)
             {
                 jobs.extend(rows.open_job(&session_id, &name)?);
             }
         }
-        jobs.sort_by(|one, other| (&one.session_id, &one.name).cmp(&(&other.session_id, &other.name)));
+        jobs.sort_by(|one, other| {
+            (&one.session_id, &one.name).cmp(&(&other.session_id, &other.name))
+        });
         Ok(jobs)
     }
 }
@@ -244,7 +284,13 @@ mod tests {
             };
             assert_eq!(Cursor::of_token(&cursor.token()), Some(cursor));
         }
-        for wrong in ["x", "/x", "x/a@b", "-1/a@b", &format!("/a@{}", "s".repeat(999))] {
+        for wrong in [
+            "x",
+            "/x",
+            "x/a@b",
+            "-1/a@b",
+            &format!("/a@{}", "s".repeat(999)),
+        ] {
             assert_eq!(Cursor::of_token(wrong), None, "{wrong}");
         }
     }

@@ -6,63 +6,16 @@ Each client connects once, to a load balancer, and never learns which node respo
 from __future__ import annotations
 
 import contextlib
-import json
-import os
-import subprocess
-import sys
-from collections.abc import Iterator
-from typing import Any
 from urllib.parse import urlsplit
 
 from snakepit import LocalCluster
 from tests.mcp.clients import balancer, packages
+from tests.mcp.clients.programs import start
 from tests.support.mcp_node import LEGACY, MODERN, Mcp
 from tests.support.real_nodes import PATIENT, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
-
-
-class Program:
-    """A client in its own process. It prints its revision, and then makes a call for each line."""
-
-    def __init__(self, name: str, process: subprocess.Popen[str]) -> None:
-        self.name = name
-        self._process = process
-
-    def read(self) -> Any:
-        assert self._process.stdout is not None
-        line = self._process.stdout.readline()
-        assert line, f"the client {self.name} has ended; see the captured output"
-        return json.loads(line)
-
-    def call(self, tool: str, **arguments: Any) -> Any:
-        print(json.dumps({"name": tool, "arguments": arguments}), file=self._process.stdin, flush=True)
-        return self.read()
-
-    def value(self, tool: str, **arguments: Any) -> Any:
-        result = self.call(tool, **arguments)
-        assert not result.get("isError"), (self.name, result)
-        return result["structuredContent"]
-
-
-@contextlib.contextmanager
-def start(name: str, url: str) -> Iterator[Program]:
-    environment = dict(os.environ)
-    command = [sys.executable, str(packages.SOURCE / "client.py"), name, url]
-    if name == "typescript":
-        command = [str(packages.node()), str(packages.SOURCE / "client.cjs"), url]
-        environment["NODE_PATH"] = str(packages.javascript() / "node_modules")
-    elif name == "mcp-1":
-        # Without `site`, Python does not see the newer release in this environment.
-        command.insert(1, "-S")
-        environment["PYTHONPATH"] = str(packages.mcp_1())
-    pipe = subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment) as process:
-        try:
-            yield Program(name, process)
-        finally:
-            process.kill()
 
 
 def test_sessions_survive_the_death_of_two_nodes() -> None:

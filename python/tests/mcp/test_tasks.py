@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from snakepit import LocalCluster
+from tests.mcp.clients import packages, programs, switch
 from tests.support.mcp_node import CAPABILITIES, LEGACY, MODERN, Json, Mcp, Reply, snakepit
 from tests.support.real_nodes import PATIENT, needs_nodes
 from tests.support.waiting import Gate, wait_until
@@ -21,6 +22,8 @@ TASKS = "io.modelcontextprotocol/tasks"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    # Installing takes both cores, which could cause elections.
+    packages.fastmcp_tasks()
     key = str(tmp_path_factory.mktemp("tasks") / "node.key")
     snakepit("cluster", "keygen", key)
     environment = {**PATIENT, "SNAKEPIT_NODE__KEY": key}
@@ -108,6 +111,26 @@ def test_other_clients_wait_for_the_result(cluster: LocalCluster, revision: str)
     assert nodes[0].failure("fail") == "ValueError: as asked"
 
 
+def test_a_job_continues_without_its_caller(cluster: LocalCluster, nodes: list[Mcp], gate: Gate) -> None:
+    message = nodes[0].message("tools/call", {"name": "hold", "arguments": {"path": gate.path}})
+    with cluster.connect() as client:
+        with nodes[0].begin(message):
+            wait_until(lambda: list(client.jobs(state="running")))
+        [job] = client.jobs(state="running")
+    gate.open()
+    assert nodes[1].value("wait_for_job", job_id=job.id) == {"result": "done"}
+
+
+@pytest.mark.parametrize(("name", "knows_tasks"), [("fastmcp-tasks", True), ("fastmcp", False)])
+def test_fastmcp_gets_its_result(nodes: list[Mcp], name: str, knows_tasks: bool) -> None:
+    with switch.run(*nodes) as (url, methods), programs.start(name, url) as client:
+        assert client.read() == MODERN
+        session_id = client.value("create_session")["session_id"]
+        assert client.value("count", session_id=session_id) == {"result": 1}
+        assert client.call("fail")["content"][0]["text"] == "ValueError: as asked"
+    assert ("tasks/get" in methods) == knows_tasks
+
+
 def test_wait_for_job(nodes: list[Mcp], mcp_cluster: LocalCluster, gate: Gate) -> None:
     def is_listed(mcp: Mcp) -> bool:
         return "wait_for_job" in {tool["name"] for tool in mcp.request("tools/list").result["tools"]}
@@ -129,10 +152,21 @@ def test_each_request_needs_the_rights_for_the_job(cluster: LocalCluster, gate: 
         token = urlsplit(line.strip()).username
         return Mcp(cluster.mcp_urls[0], headers={"Authorization": f"Bearer {token}"})
 
-    ann, bob = user("ann"), user("bob", "--sessions", "bob/*")
+    ann, bob, eve = user("ann"), user("bob"), user("eve", "--sessions", "eve/*")
     task_id = start(ann, "hold", path=gate.path)
-    for method in ("tasks/get", "tasks/cancel"):
-        assert with_tasks(bob, method, {"taskId": task_id}).status == 403
+    for other in (bob, eve):
+        for method in ("tasks/get", "tasks/update", "tasks/cancel"):
+            assert with_tasks(other, method, {"taskId": task_id}).status == 403, method
     gate.open()
     assert result_of(ann, task_id)["structuredContent"] == {"result": "done"}
     assert "done" not in bob.failure("wait_for_job", job_id=task_id)
+
+    # Who shares the session sees that the job has ended, but not its result.
+    shared = start(ann, "count", session_id=ann.value("create_session")["session_id"])
+    assert result_of(ann, shared)["structuredContent"] == {"result": 1}
+    hidden = result_of(bob, shared)
+    assert hidden["isError"]
+    assert "only for the user who submitted it" in hidden["content"][0]["text"]
+
+    snakepit("user", "rm", "ann", "--endpoints", cluster.endpoints[0])
+    wait_until(lambda: with_tasks(ann, "tasks/get", {"taskId": task_id}).status == 401)

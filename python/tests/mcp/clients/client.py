@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import json
 import sys
 from collections.abc import AsyncIterator
@@ -18,9 +19,12 @@ from typing import Any
 async def connect(kind: str, url: str) -> AsyncIterator[tuple[Any, str]]:
     """The object that calls tools, and its revision."""
     client: Any
-    if kind == "fastmcp":
+    if kind.startswith("fastmcp"):
         import fastmcp
 
+        if kind == "fastmcp-tasks":
+            # The import turns tasks on.
+            importlib.import_module("fastmcp_tasks")
         async with fastmcp.Client(url) as client:
             yield client, client.session.protocol_version
     elif kind == "mcp-1":
@@ -47,7 +51,7 @@ async def main(kind: str, url: str) -> None:
         print(json.dumps(revision), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             messages.clear()
-            if kind == "fastmcp":
+            if kind.startswith("fastmcp"):
                 result = await client.call_tool_mcp(**json.loads(line), progress_handler=report)
             else:
                 result = await client.call_tool(**json.loads(line), progress_callback=report)

@@ -18,6 +18,7 @@ SOURCE = Path(__file__).parent
 _CACHE = Path(__file__).parents[4] / "target" / "mcp-clients"
 _JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
 _MCP_1 = "mcp==1.30.0"
+_FASTMCP_TASKS = "fastmcp[tasks]==4.2.8"
 # The conformance suite does not start with an older release.
 _NODE_MAJOR = 22
 
@@ -44,8 +45,17 @@ def javascript() -> Path:
 
 def mcp_1() -> Path:
     """The folder with release 1 of the Python client and its dependencies."""
+    return _pip(_MCP_1)
+
+
+def fastmcp_tasks() -> Path:
+    """The folder with FastMCP, its extension for tasks, and their dependencies."""
+    return _pip(_FASTMCP_TASKS)
+
+
+def _pip(package: str) -> Path:
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
-    return _install(f"{_MCP_1} {sys.version}", lambda folder: [*pip, "--target", folder, _MCP_1])
+    return _install(f"{package} {sys.version}", lambda folder: [*pip, "--target", folder, package])
 
 
 def _npm(*packages: str) -> Path:

@@ -1,6 +1,6 @@
-//! What is wrong with a cluster although its nodes answer: two histories, missing data, or full disks.
+//! What is wrong with a cluster although its nodes answer: two histories, missing data, full disks, or paused jobs.
 
-use snakepit_client::StatusResponse;
+use snakepit_client::{Pauses, StatusResponse};
 
 use crate::status::NodeStatus;
 
@@ -76,4 +76,10 @@ pub fn missing(nodes: &[NodeStatus]) -> Vec<(String, bool)> {
 /// Whether the cluster refuses writes because of full disks.
 pub fn are_disks_full(nodes: &[NodeStatus]) -> bool {
     members(nodes).any(|(_, status)| status.refuses_writes)
+}
+
+/// Where jobs are paused, as the node with the most entries knows it.
+pub fn pauses(nodes: &[NodeStatus]) -> Pauses {
+    let newest = members(nodes).max_by_key(|(_, status)| status.applied_index);
+    newest.map_or_else(Pauses::default, |(_, status)| status.into())
 }

@@ -4,10 +4,12 @@
 mod backup;
 mod bench;
 mod call;
+mod calls;
 mod cluster;
 mod console;
 mod doctor;
 mod generate;
+mod job;
 mod log;
 mod login;
 mod node;
@@ -46,6 +48,15 @@ pub(crate) enum Verb {
     Program(program::Verb),
     /// Call a tool and print its result as JSON
     Call(call::Args),
+    /// List the tool calls that run now, and those that have ended
+    ///
+    /// First come the calls that run or wait for a worker, the oldest one first. Those that have ended follow, the newest
+    /// one first. They come from the event log, so they need the role `auditor`, and a pool whose journal is not off.
+    /// Attempts of jobs are calls too.
+    Calls(calls::Args),
+    /// Submit jobs, look at them and control them: tool calls that the cluster keeps until they have ended
+    #[command(subcommand)]
+    Job(job::Verb),
     /// List and describe tools
     #[command(subcommand)]
     Tool(tool::Verb),
@@ -90,6 +101,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Var(verb) => var::run(context, verb).await,
         Verb::Program(verb) => program::run(context, verb).await,
         Verb::Call(args) => call::run(context, args).await,
+        Verb::Calls(args) => calls::run(context, args).await,
+        Verb::Job(verb) => job::run(context, verb).await,
         Verb::Tool(verb) => tool::run(context, verb).await,
         Verb::Pool(verb) => pool::run(context, verb).await,
         Verb::Worker(verb) => worker::run(context, verb).await,

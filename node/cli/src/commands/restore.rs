@@ -71,6 +71,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
             "replaces": restored.replaces,
             "erased": restored.erased,
             "users": restored.users,
+            "open_jobs": restored.open_jobs,
+            "jobs_paused": restored.open_jobs > 0,
         }),
     )?;
     if restored.replaces {

@@ -43,6 +43,16 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
     time_before(text, Timestamp::now())
 }
 
+/// Like [`time_ms`], for a time that is meant to be in the future. So a duration is refused.
+pub(crate) fn start_time_ms(text: &str) -> Result<u64, String> {
+    let time_ms = time_ms(text).ok().filter(|_| duration(text).is_err());
+    time_ms.ok_or_else(|| {
+        format!(
+            "{text} is not a date with a time; hint: write 2026-11-26T12:00:00Z, or use --delay"
+        )
+    })
+}
+
 fn time_before(text: &str, now: Timestamp) -> Result<u64, String> {
     let in_utc = || {
         let time = DateTime::from_str(text).ok()?;

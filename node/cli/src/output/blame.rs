@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 use serde_json::{Map, Value as Json, json};
-use snakepit_evidence::journal::{arguments, arguments_text, journal};
+use snakepit_evidence::journal::{JournalJob, arguments, arguments_text, journal};
 use snakepit_evidence::writes::{added_items, latest, variable, versions};
 use snakepit_machine::{CallRecord, Event, Payload};
 use snakepit_proto::bridge::ExecuteToolRequest;
@@ -16,6 +16,8 @@ struct BlamedWrite {
     event: Event,
     /// Journal data of the call that wrote it. Empty if the call was not journaled.
     call: CallRecord,
+    /// The job whose attempt the call is.
+    job: Option<JournalJob>,
     /// The arguments of the call, if the log has them.
     arguments: Option<Map<String, Json>>,
     /// What the call read. Empty unless the output is JSON.
@@ -71,6 +73,19 @@ const COLUMNS: &[Column<BlamedWrite>] = &[
     ("node", "node", |w| Cell::number(w.event.cause.node)),
     ("", "request", |w| Cell::text(&w.event.cause.request_id)),
     ("call", "call", |w| Cell::text(&w.event.cause.call_id)),
+    ("job", "job", |w| match &w.job {
+        Some(job) => Cell::text(&job.id),
+        None => Cell::none(),
+    }),
+    ("", "job_attempt", |w| {
+        Cell::json(w.job.as_ref().map(|job| job.attempt))
+    }),
+    ("", "job_submit_position", |w| {
+        Cell::json(w.job.as_ref().map(|job| job.submit_position))
+    }),
+    ("", "job_submit_call", |w| {
+        Cell::json(w.job.as_ref().map(|job| job.submit_call_id.as_str()))
+    }),
     ("", "pool", |w| Cell::text(&w.call.pool)),
     ("arguments", "arguments", |w| match &w.arguments {
         Some(all) => Cell::toned(arguments_text(all), Tone::Long).with_json(all.clone()),
@@ -125,6 +140,7 @@ pub(crate) async fn blame(
         };
         writes.push(BlamedWrite {
             event,
+            job: journal.job,
             call,
             arguments: request.as_ref().map(arguments),
             reads,

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use snakepit_client::Pauses;
 use snakepit_evidence::Kind;
 
 use super::print_note;
@@ -27,6 +28,13 @@ fn print(label: &str, error: &Error) {
 /// Print an error as a warning.
 pub(crate) fn warn(error: &Error) {
     print("warning", error);
+}
+
+/// Print a warning if some node starts no jobs.
+pub(crate) fn warn_of_pauses(pauses: &Pauses) {
+    if pauses.any() {
+        warn(&Error::failed(pauses).hint("start them again with `snakepit job resume`"));
+    }
 }
 
 /// Print an error and return its exit code.

@@ -1,5 +1,6 @@
 //! Output of commands: tables and JSON go to standard output, all other text to standard error.
 
+pub(crate) mod answers;
 pub(crate) mod blame;
 pub(crate) mod changes;
 pub(crate) mod columns;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
+use snakepit_client::ListedCall;
 use snakepit_evidence::event;
 use snakepit_evidence::format::{human_ms, short_hash, time, without_fraction};
 use snakepit_evidence::terminal::{Keep, Stream, escape};
@@ -21,7 +23,7 @@ use snakepit_proto::hex;
 
 use crate::{Error, Result};
 
-pub(crate) use self::errors::{FAILED, USAGE, report, warn};
+pub(crate) use self::errors::{FAILED, USAGE, report, warn, warn_of_pauses};
 
 /// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
 macro_rules! note {
@@ -125,6 +127,28 @@ impl Cell {
         let text = time(ms);
         let short = without_fraction(&text);
         Self::text(text).with_short(short)
+    }
+
+    /// Like [`Self::time`], with the number in JSON. 0 means that there is no such moment.
+    pub fn time_ms(ms: u64) -> Self {
+        Self::time(ms).with_json((ms > 0).then_some(ms))
+    }
+
+    /// The id of a node. 0 means that it is not known.
+    pub fn node(id: u64) -> Self {
+        match id {
+            0 => Self::none(),
+            id => Self::number(id),
+        }
+    }
+
+    /// How a call has ended, or what it does until then.
+    pub fn outcome(outcome: &str) -> Self {
+        match outcome {
+            "ok" => Self::toned(outcome, Tone::Good),
+            _ if ListedCall::OPEN.contains(&outcome) => Self::text(outcome),
+            _ => Self::toned(outcome, Tone::Bad),
+        }
     }
 
     /// A duration in milliseconds.

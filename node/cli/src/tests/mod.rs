@@ -118,6 +118,36 @@ fn pool_worker_and_call_arguments_are_parsed() {
 }
 
 #[test]
+fn job_arguments_are_parsed() {
+    let parse = |line: &str| Cli::try_parse_from(format!("snakepit {line}").split(' '));
+    for good in [
+        "job submit --wait train rate=-1",
+        "job submit train --at 2026-11-26T12:00:00+01:00 --when-ended a --when-ended b",
+        "job show name",
+        "job pause --wait 1m",
+        "calls --outcome queued,running --outcome ok",
+    ] {
+        assert!(parse(good).is_ok(), "{good}");
+    }
+    for bad in [
+        // Other commands take this for ten minutes ago.
+        "job submit train --at 10m",
+        "job submit train --at 2026-11-26 --delay 1s",
+        "job submit train --cron x",
+        "job submit train --cron x --name n --wait",
+        "job submit train --replace",
+        "job submit train --name=",
+        "job ls --state done",
+        "job cancel @demo",
+        // This would pause all nodes.
+        "job pause --node 0",
+        "calls --outcome failed",
+    ] {
+        assert!(parse(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
 fn the_hints_of_nodes_name_options_and_not_requests() {
     let hint = |text: String| {
         Error::from(ClientError::Unavailable(text.into()))

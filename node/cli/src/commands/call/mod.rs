@@ -4,21 +4,14 @@ mod replay;
 mod runs;
 mod selection;
 mod stream;
-mod tool;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::Value as Json;
-use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition, ToolError};
-use snakepit_evidence::Kind;
-use snakepit_evidence::format::without_byte_order_mark;
-use snakepit_machine::json;
+use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition};
 use snakepit_proto::bridge::ToolSpec;
 
-use crate::input::{duration, files, pair};
-use crate::output::print_note;
+use crate::input::{Parameters, duration, pair};
+use crate::output::{answers, print_note};
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -29,15 +22,8 @@ pub(crate) struct Args {
     /// Name of the tool; write "-- replay" for a tool named "replay"
     #[arg(required = true)]
     tool: Option<String>,
-    /// Parameters: JSON, or else text. A parameter of the type `str` gets text, also for 1.10 or true
-    #[arg(value_parser = pair, value_name = "KEY=VALUE")]
-    parameters: Vec<(String, String)>,
-    /// Parameters as a JSON object; KEY=VALUE overrides them; - for standard input
-    #[arg(long, value_name = "OBJECT")]
-    json: Option<String>,
-    /// Read the parameters from this file, a JSON object; - for standard input
-    #[arg(long, value_name = "FILE", conflicts_with = "json")]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    parameters: Parameters,
     /// Session that the tool uses
     #[arg(short, long, env = "SNAKEPIT_SESSION", value_name = "ID")]
     session: Option<String>,
@@ -88,24 +74,6 @@ enum Verb {
     Replay(replay::Args),
 }
 
-/// The parameters of --json or --file.
-fn parameters(json: Option<&str>, file: Option<&Path>) -> Result<BTreeMap<String, Json>> {
-    let file = file.or(json.filter(|text| *text == "-").map(Path::new));
-    let bytes = match (file, json) {
-        (Some(path), _) => files::read(path)?,
-        (None, Some(text)) => text.into(),
-        (None, None) => return Ok(BTreeMap::new()),
-    };
-    let invalid =
-        |problem: &str| Error::usage(format!("the parameters are not a JSON object: {problem}"));
-    let text = std::str::from_utf8(&bytes).map_err(|error| invalid(&error.to_string()))?;
-    match json::read(without_byte_order_mark(text)) {
-        Ok(Json::Object(object)) => Ok(object.into_iter().collect()),
-        Ok(_) => Err(invalid("write {\"name\": value}")),
-        Err(error) => Err(invalid(&error.to_string())),
-    }
-}
-
 /// Call a tool. Its result is printed on standard output, its exception on standard error.
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     if let Some(Verb::Replay(replay)) = &args.verb {
@@ -123,7 +91,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         Some(deadline) => client.clone().with_timeout(deadline),
         None => client.clone(),
     };
-    let tool = tool::find(&limited, args.tool.as_deref().unwrap_or_default()).await?;
+    let tool = limited
+        .find_tool(args.tool.as_deref().unwrap_or_default())
+        .await?;
     let is_stream = match &tool {
         _ if args.resume.is_some() => true,
         Some(tool) => tool.only_streams() || (asks_for_stream && tool.supports_streaming),
@@ -141,18 +111,15 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     if is_verbose {
         print_details(&answer);
     }
-    let value = answer.outcome.map_err(exception)?;
-    if !answer.binary.is_empty() {
-        let bytes = answer.binary.len();
-        note!("the result has {bytes} bytes of binary data, which are not printed");
-    }
+    let call_id = answer.call_id.clone();
+    let value = answers::value(answer)?;
     if asks_for_stream {
         // The tool returns one value, so this is the only chunk.
         return stream::print(
             context,
             &Chunk {
                 data: value.to_string().into(),
-                call_id: answer.call_id,
+                call_id,
                 is_final: true,
                 ..Default::default()
             },
@@ -163,14 +130,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
 
 fn request(args: Args, tool: Option<&ToolSpec>) -> Result<CallRequest> {
     let number = args.from;
-    let mut parameters = parameters(args.json.as_deref(), args.file.as_deref())?;
-    let given = args.parameters.into_iter();
-    parameters.extend(given.map(|(name, text)| {
-        let value = tool::value(&text, tool, &name);
-        (name, value)
-    }));
     Ok(CallRequest {
-        parameters,
+        parameters: args.parameters.read(tool)?,
         tool: args.tool.unwrap_or_default(),
         session: args.session.unwrap_or_default(),
         metadata: args.meta.into_iter().collect(),
@@ -224,22 +185,6 @@ fn print_details(answer: &CallAnswer) {
     note!("{text}");
 }
 
-/// The error of a command whose tool raised an exception.
-fn exception(error: ToolError) -> Error {
-    let traceback = match error.traceback.trim_end() {
-        "" => String::new(),
-        lines => format!("\n{lines}"),
-    };
-    Error {
-        message: format!(
-            "the tool raised {}: {}{traceback}",
-            error.r#type, error.message
-        ),
-        hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
-        kind: Kind::Failed,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
@@ -286,25 +231,5 @@ mod tests {
             "--from requires --resume"
         );
         assert!(!parse("call t").unwrap().idempotent);
-    }
-
-    #[test]
-    fn exceptions_have_traceback_and_hint() {
-        let mut error = ToolError {
-            r#type: "ValueError".into(),
-            message: "no".into(),
-            traceback: "Traceback\n  line\n".into(),
-            ..Default::default()
-        };
-        assert_eq!(
-            exception(error.clone()).to_string(),
-            "error: the tool raised ValueError: no\nTraceback\n  line"
-        );
-        error.traceback.clear();
-        error.hint = "use smaller batches".into();
-        assert_eq!(
-            exception(error).to_string(),
-            "error: the tool raised ValueError: no\nhint: use smaller batches"
-        );
     }
 }

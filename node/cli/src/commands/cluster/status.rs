@@ -8,7 +8,7 @@ use snakepit_client::{ClientError, StatusResponse};
 use snakepit_evidence::format::human_ms;
 
 use crate::input::{ClusterDir, duration};
-use crate::output::{Cell, Column, Tone, line};
+use crate::output::{Cell, Column, Tone, line, warn_of_pauses};
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -109,6 +109,11 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "refuses_writes", |n| {
         cell(n, |s| Cell::json(s.refuses_writes))
     }),
+    ("", "jobs_paused", |n| {
+        cell(n, |s| {
+            Cell::json(s.jobs_paused || s.jobs_paused_nodes.contains(&s.node_id))
+        })
+    }),
     ("", "pid", |n| Cell::json(n.pid)),
     ("", "cluster_id", |n| cell(n, |s| Cell::text(&s.cluster_id))),
     ("", "machine_version", |n| {
@@ -195,6 +200,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
             "warning: the cluster refuses writes, because the disks of too many voters are full\nhint: free space; deletions still work"
         );
     }
+    warn_of_pauses(&problems::pauses(&nodes));
     if let Some(missing) = missing {
         let message = format!("the cluster is not complete: {missing}");
         return Err(Error::unavailable(message));

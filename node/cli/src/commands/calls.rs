@@ -1,0 +1,117 @@
+//! `snakepit calls`: list the tool calls that run now, and those that have ended.
+
+use std::cmp::Reverse;
+
+use clap::builder::PossibleValuesParser;
+use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
+
+use crate::input::time_ms;
+use crate::output::{Cell, Column, Tone, warn};
+use crate::{Context, Error, Result, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Only calls of this tool
+    #[arg(long, value_name = "TOOL")]
+    tool: Option<String>,
+    /// Only calls with one of these outcomes, separated by commas. Until its end, a call is queued or running
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ListedCall::outcomes()), value_name = "OUTCOME")]
+    outcome: Vec<String>,
+    /// Only calls in this session
+    #[arg(short, long, value_name = "ID")]
+    session: Option<String>,
+    /// Leave out calls that have ended before this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, default_value = "1d", value_parser = time_ms, value_name = "TIME")]
+    since: u64,
+    /// Maximum number of calls that have ended; 0 for all
+    #[arg(long, default_value_t = 50, value_name = "N")]
+    limit: usize,
+}
+
+const COLUMNS: &[Column<ListedCall>] = &[
+    ("tool", "tool", |c| Cell::text(&c.tool)),
+    ("outcome", "outcome", |c| Cell::outcome(&c.outcome)),
+    ("error", "error_type", |c| Cell::text(&c.error_type)),
+    ("duration", "duration_ms", |c| {
+        c.duration_ms.map_or_else(Cell::none, Cell::duration)
+    }),
+    ("ended", "ended_ms", |c| Cell::time_ms(c.ended_ms)),
+    ("session", "session", |c| {
+        Cell::toned(&c.session, Tone::Long)
+    }),
+    ("who", "principal", |c| Cell::who(&c.principal, false)),
+    ("node", "node", |c| Cell::node(c.node)),
+    ("pool", "pool", |c| Cell::text(&c.pool)),
+    ("worker", "worker", |c| Cell::text(&c.worker)),
+    ("call", "call", |c| Cell::text(&c.id)),
+];
+
+/// Titles of the columns that are shown without `--wide`.
+const LISTED: [&str; 7] = [
+    "tool", "outcome", "error", "duration", "ended", "session", "who",
+];
+
+pub(crate) async fn run(context: &Context, args: Args) -> Result {
+    let client = context.client()?;
+    let query = CallQuery {
+        tool: args.tool.unwrap_or_default(),
+        session: args.session.unwrap_or_default(),
+        outcomes: args.outcome,
+        since_ms: args.since,
+    };
+    let mut calls = match query.wants_open() {
+        true => open(&client, &query).await?,
+        false => Vec::new(),
+    };
+    if query.wants_ended() {
+        let ended = ended(&client, &query, args.limit).await?;
+        // A call can end between the two requests.
+        calls.retain(|open| ended.iter().all(|ended| ended.id != open.id));
+        calls.extend(ended);
+    }
+    context.table_of(&LISTED, COLUMNS, &calls)
+}
+
+/// The calls of all nodes, the oldest one first.
+async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
+    let mut calls = Vec::new();
+    for (member, open) in client.open_calls_of_members(query).await? {
+        let node = member.node_id;
+        match open {
+            Ok(open) => {
+                calls.extend(open.calls);
+                if open.left_out > 0 {
+                    note!(
+                        "warning: node {node} has left out {} calls\nhint: use --tool",
+                        open.left_out
+                    );
+                }
+            }
+            Err(error) => {
+                warn(&Error::from(error).after(&format!("node {node} does not list its calls")))
+            }
+        }
+    }
+    calls.sort_by_key(|call| Reverse(call.duration_ms));
+    Ok(calls)
+}
+
+async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<ListedCall>> {
+    let limit = if limit == 0 { usize::MAX } else { limit };
+    match client.list_ended_calls(query, limit).await {
+        Ok((calls, has_more)) => {
+            if has_more {
+                note!(
+                    "these are the last {limit} calls that have ended, there are more; --limit 0 lists all"
+                );
+            }
+            Ok(calls)
+        }
+        // Only auditors read the log. Others still see what runs.
+        Err(error @ ClientError::Denied(_)) if query.outcomes.is_empty() => {
+            warn(&Error::from(error).after("calls that have ended are left out"));
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,54 @@
+//! `snakepit job pause` and `resume`: stop and allow the start of jobs.
+
+use std::time::Duration;
+
+use serde_json::json;
+use snakepit_client::{Client, Pauses};
+
+use crate::input::duration;
+use crate::{Context, Result, failed};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PauseArgs {
+    /// Only on this node, for example before its maintenance [default: on all nodes]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+    /// Wait until no job runs there, at most for this time if one is given
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Option<Duration>>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResumeArgs {
+    /// End only the pause of this node [default: all pauses]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+}
+
+pub(super) async fn pause(context: &Context, client: &Client, args: &PauseArgs) -> Result {
+    let node = args.node.unwrap_or(0);
+    let pauses = client.pause_jobs(node).await?;
+    print(context, &pauses)?;
+    if let Some(limit) = args.wait
+        && let Some(job) = client.wait_until_no_job_runs(node, limit).await?
+    {
+        let error = failed!("job {} still runs on node {}", job.id(), job.node);
+        return Err(error.hint("the pause stays; wait again, or use `snakepit job cancel`"));
+    }
+    Ok(())
+}
+
+pub(super) async fn resume(context: &Context, client: &Client, args: &ResumeArgs) -> Result {
+    let pauses = client.resume_jobs(args.node.unwrap_or(0)).await?;
+    print(context, &pauses)?;
+    match args.node {
+        Some(node) if pauses.all => Err(failed!("node {node} still starts no jobs")
+            .hint("end the pause of all nodes with `snakepit job resume`")),
+        _ => Ok(()),
+    }
+}
+
+fn print(context: &Context, pauses: &Pauses) -> Result {
+    let json = json!({ "all_paused": pauses.all, "paused_nodes": pauses.nodes });
+    context.done(&pauses.to_string(), &json)
+}

@@ -1,0 +1,149 @@
+//! Prints jobs and their attempts.
+
+use serde_json::{Value as Json, json};
+use snakepit_client::{Job, JobAttempt};
+use snakepit_machine::wording::{split_hint, without_hint};
+use snakepit_proto::session::Submit;
+
+use crate::output::{Cell, Column, Tone, line, object, objects, titled};
+use crate::{Context, Result};
+
+const COLUMNS: &[Column<Job>] = &[
+    ("job", "id", |j| Cell::text(j.id().to_string())),
+    ("", "name", |j| Cell::text(&j.name)),
+    ("", "session", |j| Cell::text(&j.session_id)),
+    ("tool", "tool", |j| Cell::text(&j.tool)),
+    ("state", "state", |j| match j.state.as_str() {
+        "succeeded" => Cell::toned(&j.state, Tone::Good),
+        "failed" => Cell::toned(&j.state, Tone::Bad),
+        _ => Cell::text(&j.state),
+    }),
+    ("attempt", "attempt", |j| Cell::number(j.attempt)),
+    ("duration", "duration_ms", |j| {
+        j.duration_ms().map_or_else(Cell::none, Cell::duration)
+    }),
+    ("who", "principal", |j| {
+        Cell::who(&j.principal, j.principal_verified)
+    }),
+    ("", "principal_verified", |j| {
+        Cell::json(j.principal_verified)
+    }),
+    ("submitted", "submitted_ms", |j| {
+        Cell::time_ms(j.submitted_ms)
+    }),
+    ("due", "due_ms", |j| Cell::time_ms(j.due_ms)),
+    ("started", "started_ms", |j| Cell::time_ms(j.started_ms)),
+    ("ended", "ended_ms", |j| Cell::time_ms(j.ended_ms)),
+    ("node", "node", |j| Cell::node(j.node)),
+    ("pool", "pool", |j| Cell::text(&j.pool)),
+    ("cron", "cron", |j| Cell::text(&j.cron)),
+    ("", "position", |j| Cell::json(j.position)),
+    ("", "call", |j| Cell::text(&j.call_id)),
+    ("", "outcome", |j| Cell::text(&j.outcome)),
+    ("reason", "reason", |j| {
+        Cell::toned(without_hint(&j.reason), Tone::Long)
+    }),
+    ("", "hint", |j| {
+        Cell::text(split_hint(&j.reason).1.unwrap_or_default())
+    }),
+];
+
+/// Titles of the columns that `ls` shows without `--wide`.
+const LISTED: [&str; 6] = ["job", "tool", "state", "attempt", "duration", "reason"];
+
+/// What a submit has set. The tool decides about the others.
+const OPTIONS: &[Column<Submit>] = &[
+    ("when ended", "when_ended", |s| {
+        Cell::list(&s.when_ended, ", ")
+    }),
+    ("idempotent", "idempotent", |s| {
+        s.idempotent
+            .map_or_else(Cell::none, |is| Cell::value(&is.into()))
+    }),
+    ("retries", "retries", |s| {
+        s.retries.map_or_else(Cell::none, Cell::number)
+    }),
+    ("retry delay", "retry_delay_ms", |s| {
+        s.retry_delay_ms.map_or_else(Cell::none, Cell::duration)
+    }),
+    ("deadline", "timeout_ms", |s| {
+        s.timeout_ms.map_or_else(Cell::none, Cell::duration)
+    }),
+    ("metadata", "metadata", |s| Cell::pairs(&s.metadata)),
+];
+
+const ATTEMPTS: &[Column<JobAttempt>] = &[
+    ("attempt", "number", |a| Cell::number(a.number)),
+    ("node", "node", |a| Cell::node(a.node)),
+    ("pool", "pool", |a| Cell::text(&a.pool)),
+    ("worker", "worker", |a| Cell::text(&a.worker)),
+    ("started", "started_ms", |a| Cell::time_ms(a.started_ms)),
+    ("", "ended_ms", |a| Cell::time_ms(a.ended_ms)),
+    ("duration", "duration_ms", |a| {
+        let duration_ms = a.ended_ms.checked_sub(a.started_ms);
+        duration_ms.map_or_else(Cell::none, Cell::duration)
+    }),
+    ("outcome", "outcome", |a| match a.ended_ms {
+        0 => Cell::outcome("running"),
+        _ => Cell::outcome(&a.outcome),
+    }),
+    ("call", "call", |a| Cell::text(&a.call_id)),
+    ("", "error_type", |a| Cell::text(&a.error_type)),
+    ("", "error_message", |a| Cell::text(&a.error_message)),
+    ("", "reason", |a| Cell::text(without_hint(&a.reason))),
+    ("error", "", |a| match a.error_message.as_str() {
+        "" => Cell::toned(without_hint(&a.reason), Tone::Long),
+        message => Cell::toned(message, Tone::Long),
+    }),
+];
+
+/// Titles of the columns of attempts without `--wide`.
+const ATTEMPTS_LISTED: [&str; 6] = ["attempt", "node", "started", "duration", "outcome", "error"];
+
+pub(super) fn list(context: &Context, jobs: &[Job]) -> Result {
+    context.table_of(&LISTED, COLUMNS, jobs)
+}
+
+pub(super) fn show(context: &Context, job: &Job) -> Result {
+    let submit = job.submit.clone().unwrap_or_default();
+    let (arguments, progress) = (job.arguments()?.map(Json::from), job.progress()?);
+    let (result, error) = match job.answer()? {
+        Some(answer) => (answer.outcome.clone().ok(), answer.outcome.err()),
+        None => (None, None),
+    };
+    if context.is_json() {
+        let mut json = object(COLUMNS, job);
+        json["options"] = object(OPTIONS, &submit);
+        json["arguments"] = arguments.into();
+        json["progress"] = progress.into();
+        json["result"] = result.into();
+        json["error"] = error
+            .map(|error| json!({ "type": error.r#type, "message": error.message, "traceback": error.traceback }))
+            .into();
+        json["hidden"] = without_hint(&job.refusal).into();
+        json["attempts"] = objects(ATTEMPTS, &job.history).into();
+        return context.json(&json);
+    }
+    let value = |value: Option<Json>| value.as_ref().map_or_else(Cell::none, Cell::value);
+    let error = error.map(|error| format!("{}: {}", error.r#type, error.message));
+    let more = [
+        (
+            "hint",
+            Cell::text(split_hint(&job.reason).1.unwrap_or_default()),
+        ),
+        ("arguments", value(arguments)),
+        ("progress", value(progress)),
+        ("result", value(result)),
+        ("error", Cell::text(error.unwrap_or_default())),
+        ("values hidden", Cell::text(without_hint(&job.refusal))),
+    ];
+    let fields = titled(COLUMNS, job)
+        .chain(more)
+        .chain(titled(OPTIONS, &submit));
+    context.fields(fields.filter(|(_, cell)| cell.tone != Tone::Dim))?;
+    if job.history.is_empty() {
+        return Ok(());
+    }
+    line("")?;
+    context.table_of(&ATTEMPTS_LISTED, ATTEMPTS, &job.history)
+}

@@ -1,9 +1,15 @@
 //! Administers any cluster through the client: the status and the changes of its members, its pools, and its tokens.
+//! Also checks an installation, and replays recorded calls.
 
 pub mod change;
+mod connect;
+pub mod doctor;
 pub mod overlaps;
 pub mod pools;
 pub mod problems;
+pub mod replay;
 pub mod status;
 pub mod tokens;
 pub mod wait;
+
+pub use connect::Connect;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Once;
 
+use snakepit_admin::Connect;
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
 use snakepit_evidence::source::LogSource;
 use snakepit_evidence::terminal::{Stream, is_control};
@@ -74,18 +75,6 @@ impl Context {
         dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
     }
 
-    /// A client for all nodes of a local cluster.
-    pub fn client_of(&self, record: &Record) -> Result<Client> {
-        let endpoints = record.nodes.iter().map(|node| node.client.parse());
-        self.client_at(record, endpoints.collect::<Result<_, _>>()?)
-    }
-
-    /// A client for some nodes of a local cluster. They know the user, unless the cluster has a node key.
-    pub fn client_at(&self, record: &Record, endpoints: Vec<Endpoint>) -> Result<Client> {
-        let keys = self.node_keys(record.node_key.as_deref())?;
-        self.client_with(endpoints, keys.map_or_else(Access::default, Access::node))
-    }
-
     pub fn client_with(&self, endpoints: Vec<Endpoint>, access: Access) -> Result<Client> {
         Ok(Client::new(endpoints, self.options(access))?)
     }
@@ -117,6 +106,17 @@ impl Context {
             is_starting: (!self.globals.is_timeout_given).then_some(is_starting),
             ..ClientOptions::default()
         }
+    }
+}
+
+impl Connect for Context {
+    fn named_client(&self) -> Result<Option<Client>> {
+        self.names_endpoints().then(|| self.client()).transpose()
+    }
+
+    fn client_at(&self, record: &Record, endpoints: Vec<Endpoint>) -> Result<Client> {
+        let keys = self.node_keys(record.node_key.as_deref())?;
+        self.client_with(endpoints, keys.map_or_else(Access::default, Access::node))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use snakepit_admin::Connect as _;
 use snakepit_client::Client;
 use snakepit_local::{Layout, NodeRecord, Record};
 

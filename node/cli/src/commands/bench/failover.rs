@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use snakepit_admin::Connect as _;
 use snakepit_client::Client;
 use snakepit_local::{Layout, Record, spawn, stop};
 use tokio::time::{Instant, sleep};

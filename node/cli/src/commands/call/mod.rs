@@ -1,8 +1,6 @@
 //! `snakepit call`: call a tool.
 
 mod replay;
-mod runs;
-mod selection;
 mod stream;
 mod tool;
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::json;
+use snakepit_admin::Connect as _;
 use snakepit_admin::change;
 use snakepit_backup::load_settings;
 use snakepit_client::{Client, ConnectionString, Endpoint, JoinResponse, Member};

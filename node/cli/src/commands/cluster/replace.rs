@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use snakepit_admin::Connect as _;
 use snakepit_admin::change;
 use snakepit_client::{Client, Endpoint, Member};
 use snakepit_local::{Layout, NodeRecord, Record, lock, settings, spawn, stop};

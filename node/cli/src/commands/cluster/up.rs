@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
+use snakepit_admin::Connect as _;
 use snakepit_admin::pools::PoolStatus;
 use snakepit_admin::status;
 use snakepit_backup::restore::RestorePlan;

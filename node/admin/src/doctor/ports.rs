@@ -2,17 +2,18 @@
 
 use std::net::TcpListener;
 
+use snakepit_evidence::Result;
 use snakepit_local::check::{Check, Checks};
 use snakepit_local::{BASE_PORT, NODES, NodeRecord, Record};
 
-use crate::{Context, Result};
+use crate::Connect;
 
-pub(super) async fn checks(context: &Context, record: Option<&Record>) -> Result<Vec<Check>> {
+pub(super) async fn checks(connect: &impl Connect, record: Option<&Record>) -> Result<Vec<Check>> {
     let mut checks = Checks::new("ports");
     let default = Record::new(NODES, BASE_PORT);
     let own_cluster = record.map(|record| record.cluster_id.as_str());
     let record = record.unwrap_or(&default);
-    let client = context
+    let client = connect
         .client_of(record)?
         .with_timeout(super::CLUSTER_TIMEOUT);
     for (node, (_, status)) in record.nodes.iter().zip(client.status_all().await) {

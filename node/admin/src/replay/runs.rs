@@ -8,11 +8,9 @@ use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
 use snakepit_evidence::format::time;
 use snakepit_evidence::journal::Journal;
 use snakepit_evidence::source::{decode, online};
-use snakepit_evidence::value_json;
 use snakepit_evidence::writes::{added_items, variable};
+use snakepit_evidence::{Result, value_json};
 use snakepit_machine::{Payload, stored};
-
-use crate::Result;
 
 /// What all results say about a recorded call, also if it does not run again.
 pub(super) async fn recorded(

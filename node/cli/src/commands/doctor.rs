@@ -1,23 +1,13 @@
-//! `snakepit doctor`: checks the installation, and says how to correct problems. Each group of checks has its own file.
-
-mod cluster;
-mod disk;
-mod machine;
-mod ports;
-
-mod tools;
+//! `snakepit doctor`: checks the installation, and says how to correct problems.
 
 use std::time::Duration;
 
+use snakepit_admin::doctor::Doctor;
 use snakepit_local::check::{Check, Verdict};
-use snakepit_local::{ADAPTER, Record, python};
 
 use crate::input::{ClusterDir, duration};
 use crate::output::{Cell, Column, FAILED, Tone, line};
 use crate::{Context, Error, Result, note};
-
-/// Time limit for requests to the cluster. It is short, because the cluster may be down.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -36,19 +26,14 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let layout = args.cluster.layout()?;
-    let record = Record::find(&layout)?;
-    let pool = record.as_ref().and_then(|record| record.pool.clone());
-    let (python, adapter) = pool.map(|pool| (pool.python, pool.adapter)).unzip();
-    let python = args.python.or(python);
-    let python = python.unwrap_or_else(python::default);
-    let adapter = args.adapter.or(adapter);
-    let adapter = adapter.unwrap_or_else(|| ADAPTER.into());
-    // Run the groups one after the other: the checks of the disk would slow down a running cluster.
-    let mut checks = python::checks(&python, &adapter, args.adapter_timeout).await;
-    checks.extend(machine::checks());
-    checks.extend(disk::checks(&layout));
-    checks.extend(ports::checks(context, record.as_ref()).await?);
-    checks.extend(cluster::checks(context, &args.cluster).await?);
+    let (client, known) = args.cluster.connect(context)?;
+    let doctor = Doctor {
+        python: args.python,
+        adapter: args.adapter,
+        adapter_timeout: args.adapter_timeout,
+        are_named: context.names_endpoints(),
+    };
+    let checks = doctor.checks(context, &layout, client, &known).await?;
     context.table_of(&LISTED, COLUMNS, &checks)?;
     let problems = checks.iter().filter(|check| !check.remedy.is_empty());
     for Check { name, remedy, .. } in problems.filter(|_| !context.is_json()) {

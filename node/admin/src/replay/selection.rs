@@ -5,35 +5,29 @@ use std::collections::VecDeque;
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_evidence::source::{self, decode};
+use snakepit_evidence::{Notes, Result, failed, tell};
 use snakepit_machine::{Payload, stored};
-
-use crate::input::time_ms;
-use crate::{Result, failed, note};
 
 /// Beginning of the ids of forked sessions.
 pub(super) const FORK_PREFIX: &str = "replay-";
 
-/// Selects the newest calls that match all options.
-#[derive(Debug, clap::Args)]
-pub(super) struct CallOptions {
-    /// Replay the calls of this session
-    #[arg(short, long, value_name = "ID", conflicts_with = "calls")]
-    session: Option<String>,
-    /// Replay the calls of this tool
-    #[arg(long, value_name = "TOOL", conflicts_with = "calls")]
-    tool: Option<String>,
-    /// Replay the calls that started at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
-    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "calls")]
-    since: Option<u64>,
-    /// Maximum number of calls to select, the newest first
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    limit: u32,
+/// Selects the newest calls that match all fields.
+#[derive(Debug)]
+pub struct Selection {
+    /// Their session.
+    pub session: Option<String>,
+    /// Their tool.
+    pub tool: Option<String>,
+    /// The earliest start, in milliseconds since 1970.
+    pub since: Option<u64>,
+    /// Their maximum number.
+    pub limit: u32,
 }
 
-impl CallOptions {
+impl Selection {
     /// The ids of the calls, in the order of the log. Calls of other replays are left out, and so are calls whose
     /// arguments are not in the log.
-    pub async fn find(&self, client: &Client) -> Result<Vec<String>> {
+    pub async fn find(&self, client: &Client, notes: Notes) -> Result<Vec<String>> {
         let query = EventQuery {
             filter: EventFilter {
                 events: vec!["CallStarted".into()],
@@ -62,7 +56,10 @@ impl CallOptions {
                 .hint("set the journal of the pool to \"full\" to record arguments"));
         }
         if has_more {
-            note!("these are the newest {limit} calls, there are more; see --limit");
+            tell!(
+                notes,
+                "these are the newest {limit} calls, there are more; see --limit"
+            );
         }
         Ok(calls.into())
     }

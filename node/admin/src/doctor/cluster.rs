@@ -3,37 +3,37 @@
 use std::collections::BTreeSet;
 
 use futures_util::StreamExt as _;
-use snakepit_admin::overlaps::{REMEDY, overlaps};
-use snakepit_admin::pools::{self, PoolStatus};
-use snakepit_admin::problems;
-use snakepit_admin::status::{NodeStatus, check_service, fetch};
 use snakepit_client::{Client, EventQuery, StatusResponse};
 use snakepit_evidence::format::short_hash;
+use snakepit_evidence::{Error, Result, failed};
+use snakepit_local::NodeRecord;
 use snakepit_local::check::{Check, Checks, Verdict};
 use snakepit_raft::CLOCKS_AGREE_MS;
 
 use super::CLUSTER_TIMEOUT;
-use crate::input::ClusterDir;
-use crate::{Context, Error, Result, failed};
+use crate::overlaps::{REMEDY, overlaps};
+use crate::pools::{self, PoolStatus};
+use crate::problems;
+use crate::status::{NodeStatus, check_service, fetch};
 
-pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Vec<Check>> {
+pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool) -> Vec<Check> {
     let mut checks = Checks::new("cluster");
-    let (client, known) = cluster.connect(context)?;
-    let client = client.with_timeout(CLUSTER_TIMEOUT.min(context.globals.timeout));
-    let nodes = fetch(&client, &known, context.names_endpoints()).await;
+    let timeout = CLUSTER_TIMEOUT.min(client.options().timeout);
+    let client = client.with_timeout(timeout);
+    let nodes = fetch(&client, known, are_named).await;
     let live: Vec<_> = nodes
         .iter()
         .filter_map(|node| node.status.as_ref())
         .collect();
     if live.is_empty() {
         let refusal = nodes.iter().find_map(|node| node.refusal.clone());
-        if let Some(refusal) = refusal.filter(|_| context.names_endpoints()) {
+        if let Some(refusal) = refusal.filter(|_| are_named) {
             let error = Error::from(refusal);
             checks.fail("reachable", error.message, error.hint.unwrap_or_default());
-            return Ok(checks.checks);
+            return checks.checks;
         }
         let (verdict, remedy) = match known.is_empty() {
-            _ if context.names_endpoints() => (
+            _ if are_named => (
                 Verdict::Fail,
                 "check that the nodes run, and that --endpoints is correct",
             ),
@@ -44,12 +44,12 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
             true => (Verdict::Ok, ""),
         };
         checks.add("reachable", verdict, "no node answers", remedy);
-        return Ok(checks.checks);
+        return checks.checks;
     }
     versions(&mut checks, &live);
     if let Some(problem) = problems::two_histories(&nodes) {
         checks.fail("leader", problem, problems::HISTORIES_HINT);
-        return Ok(checks.checks);
+        return checks.checks;
     }
     match check_service(&client).await {
         Ok(()) => leader(&mut checks, &live),
@@ -73,7 +73,7 @@ pub(super) async fn checks(context: &Context, cluster: &ClusterDir) -> Result<Ve
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }
-    Ok(checks.checks)
+    checks.checks
 }
 
 fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {

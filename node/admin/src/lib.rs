@@ -4,6 +4,7 @@
 pub mod change;
 mod connect;
 pub mod doctor;
+pub mod members;
 pub mod overlaps;
 pub mod pools;
 pub mod problems;

@@ -12,7 +12,7 @@ use snakepit_local::NodeRecord;
 use snakepit_local::spawn::BUSY_HINT;
 
 /// Time limit for each node to return its status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node and its status.
 #[derive(Clone, Debug, Default)]

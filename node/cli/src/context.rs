@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::sync::Once;
+use std::time::Duration;
 
 use snakepit_admin::Connect;
+use snakepit_admin::members::Members;
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
 use snakepit_evidence::source::LogSource;
 use snakepit_evidence::terminal::{Stream, is_control};
@@ -12,6 +14,7 @@ use snakepit_node::user;
 use snakepit_proto::transport::{NodeKeys, PublicKey};
 
 use crate::input::{Globals, login};
+use crate::output::print_note;
 use crate::{Error, Result, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
@@ -73,6 +76,15 @@ impl Context {
     /// The events in the directory of a stopped node or a backup, or those of the running cluster.
     pub fn events_in(&self, dir: Option<&Path>) -> Result<LogSource> {
         dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
+    }
+
+    /// For changes of the members, which may take this time.
+    pub fn members(&self, wait: Duration) -> Members<'_> {
+        Members {
+            connect: self,
+            wait,
+            notes: print_note,
+        }
     }
 
     pub fn client_with(&self, endpoints: Vec<Endpoint>, access: Access) -> Result<Client> {

@@ -6,6 +6,8 @@ use std::{fmt, io};
 use snakepit_client::ClientError;
 use snakepit_machine::wording::split_hint;
 
+use crate::Notes;
+
 /// The result of an operation.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
@@ -96,6 +98,16 @@ impl Error {
     pub fn after(mut self, consequence: &str) -> Self {
         self.message = format!("{consequence}: {}", self.message);
         self
+    }
+
+    /// Give the error to `notes`, after a label such as `warning`. Others can choose parts of it, so its further lines
+    /// are indented. Then they cannot pass for lines of this program.
+    pub fn tell(&self, label: &str, notes: Notes) {
+        let indented = |text: &str| text.replace('\n', "\n  ");
+        notes(&format!("{label}: {}", indented(&self.message)));
+        if let Some(hint) = &self.hint {
+            notes(&format!("hint: {}", indented(hint)));
+        }
     }
 }
 

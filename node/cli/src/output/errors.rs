@@ -14,25 +14,15 @@ pub(crate) const USAGE: u8 = 2;
 /// Exit code: no node could serve the request.
 pub(crate) const UNAVAILABLE: u8 = 3;
 
-/// Print an error. Others can choose parts of it, so its further lines are indented. Then they cannot pass for
-/// lines of this command.
-fn print(label: &str, error: &Error) {
-    let indented = |text: &str| text.replace('\n', "\n  ");
-    print_note(&format!("{label}: {}", indented(&error.message)));
-    if let Some(hint) = &error.hint {
-        print_note(&format!("hint: {}", indented(hint)));
-    }
-}
-
 /// Print an error as a warning.
 pub(crate) fn warn(error: &Error) {
-    print("warning", error);
+    error.tell("warning", print_note);
 }
 
 /// Print an error and return its exit code.
 pub(crate) fn report(error: &Error) -> ExitCode {
     if !error.message.is_empty() {
-        print("error", error);
+        error.tell("error", print_note);
     }
     ExitCode::from(match error.kind {
         Kind::Failed => FAILED,

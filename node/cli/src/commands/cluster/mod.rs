@@ -1,15 +1,12 @@
 //! `snakepit cluster`: runs a cluster on this machine, and manages the nodes of any cluster.
 
-mod add;
-mod from;
 mod invite;
 mod join;
+mod members;
 mod monitor;
 mod node_key;
 mod pool_args;
 mod reinstate;
-mod remove;
-mod replace;
 mod status;
 mod up;
 mod workers;
@@ -67,15 +64,15 @@ pub(crate) enum Verb {
     /// Print the root certificate of an encrypted cluster, for programs such as curl and Prometheus
     Certificate,
     /// Add nodes; they copy the data first, and then get their votes
-    Add(add::Args),
+    Add(members::Add),
     /// Print a command with which other machines can join for a while
     Invite(invite::Args),
     /// Start a node on this machine that joins the cluster of an invitation, and run it until Ctrl-C
     Join(join::Args),
     /// Remove nodes, which then stop
-    Remove(remove::Args),
+    Remove(members::Remove),
     /// Replace a node with a new one, also if it is lost
-    Replace(replace::Args),
+    Replace(members::Replace),
     /// Let a node use a data directory again that was refused by mistake: as an old copy, or after a restore
     Reinstate(reinstate::Args),
 }
@@ -102,11 +99,11 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Init => init(context).await,
         Verb::Keygen(args) => node_key::create(context, &args),
         Verb::Certificate => node_key::print_certificate(context),
-        Verb::Add(args) => add::run(context, &args).await,
+        Verb::Add(args) => members::add(context, &args).await,
         Verb::Invite(args) => invite::run(context, &args).await,
         Verb::Join(args) => join::run(context, &args).await,
-        Verb::Remove(args) => remove::run(context, &args).await,
-        Verb::Replace(args) => replace::run(context, &args).await,
+        Verb::Remove(args) => members::remove(context, &args).await,
+        Verb::Replace(args) => members::replace(context, &args).await,
         Verb::Reinstate(args) => reinstate::run(context, &args),
     }
 }

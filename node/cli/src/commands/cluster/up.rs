@@ -1,30 +1,25 @@
 //! `snakepit cluster up`: starts a cluster.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_admin::Connect as _;
+use snakepit_admin::members::ClusterOptions;
 use snakepit_admin::pools::PoolStatus;
-use snakepit_admin::status;
+use snakepit_admin::{Connect as _, status};
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
-use snakepit_local::spawn::{self, Started, Unready};
-use snakepit_local::{
-    BASE_PORT, Layout, NODES, RaftSpec, Record, check_ports, lock, settings, stop,
-};
-use snakepit_proto::transport::NodeKeys;
+use snakepit_local::{Layout, RaftSpec, Record, settings, stop};
+use snakepit_storage::restore::Purpose;
 use tokio::sync::watch;
 
-use super::from::OldData;
 use super::pool_args::PoolArgs;
 use super::status::COLUMNS;
-use super::{from, monitor, workers};
+use super::{monitor, workers};
 use crate::input::signals::{stop_requested, stop_signals};
 use crate::input::{ClusterDir, MomentArg, duration, login};
-use crate::output::{objects, print_note};
-use crate::{Context, Error, Result, failed, note};
+use crate::output::objects;
+use crate::{Context, Result, note};
 
 /// Titles of the columns that are printed when the nodes are ready.
 const TITLES: [&str; 5] = ["node", "role", "workers", "client", "http"];
@@ -74,20 +69,34 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let layout = args.cluster.layout()?;
-    let dir = layout.dir();
-    fs::create_dir_all(dir).map_err(Error::file("create directory", dir))?;
-    let record = prepare(&layout, &args).await?;
+    let plan = RestorePlan {
+        at: args.at.map(|at| at.0),
+        keys: args.keys,
+        without_pools: args.pool.workers == Some(0),
+        purpose: Purpose::Beside,
+    };
+    let options = ClusterOptions {
+        nodes: args.nodes,
+        base_port: args.base_port,
+        address: args.address,
+        raft: RaftSpec {
+            heartbeat_interval_ms: args.heartbeat_ms,
+            snapshot_entries: args.snapshot_entries,
+            log_entries_kept: args.log_entries_kept,
+        },
+        from: args.from.map(|source| (source, plan)),
+        changes_pool: args.pool.is_given(),
+        is_default_dir: args.cluster.is_default(),
+    };
+    let members = context.members(args.wait);
+    let pool = async |old| args.pool.spec(old).await;
+    let record = members.prepare_cluster(&layout, options, pool).await?;
     let client = context.client_of(&record)?;
     let stop = stop_signals()?;
-    note!("starting {} nodes in {}", record.nodes.len(), dir.display());
-    let mut nodes = Vec::new();
-    let started = tokio::select! {
-        started = start(&layout, &record, &client, &mut nodes, &args) => started,
-        () = stop_requested(stop.clone(), 1) => {
-            Err(failed!("stopped before the cluster was ready"))
-        }
-    };
-    let unready = started.inspect_err(|_| nodes.iter_mut().for_each(Started::kill))?;
+    let stopped = stop_requested(stop.clone(), 1);
+    let unready = members
+        .start_cluster(&layout, &record, &client, args.detach, stopped)
+        .await?;
     // The cluster is ready even if its workers do not start.
     let pools = tokio::select! {
         pools = workers::wait(&client) => pools.unwrap_or_else(|error| {
@@ -124,183 +133,6 @@ pub(super) async fn run_until_stopped(
         note!("node {id} {result}");
     }
     Ok(())
-}
-
-/// Create the record of a new cluster, or apply the options to the existing one.
-async fn prepare(layout: &Layout, args: &Args) -> Result<Record> {
-    let _lock = lock(layout)?;
-    let existing = Record::find(layout)?;
-    if let Some(existing) = &existing {
-        check_existing(layout, existing, args)?;
-        if args.cluster.is_default() {
-            note_other_folder(existing);
-        }
-    }
-    let old_data = args.from.as_deref().map(OldData::open).transpose()?;
-    let (nodes, base_port) = (args.nodes, args.base_port);
-    let mut record = match (&existing, &old_data) {
-        (Some(existing), _) => existing.clone(),
-        (None, Some(old_data)) => old_data.record(nodes, base_port),
-        (None, None) => {
-            // The other nodes of a cluster on several machines join it.
-            let default = if args.address.is_some() { 1 } else { NODES };
-            Record::new(nodes.unwrap_or(default), base_port.unwrap_or(BASE_PORT))
-        }
-    };
-    if let Some(address) = &args.address {
-        record.address = Some(address.clone());
-        let path = layout.node_key();
-        if !path.exists() {
-            NodeKeys::create(&path).map_err(Error::failed)?;
-        }
-        record.node_key = Some(path);
-    }
-    if existing.is_none() || args.pool.is_given() {
-        record.pool = args.pool.spec(record.pool).await?;
-    }
-    let old = record.raft;
-    record.raft = RaftSpec {
-        heartbeat_interval_ms: args.heartbeat_ms.or(old.heartbeat_interval_ms),
-        snapshot_entries: args.snapshot_entries.or(old.snapshot_entries),
-        log_entries_kept: args.log_entries_kept.or(old.log_entries_kept),
-    };
-    let hint = match existing {
-        Some(_) => "stop the program that uses this port",
-        None => {
-            "choose different ports with --base-port, or stop the program that uses this port; another cluster also uses the ports 100, 200 and 300 above its base port, the last ones only if SNAKEPIT_LISTEN__WEB is not set"
-        }
-    };
-    let mut nodes = record.nodes.iter();
-    nodes
-        .try_for_each(check_ports)
-        .map_err(|error| error.hint(hint))?;
-    if let Some(old_data) = old_data {
-        let plan = RestorePlan {
-            at: args.at.map(|at| at.0),
-            keys: args.keys.clone(),
-            without_pools: args.pool.workers == Some(0),
-            purpose: snakepit_storage::restore::Purpose::Beside,
-        };
-        old_data.restore(layout, &record, plan).await?;
-    }
-    // Keep manual changes to the settings files, unless the options change.
-    if existing.as_ref() != Some(&record) {
-        if let Some(existing) = &existing {
-            for copy in settings::keep_changed(layout, existing)? {
-                note!(
-                    "warning: the new options replace a settings file that was changed; your version is now {}",
-                    copy.display()
-                );
-            }
-        }
-        settings::write(layout, &record)?;
-        record.save(layout)?;
-    }
-    Ok(record)
-}
-
-/// Say so if the user's only cluster was created in another folder, because it may belong to another project.
-fn note_other_folder(record: &Record) {
-    let is_other = record.folder != std::env::current_dir().ok();
-    if let Some(folder) = record.folder.as_ref().filter(|_| is_other) {
-        note!(
-            "this cluster was created for {}, and has its sessions and pools\nhint: for a cluster of your own here, stop this one, and use --dir or SNAKEPIT_CLUSTER_DIR",
-            folder.display()
-        );
-    }
-}
-
-/// Check that an existing cluster is down, and has the given number of nodes and base port.
-fn check_existing(layout: &Layout, record: &Record, args: &Args) -> Result {
-    let (dir, count, port) = (layout.dir().display(), record.nodes.len(), record.base_port);
-    if args.from.is_some() {
-        return Err(failed!("there is a cluster in {dir} already")
-            .hint("remove --from to start it, or choose a new directory with --dir"));
-    }
-    if let Some(node) = record.nodes.iter().find(|node| node.running().is_some()) {
-        let id = node.id;
-        return Err(
-            failed!("the cluster in {dir} is already running: node {id} is up").hint(
-                "check it with `snakepit cluster status`, or stop it with `snakepit cluster down`",
-            ),
-        );
-    }
-    if record.nodes.is_empty() {
-        return Err(
-            failed!("the nodes in {dir} were removed from their cluster").hint(
-                "join it again with `snakepit cluster join`, or choose a new directory with --dir",
-            ),
-        );
-    }
-    if args.nodes.is_some_and(|nodes| usize::from(nodes) != count) {
-        return Err(failed!("the cluster in {dir} has {count} nodes")
-            .hint("remove --nodes, or start a new cluster with a different --dir"));
-    }
-    if args.base_port.is_some_and(|base_port| base_port != port) {
-        return Err(failed!("the cluster in {dir} has base port {port}")
-            .hint("remove --base-port, or start a new cluster with a different --dir"));
-    }
-    Ok(())
-}
-
-/// Start all nodes and wait until they are ready. If only some are, return the error of one that is not. After an error,
-/// the caller kills `nodes`.
-async fn start(
-    layout: &Layout,
-    record: &Record,
-    client: &Client,
-    nodes: &mut Vec<Started>,
-    args: &Args,
-) -> Result<Option<Error>> {
-    for node in &record.nodes {
-        nodes.push(spawn::start(layout, node, print_note)?);
-    }
-    if !record.begun {
-        begin(client, layout, record, nodes, args.wait).await?;
-    }
-    loop {
-        let unready = spawn::wait_for_start(nodes, args.wait).await;
-        let Some(first) = unready.first() else {
-            return Ok(None);
-        };
-        let mut error = first.error(layout, args.wait, print_note);
-        if unready.len() < nodes.len() {
-            error.message += "; the other nodes are ready";
-            return Ok(Some(error));
-        }
-        if unready.iter().any(Unready::has_ended) {
-            return Err(error);
-        }
-        if args.detach {
-            // The nodes continue to start.
-            nodes.clear();
-            return Err(error);
-        }
-        note!("{error}");
-    }
-}
-
-/// Create the cluster as soon as all new nodes answer, or let them join the restored one. Return an error if one of them
-/// ends.
-async fn begin(
-    client: &Client,
-    layout: &Layout,
-    record: &Record,
-    nodes: &mut [Started],
-    time_limit: Duration,
-) -> Result {
-    let client = client.clone().with_timeout(time_limit);
-    let begun = async {
-        match record.restored {
-            true => from::join(&client, record, time_limit).await,
-            false => Ok(client.initialize_cluster().await.map(drop)?),
-        }
-    };
-    tokio::select! {
-        begun = begun => begun?,
-        error = spawn::first_failure(layout, nodes, print_note) => return Err(error),
-    };
-    Record::change(layout, |record| record.begun = true)
 }
 
 /// Print the nodes, and how to connect to them.

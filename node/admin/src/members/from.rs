@@ -1,19 +1,18 @@
-//! `snakepit cluster up --from`: begins a local cluster with the data of a backup, or of a stopped cluster.
+//! Begins a local cluster with the data of a backup, or of a stopped cluster.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use snakepit_admin::change;
 use snakepit_backup::load_settings;
 use snakepit_backup::restore::{OldEvents, RestorePlan};
 use snakepit_client::{Client, Member};
+use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
 use snakepit_storage::restore::RestoreSource;
 use tokio::time::Instant;
 
-use crate::output::{print_note, warn};
-use crate::{Error, Result, note};
+use crate::change;
 
 /// The data of the new cluster.
 pub(super) struct OldData {
@@ -23,8 +22,8 @@ pub(super) struct OldData {
 }
 
 impl OldData {
-    pub fn open(path: &Path) -> Result<Self> {
-        let source = OldEvents::open(&[path.to_owned()], print_note)?;
+    pub fn open(path: &Path, notes: Notes) -> Result<Self> {
+        let source = OldEvents::open(&[path.to_owned()], notes)?;
         let mut cluster = None;
         if let RestoreSource::Nodes(_) = source.events {
             let layout = Layout::new(Some(path))?;
@@ -53,7 +52,13 @@ impl OldData {
     }
 
     /// Restore the data on the first node.
-    pub async fn restore(self, layout: &Layout, record: &Record, plan: RestorePlan) -> Result {
+    pub async fn restore(
+        self,
+        layout: &Layout,
+        record: &Record,
+        plan: RestorePlan,
+        notes: Notes,
+    ) -> Result {
         if let Some((old, _)) = &self.cluster {
             // Checkpoints of the old cluster stay valid.
             for (from, to) in [
@@ -67,8 +72,9 @@ impl OldData {
         }
         settings::write(layout, record)?;
         let settings = load_settings(Some(&layout.settings(record.nodes[0].id)))?;
-        let restored = plan.run(self.source, settings, print_note).await?;
-        note!(
+        let restored = plan.run(self.source, settings, notes).await?;
+        tell!(
+            notes,
             "restored {} events and {} sessions",
             restored.events,
             restored.sessions
@@ -79,7 +85,12 @@ impl OldData {
 
 /// Add the other nodes to the cluster of the first one as soon as they answer, and wait until they have votes. If that
 /// takes too long, the leader continues.
-pub(super) async fn join(client: &Client, record: &Record, time_limit: Duration) -> Result {
+pub(super) async fn join(
+    client: &Client,
+    record: &Record,
+    time_limit: Duration,
+    notes: Notes,
+) -> Result {
     let deadline = Instant::now() + time_limit;
     let mut members = Vec::new();
     for node in &record.nodes[1..] {
@@ -95,7 +106,7 @@ pub(super) async fn join(client: &Client, record: &Record, time_limit: Duration)
     }
     let ids = client.change_nodes(members, Vec::new()).await?;
     if let Err(error) = change::wait(client, &ids, &[], deadline).await {
-        warn(&error);
+        error.tell("warning", notes);
     }
     Ok(())
 }

@@ -1,0 +1,243 @@
+//! Creates a cluster on this machine, and starts its nodes.
+
+use std::fs;
+use std::path::PathBuf;
+
+use snakepit_backup::restore::RestorePlan;
+use snakepit_client::Client;
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_local::spawn::{self, Started, Unready};
+use snakepit_local::{
+    BASE_PORT, Layout, NODES, PoolSpec, RaftSpec, Record, check_ports, lock, settings,
+};
+use snakepit_proto::transport::NodeKeys;
+
+use super::Members;
+use super::from::{self, OldData};
+
+/// What the user has chosen for a local cluster. All else stays as it was, or has its default.
+#[derive(Debug)]
+pub struct ClusterOptions {
+    /// Number of nodes.
+    pub nodes: Option<u16>,
+    /// The port for clients of the first node.
+    pub base_port: Option<u16>,
+    /// The host at which other machines reach this one.
+    pub address: Option<String>,
+    /// Raft settings.
+    pub raft: RaftSpec,
+    /// A backup or a stopped cluster, and what to restore of it.
+    pub from: Option<(PathBuf, RestorePlan)>,
+    /// Whether an option configures the workers.
+    pub changes_pool: bool,
+    /// Whether the user has chosen no directory.
+    pub is_default_dir: bool,
+}
+
+impl Members<'_> {
+    /// Create the record of a new cluster, or apply the options to the existing one. `pool` gets the previous workers, and
+    /// returns the new ones.
+    pub async fn prepare_cluster(
+        &self,
+        layout: &Layout,
+        options: ClusterOptions,
+        pool: impl AsyncFnOnce(Option<PoolSpec>) -> Result<Option<PoolSpec>>,
+    ) -> Result<Record> {
+        let dir = layout.dir();
+        fs::create_dir_all(dir).map_err(Error::file("create directory", dir))?;
+        let _lock = lock(layout)?;
+        let existing = Record::find(layout)?;
+        if let Some(existing) = &existing {
+            check_existing(layout, existing, &options)?;
+            if options.is_default_dir {
+                note_other_folder(existing, self.notes);
+            }
+        }
+        let (source, plan) = options.from.unzip();
+        let old_data = source.map(|path| OldData::open(&path, self.notes));
+        let old_data = old_data.transpose()?;
+        let (nodes, base_port) = (options.nodes, options.base_port);
+        let mut record = match (&existing, &old_data) {
+            (Some(existing), _) => existing.clone(),
+            (None, Some(old_data)) => old_data.record(nodes, base_port),
+            (None, None) => {
+                // The other nodes of a cluster on several machines join it.
+                let default = if options.address.is_some() { 1 } else { NODES };
+                Record::new(nodes.unwrap_or(default), base_port.unwrap_or(BASE_PORT))
+            }
+        };
+        if let Some(address) = &options.address {
+            record.address = Some(address.clone());
+            let path = layout.node_key();
+            if !path.exists() {
+                NodeKeys::create(&path).map_err(Error::failed)?;
+            }
+            record.node_key = Some(path);
+        }
+        if existing.is_none() || options.changes_pool {
+            record.pool = pool(record.pool).await?;
+        }
+        let (new, old) = (options.raft, record.raft);
+        record.raft = RaftSpec {
+            heartbeat_interval_ms: new.heartbeat_interval_ms.or(old.heartbeat_interval_ms),
+            snapshot_entries: new.snapshot_entries.or(old.snapshot_entries),
+            log_entries_kept: new.log_entries_kept.or(old.log_entries_kept),
+        };
+        let hint = match existing {
+            Some(_) => "stop the program that uses this port",
+            None => {
+                "choose different ports with --base-port, or stop the program that uses this port; another cluster also uses the ports 100, 200 and 300 above its base port, the last ones only if SNAKEPIT_LISTEN__WEB is not set"
+            }
+        };
+        let mut nodes = record.nodes.iter();
+        nodes
+            .try_for_each(check_ports)
+            .map_err(|error| error.hint(hint))?;
+        if let Some((old_data, plan)) = old_data.zip(plan) {
+            old_data.restore(layout, &record, plan, self.notes).await?;
+        }
+        // Keep manual changes to the settings files, unless the options change.
+        if existing.as_ref() != Some(&record) {
+            if let Some(existing) = &existing {
+                for copy in settings::keep_changed(layout, existing)? {
+                    tell!(
+                        self.notes,
+                        "warning: the new options replace a settings file that was changed; your version is now {}",
+                        copy.display()
+                    );
+                }
+            }
+            settings::write(layout, &record)?;
+            record.save(layout)?;
+        }
+        Ok(record)
+    }
+
+    /// Start all nodes and wait until they are ready. If only some are, return the error of one that is not. If `stop` ends
+    /// before, they are killed. With `detach`, slow nodes continue to start after the time limit.
+    pub async fn start_cluster(
+        &self,
+        layout: &Layout,
+        record: &Record,
+        client: &Client,
+        detach: bool,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<Error>> {
+        let (count, dir) = (record.nodes.len(), layout.dir().display());
+        tell!(self.notes, "starting {count} nodes in {dir}");
+        let mut nodes = Vec::new();
+        let started = tokio::select! {
+            started = self.start(layout, record, client, &mut nodes, detach) => started,
+            () = stop => Err(failed!("stopped before the cluster was ready")),
+        };
+        started.inspect_err(|_| nodes.iter_mut().for_each(Started::kill))
+    }
+
+    /// After an error, the caller kills `nodes`.
+    async fn start(
+        &self,
+        layout: &Layout,
+        record: &Record,
+        client: &Client,
+        nodes: &mut Vec<Started>,
+        detach: bool,
+    ) -> Result<Option<Error>> {
+        for node in &record.nodes {
+            nodes.push(spawn::start(layout, node, self.notes)?);
+        }
+        if !record.begun {
+            self.begin(client, layout, record, nodes).await?;
+        }
+        loop {
+            let unready = spawn::wait_for_start(nodes, self.wait).await;
+            let Some(first) = unready.first() else {
+                return Ok(None);
+            };
+            let mut error = first.error(layout, self.wait, self.notes);
+            if unready.len() < nodes.len() {
+                error.message += "; the other nodes are ready";
+                return Ok(Some(error));
+            }
+            if unready.iter().any(Unready::has_ended) {
+                return Err(error);
+            }
+            if detach {
+                // The nodes continue to start.
+                nodes.clear();
+                return Err(error);
+            }
+            tell!(self.notes, "{error}");
+        }
+    }
+
+    /// Create the cluster as soon as all new nodes answer, or let them join the restored one. Return an error if one of them
+    /// ends.
+    async fn begin(
+        &self,
+        client: &Client,
+        layout: &Layout,
+        record: &Record,
+        nodes: &mut [Started],
+    ) -> Result {
+        let client = client.clone().with_timeout(self.wait);
+        let begun = async {
+            match record.restored {
+                true => from::join(&client, record, self.wait, self.notes).await,
+                false => Ok(client.initialize_cluster().await.map(drop)?),
+            }
+        };
+        tokio::select! {
+            begun = begun => begun?,
+            error = spawn::first_failure(layout, nodes, self.notes) => return Err(error),
+        };
+        Record::change(layout, |record| record.begun = true)
+    }
+}
+
+/// Say so if the user's only cluster was created in another folder, because it may belong to another project.
+fn note_other_folder(record: &Record, notes: Notes) {
+    let is_other = record.folder != std::env::current_dir().ok();
+    if let Some(folder) = record.folder.as_ref().filter(|_| is_other) {
+        tell!(
+            notes,
+            "this cluster was created for {}, and has its sessions and pools\nhint: for a cluster of your own here, stop this one, and use --dir or SNAKEPIT_CLUSTER_DIR",
+            folder.display()
+        );
+    }
+}
+
+/// Check that an existing cluster is down, and has the given number of nodes and base port.
+fn check_existing(layout: &Layout, record: &Record, options: &ClusterOptions) -> Result {
+    let (dir, count, port) = (layout.dir().display(), record.nodes.len(), record.base_port);
+    if options.from.is_some() {
+        return Err(failed!("there is a cluster in {dir} already")
+            .hint("remove --from to start it, or choose a new directory with --dir"));
+    }
+    if let Some(node) = record.nodes.iter().find(|node| node.running().is_some()) {
+        let id = node.id;
+        return Err(
+            failed!("the cluster in {dir} is already running: node {id} is up").hint(
+                "check it with `snakepit cluster status`, or stop it with `snakepit cluster down`",
+            ),
+        );
+    }
+    if record.nodes.is_empty() {
+        return Err(
+            failed!("the nodes in {dir} were removed from their cluster").hint(
+                "join it again with `snakepit cluster join`, or choose a new directory with --dir",
+            ),
+        );
+    }
+    if options
+        .nodes
+        .is_some_and(|nodes| usize::from(nodes) != count)
+    {
+        return Err(failed!("the cluster in {dir} has {count} nodes")
+            .hint("remove --nodes, or start a new cluster with a different --dir"));
+    }
+    if options.base_port.is_some_and(|base_port| base_port != port) {
+        return Err(failed!("the cluster in {dir} has base port {port}")
+            .hint("remove --base-port, or start a new cluster with a different --dir"));
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! `snakepit cluster add`, `remove` and `replace`: change the members of a running cluster.
+
+use std::time::Duration;
+
+use serde_json::json;
+use snakepit_admin::change::{subject, votes};
+use snakepit_client::Endpoint;
+
+use crate::input::{ClusterDir, duration};
+use crate::{Context, Result};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Add {
+    /// Client addresses of the new nodes, which must run with empty data directories [default: start
+    /// nodes on this machine]
+    #[arg(value_name = "HOST:PORT")]
+    addresses: Vec<Endpoint>,
+    /// Number of nodes to start on this machine
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=99), conflicts_with = "addresses", value_name = "N")]
+    nodes: u16,
+    /// Give the new nodes a copy of the data, but no vote
+    #[arg(long)]
+    no_vote: bool,
+    /// Maximum time for the new nodes to copy all data
+    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
+    wait: Duration,
+    #[command(flatten)]
+    cluster: ClusterDir,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Remove {
+    /// Numbers of the nodes
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<u64>,
+    /// Maximum time for the nodes to leave and stop
+    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
+    wait: Duration,
+    #[command(flatten)]
+    cluster: ClusterDir,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Replace {
+    /// Number of the old node, which may be lost or running
+    node: u64,
+    /// Client address of the new node, which must have an empty data directory [default: start a node
+    /// on this machine]
+    #[arg(long, value_name = "HOST:PORT")]
+    with: Option<Endpoint>,
+    /// Maximum time for the new node to copy all data
+    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
+    wait: Duration,
+    #[command(flatten)]
+    cluster: ClusterDir,
+}
+
+pub(super) async fn add(context: &Context, args: &Add) -> Result {
+    let (members, vote) = (context.members(args.wait), !args.no_vote);
+    let (ids, all) = if args.addresses.is_empty() {
+        let layout = args.cluster.layout()?;
+        members.add_here(&layout, args.nodes, vote).await?
+    } else {
+        let (client, _) = args.cluster.connect(context)?;
+        members.add(&client, &args.addresses, vote).await?
+    };
+    let sentence = format!("{} joined: {}", subject(&ids), votes(&all));
+    context.done(&sentence, &json!({ "nodes": ids }))
+}
+
+pub(super) async fn remove(context: &Context, args: &Remove) -> Result {
+    let (client, _) = args.cluster.connect(context)?;
+    let (layout, ids) = (args.cluster.layout()?, &args.nodes);
+    let members = context.members(args.wait);
+    let removed = members.remove(&client, &layout, ids).await?;
+    let verbs = match removed.are_stopped {
+        true => "left and stopped",
+        false => "left",
+    };
+    let sentence = format!("{} {verbs}: {}", subject(ids), votes(&removed.members));
+    let json = json!({ "nodes": ids, "lacks_data": removed.is_lost });
+    context.done(&sentence, &json)
+}
+
+pub(super) async fn replace(context: &Context, args: &Replace) -> Result {
+    let (members, lost) = (context.members(args.wait), args.node);
+    let (new, is_lost) = match &args.with {
+        Some(endpoint) => {
+            let (client, _) = args.cluster.connect(context)?;
+            members.replace(&client, lost, endpoint, false).await?
+        }
+        None => members.replace_here(&args.cluster.layout()?, lost).await?,
+    };
+    let id = new.node_id;
+    let sentence = format!("node {id} has replaced node {lost}");
+    let json =
+        json!({ "lost": lost, "node": id, "client": new.client_address, "lacks_data": is_lost });
+    context.done(&sentence, &json)
+}

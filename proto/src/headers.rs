@@ -36,6 +36,8 @@ pub const MISSING: &str = "x-snakepit-missing";
 pub const LIMIT: &str = "x-snakepit-limit";
 /// On errors of the kind `circuit_open`: the time until the node accepts a call of the tool again.
 pub const RETRY_AFTER_MS: &str = "x-snakepit-retry-after-ms";
+/// On errors of the kind `fell_behind` of a watch: the position after which a new watch continues, in decimal.
+pub const AFTER_POSITION: &str = "x-snakepit-after-position";
 /// On errors: `no` if the request definitely had no effect, `maybe` if it may have had one.
 pub const DONE: &str = "x-snakepit-done";
 /// Id of a tool call, so that a retry gets the response to the first attempt.

@@ -12,7 +12,7 @@ use snakepit_cluster_tests::calls::{
 use snakepit_cluster_tests::raw::{any, assert_refused, header_of, index, with_metadata};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
 use snakepit_proto::bridge::*;
-use snakepit_proto::headers::{ERROR_KIND, PRINCIPAL, REQUEST_ID};
+use snakepit_proto::headers::{AFTER_POSITION, ERROR_KIND, PRINCIPAL, REQUEST_ID};
 use tonic::{Code, Status, Streaming};
 
 const TIMEOUT: Duration = Duration::from_secs(25);
@@ -410,6 +410,7 @@ async fn a_slow_watcher_can_resume() {
                         .rsplit_once("after_position=")
                         .expect("it names a position")
                         .1;
+                    assert_eq!(header_of(&status, AFTER_POSITION), position);
                     let after_position = position.parse().expect("it is a number");
                     // The watch can be resumed on another node.
                     let other = &nodes[usize::try_from(node.node).unwrap() % 3];

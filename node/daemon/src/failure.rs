@@ -62,9 +62,9 @@ pub enum Failure {
     /// A limit is reached. It may have a setting.
     #[error("{0}")]
     Exhausted(String, Option<&'static str>),
-    /// The client of a watch reads too slowly.
+    /// The client of a watch reads too slowly. It can continue after this position. An export has none.
     #[error("{0}")]
-    FellBehind(String),
+    FellBehind(String, Option<u64>),
     /// This node cannot serve the request, but a different node may.
     #[error("{0}")]
     Unavailable(String),
@@ -128,6 +128,9 @@ impl Failure {
         {
             set(headers::MISSING, MetadataValue::from_static(object.name()));
         }
+        if let Self::FellBehind(_, Some(position)) = self {
+            set(headers::AFTER_POSITION, position.into());
+        }
         if let Self::Call(CallError::CircuitOpen { retry_after, .. }) = self {
             set(
                 headers::RETRY_AFTER_MS,
@@ -185,7 +188,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
         Failure::Exhausted(..) | Failure::Propose(ProposeError::Exhausted(_)) => {
             (ErrorKind::Exhausted, Code::ResourceExhausted, false)
         }
-        Failure::FellBehind(_) => (ErrorKind::FellBehind, Code::Aborted, false),
+        Failure::FellBehind(..) => (ErrorKind::FellBehind, Code::Aborted, false),
         Failure::Propose(ProposeError::Unknown(_)) => (ErrorKind::Unknown, Code::Unknown, true),
         Failure::Read(ReadError::Deadline) => (ErrorKind::Deadline, Code::DeadlineExceeded, false),
         Failure::Unavailable(_) | Failure::Propose(_) | Failure::Read(_) => {

@@ -212,10 +212,11 @@ impl Watch {
             match change {
                 Ok(change) => self.process(&change).await?,
                 Err(RecvError::Lagged(missed)) => {
-                    return Err(Failure::FellBehind(format!(
+                    let message = format!(
                         "the client fell behind and missed {missed} changes; hint: watch again with after_position={}",
                         self.position
-                    )));
+                    );
+                    return Err(Failure::FellBehind(message, Some(self.position)));
                 }
                 Err(RecvError::Closed) => {
                     return Err(Failure::Unavailable(format!(

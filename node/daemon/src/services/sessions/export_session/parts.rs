@@ -27,6 +27,7 @@ pub(crate) async fn handle(
             true => Ok(()),
             false => Err(Failure::FellBehind(
                 "the client reads the export too slowly; hint: retry".into(),
+                None,
             )),
         };
         let message_bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, Endpoint, Member, is_member};
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_machine::wording::reason_of_change;
 use tokio::time::{Instant, sleep};
 
 use crate::{problems, status};
@@ -155,8 +156,8 @@ fn missing(members: &[Member], joining: &[u64], leaving: &[u64]) -> Option<Strin
     });
     let leaving = leaving.iter().map(|id| match member(id) {
         None => None,
-        Some(member) if member.voter => Some(match member.change.split_once(": ") {
-            Some((_, reason)) => format!("node {id} still has a vote: {reason}"),
+        Some(member) if member.voter => Some(match reason_of_change(&member.change) {
+            Some(reason) => format!("node {id} still has a vote: {reason}"),
             None => format!("node {id} still has a vote"),
         }),
         Some(_) => Some(format!("node {id} has not stopped yet")),

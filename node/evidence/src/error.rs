@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use snakepit_client::ClientError;
-use snakepit_machine::wording::split_hint;
+use snakepit_machine::wording::{split_hint, with_options};
 
 use crate::Notes;
 
@@ -123,16 +123,7 @@ impl fmt::Display for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        // The messages of nodes name headers and requests. People of the command line need the options.
-        let message = error.message();
-        let message = message.replace(
-            "set x-snakepit-consistency: stale",
-            "use --consistency stale",
-        );
-        let failed = Self::failed(message.replace(
-            "send the request to the leader",
-            "name the leader's address with --endpoints",
-        ));
+        let failed = Self::failed(with_options(error.message()));
         match error {
             ClientError::Unavailable(_) => Self { kind: Kind::Unavailable, ..failed }.hint(
                 "check the nodes with `snakepit cluster status`, or name other nodes with --endpoints",

@@ -31,7 +31,7 @@ use crate::propose::clock::{Clocks, ClusterClock};
 use crate::propose::expiry::Sweeper;
 use crate::propose::forward::{ForwardService, Forwarder};
 use crate::propose::intake::Intake;
-use crate::propose::proposer::{NO_SPACE, Proposer};
+use crate::propose::proposer::Proposer;
 use crate::read::Barrier;
 use crate::read::applied::AppliedIndex;
 use crate::read::lease::Leases;
@@ -393,7 +393,7 @@ impl Group {
         match runtime::timeout_at(deadline, result).await {
             Ok(Ok(Ok((index, mut outcomes)))) => match outcomes.pop() {
                 // The leader has refused this command of a forwarded batch, and accepted others.
-                Some(Err(refused)) if refused.message == NO_SPACE => {
+                Some(Err(refused)) if refused.is_without_space() => {
                     Err(ProposeError::Exhausted(refused.message))
                 }
                 Some(Ok(snakepit_machine::Answer::Repeated(answer))) => Ok(Proposed {

@@ -3,14 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::REJECTION_BYTES_MAX;
-use crate::wording::{self, MissingObject};
 
 /// Replaces the middle of a long message.
 const CUT: &str = " … ";
-const NO_SESSION: &str = "Session not found: ";
-const LARGE_VALUE: (&str, &str) = ("the value of ", "split it or raise the limit");
-const INVALID_VALUE: &str =
-    "the value does not match the type or the constraints; hint: set it alone to see the error";
 
 /// Kinds of rejections. Each maps to one gRPC code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,60 +101,6 @@ impl Rejection {
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(RejectionKind::Invalid, message)
-    }
-
-    /// There is no such session. Same wording as in Snakepit.
-    pub fn no_session(session_id: &str) -> Self {
-        Self::not_found(format!("{NO_SESSION}{session_id}"))
-    }
-
-    /// There is no such variable. Same wording as in Snakepit.
-    pub fn no_variable(identifier: &str) -> Self {
-        Self::not_found(format!("Variable not found: {identifier}"))
-    }
-
-    /// There is no such program.
-    pub fn no_program(program_id: &str) -> Self {
-        Self::not_found(format!("Program not found: {program_id}"))
-    }
-
-    /// What does not exist.
-    pub fn missing(&self) -> Option<MissingObject> {
-        MissingObject::in_text(&self.message).filter(|_| self.kind == RejectionKind::NotFound)
-    }
-
-    /// The id of the session, if this is [`Self::no_session`].
-    pub fn missing_session(&self) -> Option<&str> {
-        self.missing().and(self.message.strip_prefix(NO_SESSION))
-    }
-
-    /// The name of the setting whose limit is reached.
-    pub fn limit(&self) -> Option<&'static str> {
-        let has_limit = matches!(self.kind, RejectionKind::Invalid | RejectionKind::Exhausted);
-        wording::limit(&self.message).filter(|_| has_limit)
-    }
-
-    /// A value is larger than `value_bytes_max`.
-    pub(crate) fn value_too_large(name: &str, bytes: u64, bytes_max: u64) -> Self {
-        let (start, hint) = LARGE_VALUE;
-        Self::invalid(format!(
-            "{start}{name} has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: {hint}"
-        ))
-    }
-
-    /// Whether a value is too large. Such a message quotes nothing of the value.
-    pub fn is_value_too_large(&self) -> bool {
-        self.message.starts_with(LARGE_VALUE.0) && self.message.ends_with(LARGE_VALUE.1)
-    }
-
-    /// Replaces the rejection of an invalid value in a sealed session, because that is logged and may quote the value.
-    pub fn unquoted_invalid_value() -> Self {
-        Self::invalid(INVALID_VALUE)
-    }
-
-    /// Whether this is [`Self::unquoted_invalid_value`], perhaps with the line of a program.
-    pub fn is_unquoted_invalid_value(&self) -> bool {
-        self.kind == RejectionKind::Invalid && self.message.contains(INVALID_VALUE)
     }
 
     /// An earlier attempt may have changed a session that has ended since.

@@ -3,10 +3,17 @@
 //! The text is a message, perhaps followed by `; hint: ` and a hint. Responses have headers for the missing object and
 //! the limit. But a stored rejection has only its kind and its text, and older nodes do not send these headers.
 
-use crate::Limits;
+use crate::{Limits, Rejection, RejectionKind};
 
 /// Stands between a message and its hint.
 const HINT: &str = "; hint: ";
+const NO_SESSION: &str = "Session not found: ";
+const LARGE_VALUE: (&str, &str) = ("the value of ", "split it or raise the limit");
+const INVALID_VALUE: &str =
+    "the value does not match the type or the constraints; hint: set it alone to see the error";
+/// Why a leader refuses writes. The node that has forwarded them may run another release, and recognises this text.
+pub const NO_SPACE: &str = "the disks of the cluster are nearly full, so only deletions are accepted; hint: delete sessions, archive \
+    events with `snakepit log archive`, or add space, then retry";
 
 /// The limits that errors name besides [`Limits`].
 const NODE_LIMITS: [&str; 6] = [
@@ -77,6 +84,85 @@ pub fn message_bytes_max(text: &str) -> Option<usize> {
     rest.split(' ').next()?.parse().ok()
 }
 
+/// The text of a node's error, for people of the command line. Nodes name headers and requests, but they need the options.
+pub fn with_options(text: &str) -> String {
+    let text = text.replace(
+        "set x-snakepit-consistency: stale",
+        "use --consistency stale",
+    );
+    text.replace(
+        "send the request to the leader",
+        "name the leader's address with --endpoints",
+    )
+}
+
+/// Why the change of a member waits. The status has only a text, such as `leaves: it waits for a new node`.
+pub fn reason_of_change(change: &str) -> Option<&str> {
+    Some(change.split_once(": ")?.1)
+}
+
+/// The rejections that other code recognises by their texts.
+impl Rejection {
+    /// There is no such session. Same wording as in Snakepit.
+    pub fn no_session(session_id: &str) -> Self {
+        Self::not_found(format!("{NO_SESSION}{session_id}"))
+    }
+
+    /// There is no such variable. Same wording as in Snakepit.
+    pub fn no_variable(identifier: &str) -> Self {
+        Self::not_found(format!("Variable not found: {identifier}"))
+    }
+
+    /// There is no such program.
+    pub fn no_program(program_id: &str) -> Self {
+        Self::not_found(format!("Program not found: {program_id}"))
+    }
+
+    /// What does not exist.
+    pub fn missing(&self) -> Option<MissingObject> {
+        MissingObject::in_text(&self.message).filter(|_| self.kind == RejectionKind::NotFound)
+    }
+
+    /// The id of the session, if this is [`Self::no_session`].
+    pub fn missing_session(&self) -> Option<&str> {
+        self.missing().and(self.message.strip_prefix(NO_SESSION))
+    }
+
+    /// The name of the setting whose limit is reached.
+    pub fn limit(&self) -> Option<&'static str> {
+        let has_limit = matches!(self.kind, RejectionKind::Invalid | RejectionKind::Exhausted);
+        limit(&self.message).filter(|_| has_limit)
+    }
+
+    /// A value is larger than `value_bytes_max`.
+    pub(crate) fn value_too_large(name: &str, bytes: u64, bytes_max: u64) -> Self {
+        let (start, hint) = LARGE_VALUE;
+        Self::invalid(format!(
+            "{start}{name} has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: {hint}"
+        ))
+    }
+
+    /// Whether a value is too large. Such a message quotes nothing of the value.
+    pub fn is_value_too_large(&self) -> bool {
+        self.message.starts_with(LARGE_VALUE.0) && self.message.ends_with(LARGE_VALUE.1)
+    }
+
+    /// Replaces the rejection of an invalid value in a sealed session, because that is logged and may quote the value.
+    pub fn unquoted_invalid_value() -> Self {
+        Self::invalid(INVALID_VALUE)
+    }
+
+    /// Whether this is [`Self::unquoted_invalid_value`], perhaps with the line of a program.
+    pub fn is_unquoted_invalid_value(&self) -> bool {
+        self.kind == RejectionKind::Invalid && self.message.contains(INVALID_VALUE)
+    }
+
+    /// Whether the leader has refused the command because of full disks.
+    pub fn is_without_space(&self) -> bool {
+        self.message == NO_SPACE
+    }
+}
+
 /// What an error of the kind `not_found` is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingObject {
@@ -114,7 +200,6 @@ impl MissingObject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Rejection;
 
     #[test]
     fn a_hint_is_found_after_any_message() {

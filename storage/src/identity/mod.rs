@@ -33,9 +33,9 @@ pub const FORMAT_VERSION: u32 = 2;
 /// The first version. Only a restore reads it.
 pub(crate) const FIRST_FORMAT_VERSION: u32 = 1;
 
-/// The reason why the directory of a removed node is retired.
+/// The reason why the directory of a removed node is retired. `identity.json` has only this text, so it never changes.
 pub const REMOVED: &str = "the node was removed from its cluster";
-/// How the reason begins if a restored cluster has retired a directory.
+/// How the reason begins if a restored cluster has retired a directory. It never changes either.
 const REPLACED: &str = "a restored cluster has replaced this one";
 
 /// Maximum length of a cluster id, in bytes.

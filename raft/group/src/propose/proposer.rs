@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::error::{ClientWriteError, RaftError};
+use snakepit_machine::wording::NO_SPACE;
 use snakepit_machine::{Body, EndOutage, Outcome, Proposal, VERSIONS};
 use snakepit_storage::{NodeAddress, StateStorage, codec};
 use tokio::sync::mpsc;
@@ -24,9 +25,6 @@ use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
-
-pub(crate) const NO_SPACE: &str = "the disks of the cluster are nearly full, so only deletions are accepted; hint: delete sessions, archive \
-                        events with `snakepit log archive`, or add space, then retry";
 
 /// The batches of one log entry, and the result of proposing them.
 struct Attempt {

@@ -4,26 +4,17 @@ use std::time::Duration;
 
 use crate::Access;
 
-/// The consistency of reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Consistency {
-    /// A read sees all writes that were acknowledged before it began.
-    #[default]
-    Linearizable,
-    /// The same, if the clocks of the nodes run at nearly the same speed.
-    Lease,
-    /// A read may miss writes that the node has not applied yet.
-    Stale,
-}
-
-impl Consistency {
-    /// The value of `x-snakepit-consistency`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Linearizable => "linearizable",
-            Self::Lease => "lease",
-            Self::Stale => "stale",
-        }
+snakepit_machine::text_enum! {
+    /// The consistency of reads. The text is the value of `x-snakepit-consistency`.
+    #[derive(Default)]
+    pub enum Consistency as name {
+        /// A read sees all writes that were acknowledged before it began.
+        #[default]
+        Linearizable = "linearizable",
+        /// The same, if the clocks of the nodes run at nearly the same speed.
+        Lease = "lease",
+        /// A read may miss writes that the node has not applied yet.
+        Stale = "stale",
     }
 }
 

@@ -11,25 +11,15 @@ use crate::{Client, Indexed};
 /// The messages for a worker and for a member of the cluster.
 pub use snakepit_proto::cluster::{Member, Worker};
 
-/// An action on workers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkerAction {
-    /// Start a replacement first, then finish the running calls and stop.
-    Restart,
-    /// Finish the running calls, then stop and be replaced.
-    Drain,
-    /// Stop immediately. Running calls are lost.
-    Kill,
-}
-
-impl WorkerAction {
-    /// The name in requests.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Restart => "restart",
-            Self::Drain => "drain",
-            Self::Kill => "kill",
-        }
+snakepit_machine::text_enum! {
+    /// An action on workers. The text is the name in requests.
+    pub enum WorkerAction as name {
+        /// Start a replacement first, then finish the running calls and stop.
+        Restart = "restart",
+        /// Finish the running calls, then stop and be replaced.
+        Drain = "drain",
+        /// Stop immediately. Running calls are lost.
+        Kill = "kill",
     }
 }
 

@@ -12,11 +12,9 @@ use snakepit_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::text_enum::text_enum;
-
-text_enum! {
+snakepit_machine::text_enum! {
     /// What went wrong with a request. The header `x-snakepit-error-kind` of a status contains its text.
-    pub(crate) enum ErrorKind {
+    pub(crate) enum ErrorKind as as_str {
         Invalid = "invalid",
         NotFound = "not_found",
         AlreadyExists = "already_exists",
@@ -309,7 +307,7 @@ pub(crate) fn plain_page(status: &Status) -> String {
 
 /// The kind of the error in a status from [`marked_status`]. `None` if this release does not know it.
 pub(crate) fn error_kind(status: &Status) -> Option<ErrorKind> {
-    ErrorKind::from_text(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
+    ErrorKind::from_name(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
 }
 
 /// Whether the request may have taken effect, from a status from [`marked_status`].
@@ -366,7 +364,7 @@ mod tests {
     fn rejections_keep_their_names() {
         for kind in ErrorKind::ALL {
             if let Some(rejection) = RejectionKind::from_name(kind.as_str()) {
-                assert_eq!(rejection_class(rejection).0, *kind);
+                assert_eq!(rejection_class(rejection).0, kind);
             }
         }
     }

@@ -20,7 +20,6 @@ mod services;
 pub mod subject_keys;
 mod system;
 mod telemetry;
-mod text_enum;
 pub mod web;
 
 pub use system::user;

@@ -113,31 +113,19 @@ pub struct CallOutcome {
     pub pool: String,
 }
 
-/// How a call ended, for metrics and events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallResult {
-    /// The tool returned a value.
-    Ok,
-    /// The tool raised an exception.
-    Raised,
-    /// A worker got the call and has not answered it. It may have run.
-    Lost,
-    /// Its caller cancelled it, or its deadline passed.
-    TakenBack,
-    /// It did not run.
-    Refused,
-}
-
-impl CallResult {
-    /// The `result` in metrics and events.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Raised => "raised",
-            Self::Lost => "lost",
-            Self::TakenBack => "taken_back",
-            Self::Refused => "refused",
-        }
+snakepit_machine::text_enum! {
+    /// How a call ended, for metrics and events. The text is the `result` in metrics and events.
+    pub enum CallResult as as_str {
+        /// The tool returned a value.
+        Ok = "ok",
+        /// The tool raised an exception.
+        Raised = "raised",
+        /// A worker got the call and has not answered it. It may have run.
+        Lost = "lost",
+        /// Its caller cancelled it, or its deadline passed.
+        TakenBack = "taken_back",
+        /// It did not run.
+        Refused = "refused",
     }
 }
 

@@ -12,28 +12,18 @@ use crate::problem::Problem;
 use crate::reasons::RetireReason;
 use crate::stream::connection::Connection;
 
-/// The state of a child without a connected worker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum IdleState {
-    /// It waits for permission to start a worker.
-    #[default]
-    Waiting,
-    /// Its worker has not sent its hello yet.
-    Starting,
-    /// It pauses after a failure.
-    BackingOff,
-    Stopped,
-}
-
-impl IdleState {
-    /// The state in the status of workers.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Starting => "starting",
-            Self::BackingOff => "backing_off",
-            Self::Stopped => "stopped",
-        }
+snakepit_machine::text_enum! {
+    /// The state of a child without a connected worker. The text is the state in the status of workers.
+    #[derive(Default)]
+    pub(crate) enum IdleState as as_str {
+        /// It waits for permission to start a worker.
+        #[default]
+        Waiting = "waiting",
+        /// Its worker has not sent its hello yet.
+        Starting = "starting",
+        /// It pauses after a failure.
+        BackingOff = "backing_off",
+        Stopped = "stopped",
     }
 }
 

@@ -27,68 +27,43 @@ impl KillReason {
     }
 }
 
-/// Why the node replaces a worker as planned: a successor starts, then the worker drains.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum RetireReason {
-    /// An operator asked for it.
-    #[default]
-    Asked,
-    /// The worker has reached its maximum age.
-    Age,
-    /// The worker has run its maximum number of calls.
-    Calls,
-    /// The worker uses too much memory.
-    Memory,
-    /// The pool's settings have changed.
-    Settings,
-    /// A cancelled call does not end.
-    Stuck,
-}
-
-impl RetireReason {
-    /// The `reason` in metrics and events.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Asked => "asked",
-            Self::Age => "age",
-            Self::Calls => "calls",
-            Self::Memory => "memory",
-            Self::Settings => "settings",
-            Self::Stuck => "stuck",
-        }
+snakepit_machine::text_enum! {
+    /// Why the node replaces a worker as planned: a successor starts, then the worker drains. The text is the `reason`
+    /// in metrics and events.
+    #[derive(Default)]
+    pub(crate) enum RetireReason as as_str {
+        /// An operator asked for it.
+        #[default]
+        Asked = "asked",
+        /// The worker has reached its maximum age.
+        Age = "age",
+        /// The worker has run its maximum number of calls.
+        Calls = "calls",
+        /// The worker uses too much memory.
+        Memory = "memory",
+        /// The pool's settings have changed.
+        Settings = "settings",
+        /// A cancelled call does not end.
+        Stuck = "stuck",
     }
 }
 
-/// Why a worker's process has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExitReason {
-    /// It ended unexpectedly after it was ready.
-    Crashed,
-    /// It never became ready.
-    StartFailed,
-    /// It was killed for any reason except silence.
-    Killed,
-    /// It was killed because it sent no heartbeat.
-    Silent,
-    /// It was asked to drain.
-    Drained,
-    /// A successor replaced it.
-    Recycled,
-    /// The node no longer needs it.
-    Stopped,
-}
-
-impl ExitReason {
-    /// The `reason` in metrics and events.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Crashed => "crashed",
-            Self::StartFailed => "start_failed",
-            Self::Killed => "killed",
-            Self::Silent => "silent",
-            Self::Drained => "drained",
-            Self::Recycled => "recycled",
-            Self::Stopped => "stopped",
-        }
+snakepit_machine::text_enum! {
+    /// Why a worker's process has ended. The text is the `reason` in metrics and events.
+    pub(crate) enum ExitReason as as_str {
+        /// It ended unexpectedly after it was ready.
+        Crashed = "crashed",
+        /// It never became ready.
+        StartFailed = "start_failed",
+        /// It was killed for any reason except silence.
+        Killed = "killed",
+        /// It was killed because it sent no heartbeat.
+        Silent = "silent",
+        /// It was asked to drain.
+        Drained = "drained",
+        /// A successor replaced it.
+        Recycled = "recycled",
+        /// The node no longer needs it.
+        Stopped = "stopped",
     }
 }

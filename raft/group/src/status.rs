@@ -8,34 +8,21 @@ use snakepit_storage::NodeAddress;
 
 use crate::types::TypeConfig;
 
-/// The role of a node in the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// The node waits to join a cluster.
-    Waiting,
-    /// The node is the leader.
-    Leader,
-    /// The node follows the leader.
-    Follower,
-    /// The node requests votes to become the leader.
-    Candidate,
-    /// The node follows the leader but has no vote.
-    Learner,
-    /// Raft has stopped on the node.
-    Stopped,
-}
-
-impl Role {
-    /// The name in messages and tables.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Leader => "leader",
-            Self::Follower => "follower",
-            Self::Candidate => "candidate",
-            Self::Learner => "learner",
-            Self::Stopped => "stopped",
-        }
+snakepit_machine::text_enum! {
+    /// The role of a node in the group. The text is the name in messages and tables.
+    pub enum Role as name {
+        /// The node waits to join a cluster.
+        Waiting = "waiting",
+        /// The node is the leader.
+        Leader = "leader",
+        /// The node follows the leader.
+        Follower = "follower",
+        /// The node requests votes to become the leader.
+        Candidate = "candidate",
+        /// The node follows the leader but has no vote.
+        Learner = "learner",
+        /// Raft has stopped on the node.
+        Stopped = "stopped",
     }
 }
 

@@ -6,24 +6,15 @@ use serde_json::Value as Json;
 
 use crate::{ACCESS_BYTES_MAX, ID_BYTES_MAX, Rejection, RejectionKind, glob};
 
-/// Actions that rules can allow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Read its values.
-    Read,
-    /// Change it.
-    Write,
-    /// Receive its changes.
-    Watch,
-}
-
-impl Action {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Watch => "watch",
-        }
+crate::text_enum! {
+    /// Actions that rules can allow.
+    pub enum Action as name {
+        /// Read its values.
+        Read = "read",
+        /// Change it.
+        Write = "write",
+        /// Receive its changes.
+        Watch = "watch",
     }
 }
 

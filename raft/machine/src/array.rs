@@ -17,64 +17,27 @@ pub struct Array {
     pub data: Vec<u8>,
 }
 
-/// Types of array elements, with the names and layouts of numpy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
-pub enum Dtype {
-    Float16,
-    Float32,
-    Float64,
-    Int8,
-    Int16,
-    Int32,
-    Int64,
-    Uint8,
-    Uint16,
-    Uint32,
-    Uint64,
-    Bool,
+crate::text_enum! {
+    /// Types of array elements, with the names and layouts of numpy. The text is the name on the wire and in the log.
+    #[derive(Serialize, Deserialize)]
+    #[allow(missing_docs)]
+    pub enum Dtype as name {
+        Float16 = "float16",
+        Float32 = "float32",
+        Float64 = "float64",
+        Int8 = "int8",
+        Int16 = "int16",
+        Int32 = "int32",
+        Int64 = "int64",
+        Uint8 = "uint8",
+        Uint16 = "uint16",
+        Uint32 = "uint32",
+        Uint64 = "uint64",
+        Bool = "bool",
+    }
 }
 
 impl Dtype {
-    /// All types.
-    pub const ALL: [Self; 12] = [
-        Self::Float16,
-        Self::Float32,
-        Self::Float64,
-        Self::Int8,
-        Self::Int16,
-        Self::Int32,
-        Self::Int64,
-        Self::Uint8,
-        Self::Uint16,
-        Self::Uint32,
-        Self::Uint64,
-        Self::Bool,
-    ];
-
-    /// Name on the wire and in the log.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Float16 => "float16",
-            Self::Float32 => "float32",
-            Self::Float64 => "float64",
-            Self::Int8 => "int8",
-            Self::Int16 => "int16",
-            Self::Int32 => "int32",
-            Self::Int64 => "int64",
-            Self::Uint8 => "uint8",
-            Self::Uint16 => "uint16",
-            Self::Uint32 => "uint32",
-            Self::Uint64 => "uint64",
-            Self::Bool => "bool",
-        }
-    }
-
-    /// The type with this name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|dtype| dtype.name() == name)
-    }
-
     /// Size of an element, in bytes.
     pub fn size_bytes(self) -> usize {
         match self {

@@ -26,6 +26,7 @@ mod rejection;
 mod row;
 mod rows;
 mod step;
+mod text_enum;
 pub mod types;
 mod value;
 mod value_encoding;

@@ -7,60 +7,28 @@ use crate::REJECTION_BYTES_MAX;
 /// Replaces the middle of a long message.
 const CUT: &str = " … ";
 
-/// Kinds of rejections. Each maps to one gRPC code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RejectionKind {
-    /// The request is invalid.
-    Invalid,
-    /// Something that the request names does not exist.
-    NotFound,
-    /// The request would create something that exists and differs.
-    AlreadyExists,
-    /// The current version is not the expected one.
-    Conflict,
-    /// The current state does not allow it, for example because of a lock.
-    Refused,
-    /// A limit is reached.
-    Exhausted,
-    /// Access rules forbid it.
-    Denied,
-    /// The rules for the value have changed since it was checked. The node checks it again.
-    Outdated,
-    /// An earlier attempt may have taken effect, but its answer is no longer stored.
-    Lost,
-}
-
-impl RejectionKind {
-    /// Name in responses and in logs.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid",
-            Self::NotFound => "not_found",
-            Self::AlreadyExists => "already_exists",
-            Self::Conflict => "conflict",
-            Self::Outdated => "outdated",
-            Self::Refused => "refused",
-            Self::Exhausted => "exhausted",
-            Self::Denied => "denied",
-            Self::Lost => "lost",
-        }
-    }
-
-    /// The kind with this name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        [
-            Self::Invalid,
-            Self::NotFound,
-            Self::AlreadyExists,
-            Self::Conflict,
-            Self::Outdated,
-            Self::Refused,
-            Self::Exhausted,
-            Self::Denied,
-            Self::Lost,
-        ]
-        .into_iter()
-        .find(|kind| kind.name() == name)
+crate::text_enum! {
+    /// Kinds of rejections. Each maps to one gRPC code. The text is the name in responses and in logs.
+    #[derive(Serialize, Deserialize)]
+    pub enum RejectionKind as name {
+        /// The request is invalid.
+        Invalid = "invalid",
+        /// Something that the request names does not exist.
+        NotFound = "not_found",
+        /// The request would create something that exists and differs.
+        AlreadyExists = "already_exists",
+        /// The current version is not the expected one.
+        Conflict = "conflict",
+        /// The current state does not allow it, for example because of a lock.
+        Refused = "refused",
+        /// A limit is reached.
+        Exhausted = "exhausted",
+        /// Access rules forbid it.
+        Denied = "denied",
+        /// The rules for the value have changed since it was checked. The node checks it again.
+        Outdated = "outdated",
+        /// An earlier attempt may have taken effect, but its answer is no longer stored.
+        Lost = "lost",
     }
 }
 

@@ -28,23 +28,12 @@ pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
 /// A connection without traffic is closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// What a listener is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Port {
-    Client,
-    Peer,
-    Http,
-    Web,
-}
-
-impl Port {
-    /// The name in the section `[listen]` and in metrics.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::Peer => "peer",
-            Self::Http => "http",
-            Self::Web => "web",
-        }
+snakepit_machine::text_enum! {
+    /// What a listener is for. The text is the name in the section `[listen]` and in metrics.
+    enum Port as name {
+        Client = "client",
+        Peer = "peer",
+        Http = "http",
+        Web = "web",
     }
 }

@@ -12,39 +12,21 @@ use crate::Result;
 use crate::event::put_fields;
 use crate::format::time;
 
-/// The form of an export.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
-    /// One JSON object on each line
-    #[default]
-    Jsonl,
-    /// One CloudEvents 1.0 object on each line
-    Cloudevents,
-    /// A table in Apache Parquet
-    Parquet,
+snakepit_machine::text_enum! {
+    /// The form of an export. The text is the name in manifests.
+    #[derive(Default)]
+    pub enum Form as name {
+        /// One JSON object on each line
+        #[default]
+        Jsonl = "jsonl",
+        /// One CloudEvents 1.0 object on each line
+        Cloudevents = "cloudevents",
+        /// A table in Apache Parquet
+        Parquet = "parquet",
+    }
 }
 
 impl Form {
-    /// All forms.
-    pub const ALL: [Self; 3] = [Self::Jsonl, Self::Cloudevents, Self::Parquet];
-
-    /// The form with this name, or else the default one.
-    pub fn named(name: &str) -> Self {
-        Self::ALL
-            .into_iter()
-            .find(|form| form.name() == name)
-            .unwrap_or_default()
-    }
-
-    /// The name in manifests.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Jsonl => "jsonl",
-            Self::Cloudevents => "cloudevents",
-            Self::Parquet => "parquet",
-        }
-    }
-
     /// The names of the hash and of the stored bytes in a line.
     fn names(self) -> (&'static str, &'static str) {
         match self {

@@ -23,11 +23,12 @@ static FIRST_FIELDS: LazyLock<BTreeMap<&str, Vec<RangeInclusive<u32>>>> = LazyLo
     messages.collect()
 });
 
-/// The format of an export and of its manifest. The lines are the same in both.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExportFormat {
-    First,
-    Second,
+snakepit_machine::text_enum! {
+    /// The format of an export and of its manifest. The lines are the same in both. The text is the name in manifests.
+    pub(crate) enum ExportFormat as name {
+        First = "snakepit-export/1",
+        Second = "snakepit-export/2",
+    }
 }
 
 impl ExportFormat {
@@ -44,14 +45,6 @@ impl ExportFormat {
         match self {
             Self::First if is_known(&format!("{PACKAGE}Event"), event) => Self::First,
             _ => Self::Second,
-        }
-    }
-
-    /// The name in manifests.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::First => "snakepit-export/1",
-            Self::Second => "snakepit-export/2",
         }
     }
 }

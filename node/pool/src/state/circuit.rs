@@ -13,22 +13,14 @@ use crate::state::State;
 /// Maximum number of tools whose failures are tracked.
 const CIRCUITS_MAX: usize = 1_024;
 
-/// The state of a circuit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Phase {
-    #[default]
-    Closed,
-    Open,
-    HalfOpen,
-}
-
-impl Phase {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Open => "open",
-            Self::HalfOpen => "half_open",
-        }
+snakepit_machine::text_enum! {
+    /// The state of a circuit.
+    #[derive(Default)]
+    pub(crate) enum Phase as name {
+        #[default]
+        Closed = "closed",
+        Open = "open",
+        HalfOpen = "half_open",
     }
 }
 

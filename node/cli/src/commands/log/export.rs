@@ -23,7 +23,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", conflicts_with = "raw")]
     out: Option<PathBuf>,
     /// Form of the events
-    #[arg(long, hide = true, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::named(&name)))]
+    #[arg(long, hide = true, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::from_name(&name).unwrap_or_default()))]
     form: Form,
     /// Write the stored events to FILE, as delimited protobuf messages `snakepit.cluster.v1.StoredEvent`
     #[arg(long, hide = true, value_name = "FILE")]

@@ -374,7 +374,7 @@ impl Router {
                 return Ok(Waited::Ended(Box::new(response)));
             }
             match end {
-                Some((outcome, result)) => match LoggedOutcome::from_text(&outcome) {
+                Some((outcome, result)) => match LoggedOutcome::from_name(&outcome) {
                     Some(LoggedOutcome::Ok | LoggedOutcome::Raised) if !result.is_empty() => {
                         let response = self
                             .journal

@@ -288,7 +288,7 @@ fn shortened(name: &str) -> String {
 /// Whether a call may have made only some of its changes. Readers of its session need its end to understand them.
 fn is_interrupted(record: &CallRecord) -> bool {
     use LoggedOutcome::{Cancelled, Deadline, Lost};
-    let outcome = LoggedOutcome::from_text(&record.outcome);
+    let outcome = LoggedOutcome::from_name(&record.outcome);
     !record.session_id.is_empty() && matches!(outcome, Some(Cancelled | Deadline | Lost))
 }
 

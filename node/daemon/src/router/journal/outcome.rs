@@ -8,11 +8,10 @@ use tonic::{Code, Status};
 
 use super::reads::snapshot;
 use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
-use crate::text_enum::text_enum;
 
-text_enum! {
+snakepit_machine::text_enum! {
     /// How a call ended. The log contains the text, see [`snakepit_machine::CALL_OUTCOMES`].
-    pub(crate) enum LoggedOutcome {
+    pub(crate) enum LoggedOutcome as as_str {
         Ok = "ok",
         /// The tool raised an exception.
         Raised = "raised",

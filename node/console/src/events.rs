@@ -3,13 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt as _;
-use prost::Message as _;
-use serde_json::{Map, Value as Json};
 use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, StoredEvent};
-use snakepit_evidence::journal::{self, Journal};
+use snakepit_evidence::journal::Journal;
 use snakepit_evidence::terminal::escape_name;
 use snakepit_machine::{Event, Payload};
-use snakepit_proto::bridge::ExecuteToolRequest;
 
 use crate::html::{Table, Text};
 use crate::links;
@@ -54,12 +51,6 @@ pub(crate) async fn journal(client: &Client, call_id: &str) -> Result<Journal, C
         journal.add(call_id, event);
     }
     Ok(journal)
-}
-
-/// The arguments of a call, if the log has them.
-pub(crate) fn arguments(journal: &Journal) -> Option<Map<String, Json>> {
-    let request = ExecuteToolRequest::decode(journal.request()?).ok()?;
-    Some(journal::arguments(&request))
 }
 
 /// The name of a caller, with a link to all its changes. As in commands, a check mark says that a node has verified it.

@@ -1,13 +1,14 @@
 //! What the log says about a tool call. It has either the start and the end of a call, or a single record.
 
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
+use prost::Message as _;
 use serde_json::{Map, Value as Json};
 use snakepit_client::{Client, EventQuery};
 use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::values;
 
-use crate::source::{decode, online};
+use crate::source::decoded;
 use crate::{Result, value_json};
 
 /// The journal of one call.
@@ -33,16 +34,6 @@ pub struct Journal {
     pub chunks: u64,
 }
 
-/// The arguments of a recorded request, by name.
-pub fn arguments(request: &ExecuteToolRequest) -> Map<String, Json> {
-    let arguments = request.parameters.iter().map(|(name, any)| {
-        let payload = request.binary_parameters.get(name).cloned();
-        let value = values::decode(any, &payload.unwrap_or_default());
-        (name.clone(), value_json(&value.unwrap_or_default()))
-    });
-    arguments.collect()
-}
-
 /// Arguments as text, such as `mode="fast", rate=0.5`.
 pub fn arguments_text(arguments: &Map<String, Json>) -> String {
     let pairs = arguments
@@ -56,6 +47,17 @@ impl Journal {
     pub fn request(&self) -> Option<&[u8]> {
         let is_sealed = self.call.session_id.starts_with(SEALED_PREFIX);
         (!self.arguments.is_empty() && !is_sealed).then_some(&self.arguments)
+    }
+
+    /// The arguments by name, if the log has them.
+    pub fn named_arguments(&self) -> Option<Map<String, Json>> {
+        let request = ExecuteToolRequest::decode(self.request()?).ok()?;
+        let arguments = request.parameters.iter().map(|(name, any)| {
+            let payload = request.binary_parameters.get(name).cloned();
+            let value = values::decode(any, &payload.unwrap_or_default());
+            (name.clone(), value_json(&value.unwrap_or_default()))
+        });
+        Some(arguments.collect())
     }
 
     /// Add the next event of the call with this id.
@@ -108,12 +110,15 @@ pub async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
     if call_id.is_empty() {
         return Ok(journal);
     }
-    let mut events = online(client.read_events(EventQuery {
-        journal_of: call_id.to_owned(),
-        ..Default::default()
-    }));
-    while let Some(stored) = events.next().await {
-        journal.add(call_id, decode(&stored?)?);
+    let mut events = decoded(
+        client,
+        EventQuery {
+            journal_of: call_id.to_owned(),
+            ..Default::default()
+        },
+    );
+    while let Some(event) = events.try_next().await? {
+        journal.add(call_id, event);
     }
     Ok(journal)
 }

@@ -77,6 +77,14 @@ pub fn online(events: EventStream) -> Events {
     Box::pin(events.map(|event| event.map_err(Error::from)))
 }
 
+/// Decoded events of a running cluster.
+pub fn decoded(
+    client: &Client,
+    query: EventQuery,
+) -> impl Stream<Item = Result<Event>> + Unpin + use<> {
+    client.read_events(query).map(|stored| decode(&stored?))
+}
+
 /// Events of a stopped node or a backup. Another thread reads the next batch while the caller handles this one.
 ///
 /// # Errors

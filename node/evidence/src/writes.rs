@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, TryStreamExt as _};
 use serde_json::Value as Json;
 use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_machine::{Event, ListItems, Payload, Value, json, stored};
 
 use crate::Result;
-use crate::source::{decode, online};
+use crate::source::decoded;
 
 /// Events that create a version of a variable, or delete the variable.
 const WRITES: [&str; 5] = [
@@ -116,10 +116,12 @@ fn writes(
         variable: variable.to_owned(),
         ..Default::default()
     };
-    let events = client.read_events(EventQuery {
-        session: session.to_owned(),
-        filter,
-        ..Default::default()
-    });
-    online(events).map(|stored| decode(&stored?))
+    decoded(
+        client,
+        EventQuery {
+            session: session.to_owned(),
+            filter,
+            ..Default::default()
+        },
+    )
 }

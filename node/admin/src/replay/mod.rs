@@ -11,7 +11,7 @@ use prost::Message as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::{Journal, journal};
-use snakepit_evidence::source::{self, online};
+use snakepit_evidence::source::decoded;
 use snakepit_evidence::{Kind, Notes, Result, failed, tell};
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
@@ -232,17 +232,19 @@ async fn first_unseen_position(client: &Client, journal: &Journal) -> Result<u64
     if journal.commit_id.is_empty() {
         return Ok(journal.start_position);
     }
-    let mut caused = online(client.read_events(EventQuery {
-        from: journal.start_position + 1,
-        to: journal.end_position,
-        filter: EventFilter {
-            call_id: journal.call.call_id.clone(),
-            ..EventFilter::default()
+    let mut caused = decoded(
+        client,
+        EventQuery {
+            from: journal.start_position + 1,
+            to: journal.end_position,
+            filter: EventFilter {
+                call_id: journal.call.call_id.clone(),
+                ..EventFilter::default()
+            },
+            ..EventQuery::default()
         },
-        ..EventQuery::default()
-    }));
+    );
     let first = caused.next().await.transpose()?;
-    let first = first.as_ref().map(source::decode).transpose()?;
     // If the call has written beside its transaction, the replay makes this change again.
     let commit = first.filter(|event| event.cause.request_id == journal.commit_id);
     Ok(commit.map_or(journal.start_position, |event| event.position))

@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
 use snakepit_evidence::format::time;
 use snakepit_evidence::journal::Journal;
-use snakepit_evidence::source::{decode, online};
+use snakepit_evidence::source::decoded;
 use snakepit_evidence::writes::{added_items, variable};
 use snakepit_evidence::{Result, value_json};
 use snakepit_machine::{Payload, stored};
@@ -77,19 +77,22 @@ async fn written(client: &Client, journal: &Journal) -> Result<Vec<Json>> {
     if call.session_id.is_empty() {
         return Ok(Vec::new());
     }
-    let mut events = online(client.read_events(EventQuery {
-        session: call.session_id.clone(),
-        from: journal.start_position,
-        to: journal.end_position,
-        filter: EventFilter {
-            call_id: call.call_id.clone(),
+    let mut events = decoded(
+        client,
+        EventQuery {
+            session: call.session_id.clone(),
+            from: journal.start_position,
+            to: journal.end_position,
+            filter: EventFilter {
+                call_id: call.call_id.clone(),
+                ..Default::default()
+            },
             ..Default::default()
         },
-        ..Default::default()
-    }));
+    );
     let mut written = BTreeMap::<String, Json>::new();
     while let Some(event) = events.next().await {
-        let payload = decode(&event?)?.payload;
+        let payload = event?.payload;
         let (name, _, value) = variable(&payload);
         let (what, value) = match &payload {
             Payload::ProgramPut(stored::ProgramPut {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventFilter, EventQuery};
-use snakepit_evidence::source::{self, decode};
+use snakepit_evidence::source::decoded;
 use snakepit_evidence::{Notes, Result, failed, tell};
 use snakepit_machine::{Payload, stored};
 
@@ -38,10 +38,10 @@ impl Selection {
             ..Default::default()
         };
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
-        let mut events = source::online(client.read_events(query));
+        let mut events = decoded(client, query);
         let (mut calls, mut has_more) = (VecDeque::new(), false);
-        while let Some(stored) = events.next().await {
-            if let Payload::CallStarted(call) = decode(&stored?)?.payload
+        while let Some(event) = events.next().await {
+            if let Payload::CallStarted(call) = event?.payload
                 && self.matches(&call)
             {
                 calls.push_back(call.call_id);

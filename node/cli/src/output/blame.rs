@@ -1,11 +1,9 @@
 //! Prints who wrote a value, when, through which tool call, and what that call read: for `log blame` and `var blame`.
 
-use prost::Message as _;
 use serde_json::{Map, Value as Json, json};
-use snakepit_evidence::journal::{arguments, arguments_text, journal};
+use snakepit_evidence::journal::{arguments_text, journal};
 use snakepit_evidence::writes::{added_items, latest, variable, versions};
 use snakepit_machine::{CallRecord, Event, Payload};
-use snakepit_proto::bridge::ExecuteToolRequest;
 
 use super::{Cell, Column, Tone, reads};
 use crate::input::BlameOptions;
@@ -115,9 +113,7 @@ pub(crate) async fn blame(
     let mut writes = Vec::new();
     for event in events {
         let journal = journal(&client, &event.cause.call_id).await?;
-        let request = journal
-            .request()
-            .and_then(|bytes| ExecuteToolRequest::decode(bytes).ok());
+        let arguments = journal.named_arguments();
         let (call, journaled) = (journal.call, journal.end_position);
         let reads = match context.is_json() {
             true => reads::with_values(&client, &call, event.position, journaled).await?,
@@ -126,7 +122,7 @@ pub(crate) async fn blame(
         writes.push(BlamedWrite {
             event,
             call,
-            arguments: request.as_ref().map(arguments),
+            arguments,
             reads,
         });
     }

@@ -141,7 +141,7 @@ async fn writes(
 
 fn arguments_and_result(journal: &Journal) -> Vec<Block> {
     let mut blocks = Vec::new();
-    match events::arguments(journal) {
+    match journal.named_arguments() {
         Some(arguments) => blocks.push(values::block(&arguments.into())),
         _ if journal
             .call

@@ -151,7 +151,7 @@ fn select(history: &[HistoryEntry], only_changes: bool) -> (Vec<&HistoryEntry>, 
 }
 
 fn arguments(journal: Option<&Journal>) -> Text {
-    match journal.and_then(events::arguments) {
+    match journal.and_then(Journal::named_arguments) {
         Some(all) => Text::plain(cut(&arguments_text(&all), VALUE_CHARS as usize)).code(),
         None => Text::none(),
     }

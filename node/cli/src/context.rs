@@ -2,7 +2,10 @@
 
 use std::path::Path;
 use std::sync::Once;
+use std::time::Duration;
 
+use snakepit_admin::Connect;
+use snakepit_admin::members::Members;
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
 use snakepit_evidence::source::LogSource;
 use snakepit_evidence::terminal::{Stream, is_control};
@@ -11,6 +14,7 @@ use snakepit_node::user;
 use snakepit_proto::transport::{NodeKeys, PublicKey};
 
 use crate::input::{Globals, login};
+use crate::output::print_note;
 use crate::{Error, Result, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
@@ -74,16 +78,13 @@ impl Context {
         dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
     }
 
-    /// A client for all nodes of a local cluster.
-    pub fn client_of(&self, record: &Record) -> Result<Client> {
-        let endpoints = record.nodes.iter().map(|node| node.client.parse());
-        self.client_at(record, endpoints.collect::<Result<_, _>>()?)
-    }
-
-    /// A client for some nodes of a local cluster. They know the user, unless the cluster has a node key.
-    pub fn client_at(&self, record: &Record, endpoints: Vec<Endpoint>) -> Result<Client> {
-        let keys = self.node_keys(record.node_key.as_deref())?;
-        self.client_with(endpoints, keys.map_or_else(Access::default, Access::node))
+    /// For changes of the members, which may take this time.
+    pub fn members(&self, wait: Duration) -> Members<'_> {
+        Members {
+            connect: self,
+            wait,
+            notes: print_note,
+        }
     }
 
     pub fn client_with(&self, endpoints: Vec<Endpoint>, access: Access) -> Result<Client> {
@@ -117,6 +118,17 @@ impl Context {
             is_starting: (!self.globals.is_timeout_given).then_some(is_starting),
             ..ClientOptions::default()
         }
+    }
+}
+
+impl Connect for Context {
+    fn named_client(&self) -> Result<Option<Client>> {
+        self.names_endpoints().then(|| self.client()).transpose()
+    }
+
+    fn client_at(&self, record: &Record, endpoints: Vec<Endpoint>) -> Result<Client> {
+        let keys = self.node_keys(record.node_key.as_deref())?;
+        self.client_with(endpoints, keys.map_or_else(Access::default, Access::node))
     }
 }
 

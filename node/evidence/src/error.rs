@@ -4,7 +4,9 @@ use std::path::Path;
 use std::{fmt, io};
 
 use snakepit_client::ClientError;
-use snakepit_machine::wording::split_hint;
+use snakepit_machine::wording::{split_hint, with_options};
+
+use crate::Notes;
 
 /// The result of an operation.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -97,6 +99,16 @@ impl Error {
         self.message = format!("{consequence}: {}", self.message);
         self
     }
+
+    /// Give the error to `notes`, after a label such as `warning`. Others can choose parts of it, so its further lines
+    /// are indented. Then they cannot pass for lines of this program.
+    pub fn tell(&self, label: &str, notes: Notes) {
+        let indented = |text: &str| text.replace('\n', "\n  ");
+        notes(&format!("{label}: {}", indented(&self.message)));
+        if let Some(hint) = &self.hint {
+            notes(&format!("hint: {}", indented(hint)));
+        }
+    }
 }
 
 impl fmt::Display for Error {
@@ -111,16 +123,7 @@ impl fmt::Display for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        // The messages of nodes name headers and requests. People of the command line need the options.
-        let message = error.message();
-        let message = message.replace(
-            "set x-snakepit-consistency: stale",
-            "use --consistency stale",
-        );
-        let failed = Self::failed(message.replace(
-            "send the request to the leader",
-            "name the leader's address with --endpoints",
-        ));
+        let failed = Self::failed(with_options(error.message()));
         match error {
             ClientError::Unavailable(_) => Self { kind: Kind::Unavailable, ..failed }.hint(
                 "check the nodes with `snakepit cluster status`, or name other nodes with --endpoints",

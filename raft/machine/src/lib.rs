@@ -28,6 +28,7 @@ mod rejection;
 mod row;
 mod rows;
 mod step;
+mod text_enum;
 pub mod types;
 mod value;
 mod value_encoding;

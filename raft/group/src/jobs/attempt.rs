@@ -27,6 +27,8 @@ const AHEAD_MAX: Duration = Duration::from_millis(100);
 const SLOW_AFTER: Duration = Duration::from_millis(50);
 /// The pause of a job that its pool refuses for now, in milliseconds.
 const POSTPONED_MS: u64 = 1_000;
+/// The pause of a job that no node can begin for now, in milliseconds.
+const BLOCKED_MS: u64 = 60_000;
 
 /// What the attempts of a node share.
 pub(super) struct Attempts<W> {
@@ -87,7 +89,11 @@ impl<W: Workers> Attempts<W> {
                 Err(_) => runtime::sleep(RETRY_PAUSE).await,
             }
         }
-        if matches!(outcome, StopOutcome::Returned { pause_ms: 1.. }) {
+        // The pool would refuse the next job too.
+        if let StopOutcome::Returned {
+            pause_ms: POSTPONED_MS,
+        } = outcome
+        {
             self.pause().await;
         }
     }
@@ -285,6 +291,12 @@ impl<W: Workers> Attempts<W> {
             Stop::Lost(_) if self.closing.is_cancelled() => self.interrupted(attempt),
             Stop::Lost(reason) => (StopOutcome::Lost, reason),
             Stop::Failed(reason) => (StopOutcome::Failed, reason),
+            Stop::Blocked(reason) => (
+                StopOutcome::Returned {
+                    pause_ms: BLOCKED_MS,
+                },
+                reason,
+            ),
             Stop::Postponed(reason) => {
                 let pause_ms = if self.closing.is_cancelled() {
                     0

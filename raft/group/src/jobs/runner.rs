@@ -131,7 +131,11 @@ impl<W: Workers> Search<W> {
     }
 
     fn update_pools(self: &Arc<Self>, pools: &mut Pools) {
-        let offers = self.attempts.workers.offers();
+        // A node reads the arguments of jobs from its own data.
+        let offers = match self.attempts.group.inner.trust.is_wrong() {
+            true => Vec::new(),
+            false => self.attempts.workers.offers(),
+        };
         pools.retain(|name, (slots, _)| {
             if offers.iter().all(|offer| offer.name != *name) {
                 slots.set_offer(None);

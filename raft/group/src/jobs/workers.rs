@@ -101,6 +101,8 @@ pub enum Stop {
     Lost(String),
     /// The tool has not begun, and the pool refuses it for now. The job waits for a second, and nothing counts.
     Postponed(String),
+    /// The tool has not begun, and cannot begin on any node for now. The job waits for a minute, and nothing counts.
+    Blocked(String),
     /// Another attempt would not help. The job fails.
     Failed(String),
 }

@@ -267,6 +267,11 @@ impl Cluster {
         self.nodes[&id].running.as_ref().unwrap().group.clone()
     }
 
+    /// The runtime of a node, for tasks that must die with it.
+    pub fn runtime(&self, id: u64) -> &Runtime {
+        &self.nodes[&id].running.as_ref().unwrap().runtime
+    }
+
     pub fn store(&self, id: u64) -> Arc<StateStore> {
         self.nodes[&id].running.as_ref().unwrap().store.clone()
     }

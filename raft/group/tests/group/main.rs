@@ -3,6 +3,8 @@
 mod cluster;
 mod failover;
 mod faults;
+mod job_workers;
+mod jobs;
 mod life;
 mod limits;
 mod members;

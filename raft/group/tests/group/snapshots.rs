@@ -5,7 +5,7 @@ use snakepit_storage::{EntryId, Identity, LogEntry, LogStorage as _, StateStore,
 
 use crate::cluster::*;
 
-fn short_log() -> RaftOptions {
+pub fn short_log() -> RaftOptions {
     RaftOptions {
         snapshot_entries: 40,
         log_entries_kept: 5,
@@ -26,7 +26,7 @@ fn noise(seed: u64, bytes: usize) -> String {
 }
 
 /// Write until the leader's log no longer contains the entries that a stopped node lacks.
-async fn write_until_purged(cluster: &Cluster, stopped: u64, value_bytes: usize) {
+pub async fn write_until_purged(cluster: &Cluster, stopped: u64, value_bytes: usize) {
     let leader = cluster.leader().await;
     assert_ne!(leader, stopped);
     let last = cluster.group(leader).status().last_log.unwrap();

@@ -16,9 +16,10 @@ from typing import Any, NamedTuple
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from snakepit import errors
+from snakepit import Transaction, errors, tool
 from snakepit_bridge import SessionContext
 from tests.support.surfaces import Blocking
+from tests.support.waiting import WAIT_S
 
 LIMITS = {
     "value_bytes_max": 16_384,
@@ -156,6 +157,12 @@ def on_real(target: Any, step: tuple[Any, ...]) -> Any:
     return None
 
 
+@tool
+def take_step(session: Transaction, step: Any) -> Any:
+    """Apply a step in a worker. This module is its adapter."""
+    return on_real(session, tuple(step))
+
+
 def near_limits(state: State, steps: list[tuple[Any, ...]]) -> set[str]:
     """The limits that these steps may reach, if they are sent together."""
     state, near, sent, named, whole = dict(state), set(), 0, set(), set()
@@ -198,7 +205,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.state: State = {}
         # The values that each variable has had.
         self.past: dict[str, list[Any]] = {}
-        # The argument of each job, and whether it is open. No worker runs them.
+        # The argument of each job, and whether it is open. No worker runs those in JOBS.
         self.jobs: dict[str, tuple[Any, bool]] = {}
 
     def teardown(self) -> None:
@@ -419,6 +426,25 @@ class SessionMachine(RuleBasedStateMachine):
             self.become(after, deleted)
             if replace or name not in self.jobs:
                 self.jobs[name] = (argument, True)
+
+    @rule(step=writes | reads)
+    def step_in_a_job(self, step: Any) -> None:
+        """It succeeds with its changes and its result, or fails without both."""
+        step, after = self.allowed(build(step)), dict(self.state)
+        answer, limits = on_model(after, step), near_limits(self.state, [step])
+        if max(size(step), size(answer)) > LIMITS["value_bytes_max"]:
+            limits |= {"value_bytes_max", "message_bytes_max"}
+
+        def run() -> Any:
+            job = self.session.submit("take_step", job_name="step", replace_job=True, step=step)
+            self.jobs["step"] = (None, False)
+            try:
+                return job.result(WAIT_S)
+            except errors.ToolError as error:
+                raise errors.Invalid(error.message) from error
+
+        if self.expect(run, answer, limits):
+            self.become(after)
 
     @rule(name=st.sampled_from(JOBS), cancels=st.booleans())
     def cancel_or_retry(self, name: str, cancels: bool) -> None:

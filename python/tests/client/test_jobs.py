@@ -417,8 +417,8 @@ def test_a_time_limit_stops_a_generator(session: Any, tmp_path: Path) -> None:
 
 
 @on_a_node
-def test_errors_of_durable_calls_name_the_job(client: Any, transport: str) -> None:
-    session = client.create_session(f"größe-{transport}")
+def test_errors_of_durable_calls_name_the_job(transport: str, client: Any) -> None:
+    session = client.create_session(f"größe-{uuid.uuid4()}")
     client.pause_jobs()
 
     async def call_and_cancel() -> None:

@@ -15,7 +15,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 import snakepit.testing
 from snakepit import LocalCluster
-from tests.client import list_tools
+from tests.client import session_model
 from tests.client.session_model import LIMITS, SessionMachine
 from tests.support import surfaces
 from tests.support.real_nodes import bridge_stub, needs_nodes
@@ -27,7 +27,7 @@ ROUNDS = int(os.environ.get("SNAKEPIT_ROUNDS", "6"))
 @pytest.fixture(scope="module")
 def low_node() -> Iterator[LocalCluster]:
     limits = {f"SNAKEPIT_LIMITS__{name.upper()}": str(limit) for name, limit in LIMITS.items()}
-    with LocalCluster(environment=limits) as cluster:
+    with LocalCluster(adapter=session_model, workers=1, environment=limits) as cluster:
         yield cluster
 
 
@@ -53,5 +53,5 @@ def test_sessions_of_a_node(low_node: LocalCluster, client: Any, sealed: bool) -
 
 
 def test_sessions_in_memory() -> None:
-    with snakepit.testing.connect(list_tools) as client:
+    with snakepit.testing.connect(session_model) as client:
         run(lambda: SessionMachine(client, None, sealed=False))

@@ -51,6 +51,7 @@ nav:
       - The Python package: python/README.md
       - Sessions: docs/sessions.md
       - Tools and retries: docs/tools.md
+      - Jobs: docs/jobs.md
       - Testing: docs/testing.md
       - A web service: docs/web-service.md
       - Frameworks for agents: docs/frameworks.md

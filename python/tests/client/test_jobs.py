@@ -118,6 +118,15 @@ def test_unknown_things_are_not_found(client: Any, session: Any) -> None:
     assert states(session) == {}
 
 
+def test_wrong_names_are_invalid(session: Any) -> None:
+    for name in ("a@b", "a\n", "é" * 65):
+        with pytest.raises(errors.Invalid, match="name of"):
+            session.submit("echo", job_name=name)
+    with pytest.raises(errors.Invalid, match="name of"):
+        session.job("").status()
+    assert session.submit("echo", job_name="é/ " * 32, value=1).result() == 1
+
+
 def test_a_name_submits_once(session: Any) -> None:
     job = session.submit("key", job_name="once")
     key = job.result()

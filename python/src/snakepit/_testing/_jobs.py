@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from snakepit._values._durations import to_ms
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"
 _NAME_BYTES_MAX: Final = 128
+_NOT_IN_NAMES: Final = re.compile(r"[@\x00-\x1f\x7f-\x9f]")
 _RETRIES_MAX: Final = 1000
 _RETRY_DELAY_MS: Final = 1000
 _RETRY_DELAY_MAX_MS: Final = 600_000
@@ -155,8 +157,7 @@ class Jobs:
         if submit.cron:
             hint = "test this with snakepit.LocalCluster"
             raise errors.Refused(f"snakepit.testing does not support cron; {hint}", hint=hint)
-        if "@" in submit.name or len(submit.name.encode()) > _NAME_BYTES_MAX:
-            raise errors.Invalid(f"the name of a job has at most {_NAME_BYTES_MAX} bytes, and no @")
+        _check_name(submit.name)
         if submit.retries > _RETRIES_MAX:
             raise errors.Invalid(f"a job has at most {_RETRIES_MAX} retries")
         if self._find_tool(submit.tool) is None and not submit.pool:
@@ -201,6 +202,7 @@ class Jobs:
         del self._open[job]
 
     def _find(self, session_id: str, name: str) -> Stored:
+        _check_name(name)
         if session_id:
             self._memory.require(session_id)
         job = self._jobs.get((session_id or OWN_SESSION, name))
@@ -342,6 +344,12 @@ class Jobs:
         job.due_ms = self._now_ms + (error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms)
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
+
+
+def _check_name(name: str) -> None:
+    if not 0 < len(name.encode()) <= _NAME_BYTES_MAX or _NOT_IN_NAMES.search(name):
+        hint = f"use 1 to {_NAME_BYTES_MAX} bytes, without @ and control characters"
+        raise errors.Invalid(f"{name[:_NAME_BYTES_MAX]!r} cannot be the name of a job", hint=hint)
 
 
 def _request(job: Stored) -> pb.ExecuteToolRequest:

@@ -42,8 +42,8 @@ class JobStatus:
 
     `state` is waiting (for a time, other jobs or its turn), ready, running, succeeded, failed or cancelled.
     `reason` tells people why it does not run, or why it has not succeeded. `attempt` is the number of the
-    latest attempt, or 0. `started_at`, `node_id` and `call_id` belong to this attempt. `due_at` is when the
-    job may start.
+    latest attempt; it is 0 before the first one, and between the runs of a cron job. `started_at`, `node_id`
+    and `call_id` belong to the latest attempt. `due_at` is when the job may start.
 
     `progress` is the last item that its running generator has yielded. `value` is its result, and `error` is
     what `Job.result` raises instead. While a job waits for a retry or for its next time, these two are from

@@ -23,7 +23,7 @@ from bench_lib.systems.ray import RAY, Ray
 from bench_lib.systems.sdk import Sdk
 from bench_lib.systems.snakepit import Cluster
 from bench_lib.systems.system import System, measure_cell, running, say
-from bench_lib.tables import python_clients, sessions, sessions_table
+from bench_lib.tables import jobs, jobs_table, python_clients, sessions, sessions_table
 from bench_lib.tables.report import Results, report
 
 # Workers of each node. Every system has two workers in total.
@@ -50,6 +50,8 @@ def main(description: str) -> int:
         if flags.first:
             flags.first.before_source = flags.before_source
             sessions.measure(binary, flags.first, results)
+        if flags.jobs:
+            jobs.measure(binary, flags, results)
         if flags.state:
             _rounds(stores, state_cells(flags), flags, results)
         if flags.tools:
@@ -62,11 +64,12 @@ def main(description: str) -> int:
         return 130
     finally:
         first = sessions_table.table(results, flags.first) if flags.first else []
+        first += jobs_table.table(results, flags) if flags.jobs else []
         text = report(results, flags, python_clients.table(results, flags) if flags.python else first)
         (folder / "table.md").write_text(text)
         print(text)
         say(f"results: {folder}")
-    return 1 if sessions_table.faults(results) else 0
+    return 1 if sessions_table.faults(results) or jobs_table.faults(results) else 0
 
 
 def _stores(binary: Path, flags: argparse.Namespace) -> list[Cluster | Etcd]:
@@ -131,7 +134,7 @@ def _versions(binary: Path, flags: argparse.Namespace) -> dict[str, str]:
     versions = {"snakepit": snakepit.version(binary)}
     if "etcd" in flags.against:
         versions["etcd"] = etcd.version()
-    rivals = set(flags.first.against if flags.first else [])
+    rivals = set(flags.first.against if flags.first else flags.against if flags.jobs else [])
     if flags.before_binary:
         versions["before"] = snakepit.version(flags.before_binary)
     if "postgres" in rivals:

@@ -10,6 +10,7 @@ from pathlib import Path
 from bench_lib import singles
 from bench_lib.cells import TARGETS
 from bench_lib.extras import EXTRAS
+from bench_lib.tables import jobs
 from bench_lib.tables.python_clients import OPERATIONS
 from bench_lib.tables.sessions import CELLS, RIVALS, TOOLS, Size
 
@@ -30,6 +31,13 @@ some systems of --against:
   sdk                   Snakepit through its Python client, instead of `snakepit bench`
   ray-get               Ray with ray.get for the oldest call, instead of ray.wait for the next result
   grpcio                the Python client with SNAKEPIT_TRANSPORT=grpcio
+
+parts of --jobs, for --cells:
+  one                   time from submit to start on an idle system, beside the time of a set
+  many                  jobs per second, from submit to recorded result, of 64 callers
+  deaths                time from SIGKILL of a worker or a node until its job runs again
+  waiting               memory, idle time and speed with a thousand waiting jobs, and with --waiting
+  without               sets and calls without jobs, beside the nodes of --before-binary
 
 measurements of --extra:
   call                  calls of echo with a value, on three nodes with one worker each
@@ -59,6 +67,8 @@ def _parser(description: str) -> argparse.ArgumentParser:
     add("--cells", type=_words, metavar="A,B", help=cells)
     sizes = "with --sessions: compare numbers of sessions and of their variables, such as 100x100,100x1000"
     add("--sizes", type=_sizes, metavar="SxV,SxV", help=sizes)
+    add("--jobs", action="store_true", help="measure only jobs (--against celery,restate)")
+    add("--waiting", type=int, metavar="N", help="with --jobs: the number of waiting jobs (1000000)")
     add("--calls", action="store_true", help="measure only calls of tools (--against ray,celery)")
     add("--python", action="store_true", help="measure only Python clients (--against grpcio,redis,ray)")
     before = "with --sessions or --python: also measure the Python package of this commit"
@@ -68,8 +78,10 @@ def _parser(description: str) -> argparse.ArgumentParser:
     )
     add("--before-binary", type=Path, metavar="FILE", help="the nodes for that package (today's)")
     add("--rounds", type=int, default=3, help="number of repetitions of each measurement (3)")
-    add("--duration", type=_seconds, help="seconds per measurement (10; for sessions 2)")
-    add("--warmup", type=_seconds, help="seconds of load before each measurement (2; for sessions 1)")
+    add("--duration", type=_seconds, help="seconds per measurement (10; for sessions and jobs 2)")
+    add(
+        "--warmup", type=_seconds, help="seconds of load before each measurement (2; for sessions and jobs 1)"
+    )
     operations = "operations to compare with etcd (set,get), with --python (get,lease,set,call)"
     operations += ", or with --sessions (atomic,plain)"
     add("--ops", type=_words, metavar="A,B", help=operations)
@@ -90,9 +102,13 @@ def _parser(description: str) -> argparse.ArgumentParser:
 
 
 def read(description: str, words: list[str] | None = None) -> argparse.Namespace:
-    """Read the flags. `first`, `state`, `tools` and `python` select the result tables."""
+    """Read the flags. `first`, `jobs`, `state`, `tools` and `python` select the result tables."""
     parser = _parser(description)
     flags = parser.parse_args(words)
+    if flags.jobs:
+        return _select_jobs(parser, flags)
+    if flags.waiting is not None:
+        parser.error("--waiting needs --jobs")
     flags.sessions |= bool(flags.cells or flags.sizes or {"postgres", "restate"} & set(flags.against or []))
     _check_combinations(parser, flags)
     selections = (flags.against, flags.ops, flags.clients, flags.targets, flags.extra)
@@ -140,6 +156,21 @@ def _first_table(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> 
     _check(parser, "--ops", first.ops, TOOLS)
     _check(parser, "--cells", first.cells, CELLS)
     return first
+
+
+def _select_jobs(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> argparse.Namespace:
+    for name in ("sessions", "sizes", "calls", "python", "ops", "clients", "targets", "extra"):
+        if getattr(flags, name):
+            parser.error(f"the tables of --jobs have no --{name}; see --cells")
+    if (flags.before or flags.before_source) and not flags.before_binary:
+        parser.error("with --jobs, --before needs --before-binary")
+    defaults = {"against": jobs.RIVALS, "cells": jobs.PARTS, "duration": 2, "warmup": 1, "waiting": 1_000_000}
+    given = {name: value for name, value in vars(flags).items() if value is not None}
+    others = {"first": None, "state": False, "tools": False, "extra": []}
+    flags = argparse.Namespace(**(vars(flags) | defaults | given | others))
+    _check(parser, "--against", flags.against, jobs.RIVALS)
+    _check(parser, "--cells", flags.cells, jobs.PARTS)
+    return flags
 
 
 def _select_python(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> None:

@@ -181,3 +181,31 @@ def test_the_help_lists_each_benchmark(bench):
         crates = (SCRIPTS.parent / crate for crate in ("storage", "node/pool"))
         assert any(any(crate.glob(f"examples/{name}*")) for crate in crates)
     assert f"({'|'.join(singles.EXAMPLES)})" in (SCRIPTS / "bench").read_text()
+
+
+def test_a_job_without_its_own_result_is_lost(bench, flags, results):
+    class Queue:
+        async def submit(self, number):
+            if number == 0:
+                raise OSError
+            return number
+
+        async def result(self, number):
+            seen.append(number)
+            if number == 1:
+                raise TimeoutError
+            return [3 if number == 2 else number, 0]
+
+    seen, window = [], bench("programs.driver").Window("job", 1, 0, 1000)
+    window.over = lambda: len(seen) >= 5
+    row = asyncio.run(bench("programs.jobs").run(Queue(), 1, window))
+    assert (row["calls"], row["operations"], row["lost"]) == (5, 3, 2)
+    assert row["errors"] == {"OSError": 1, "TimeoutError": 1}
+
+    cell, table = bench("tables.jobs").RATE, bench("tables.jobs_table")
+    add(results, "snakepit", cell, 1000)
+    assert not table.faults(results)
+    add(results, "celery", cell, 200, lost=2)
+    lines = table.table(results, flags("--jobs --cells many"))
+    assert lines[3].startswith("| celery | 200 | 5.00 (5.00 to 5.00) |")
+    assert lines[-1] == "**Wrong result: celery, job, round 1: 2 jobs gave no result.**\n"

@@ -1,7 +1,8 @@
-"""A virtual object of Restate, as an ASGI application. Restate runs one call at a time for each key."""
+"""An ASGI application for Restate: a virtual object, with one call at a time for each key, and a service."""
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import restate  # type: ignore[import-not-found]
@@ -21,9 +22,16 @@ async def count(context: Any, _text: str) -> int:
     return int(await context.get("count") or 0)
 
 
+async def quick(_context: Any, number: int) -> list[float]:
+    """Return the number and the time."""
+    return [number, time.perf_counter()]
+
+
+jobs = restate.Service("Jobs")
+jobs.handler()(quick)
 steps = restate.VirtualObject("Steps")
 steps.handler()(step)
 steps.handler()(count)
 # An object exists without being created.
 steps.handler(name="create")(count)
-app = restate.app([steps])
+app = restate.app([steps, jobs])

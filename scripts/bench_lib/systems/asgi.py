@@ -19,6 +19,9 @@ PROCESSES = 2
 class Served(Stepper):
     """A system whose function runs in Granian, with uvloop and without a log of requests."""
 
+    # The driver's module in `bench_lib.programs`.
+    program = "http_steps"
+
     def __init__(self, base_port: int) -> None:
         super().__init__()
         self.base_port, self.python = base_port, python_with(*PACKAGES)
@@ -41,7 +44,7 @@ class Served(Stepper):
         """Start the driver when all these ports accept connections."""
         self.wait_until(lambda: all(map(_accepts, ports)))
         urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.driver = Driver(self.python, "http_steps", *urls, log=folder / "log")
+        self.driver = Driver(self.python, self.program, *urls, log=folder / "log")
         self.driver.wait_ready()
 
     def wait_until(self, condition: Callable[[], bool]) -> None:

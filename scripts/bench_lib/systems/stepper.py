@@ -79,20 +79,23 @@ class Stepper:
 class SnakepitSteps(Stepper):
     """Three nodes with one worker each. `source` has another Python package for workers and driver."""
 
+    # The modules in `bench_lib.programs` with the tools, and with the driver.
+    adapter, program = "step_tools", "snakepit_steps"
+
     def __init__(
         self, name: str, binary: Path, base_port: int, *, source: Path | None = None, variables: int = 2
     ) -> None:
         super().__init__()
         self.name, self.source, self.variables = name, source, variables
         self.cluster = Cluster(
-            binary, base_port, (1, 1, 1), adapter="bench_lib.programs.step_tools", source=source
+            binary, base_port, (1, 1, 1), adapter=f"bench_lib.programs.{self.adapter}", source=source
         )
 
     def start(self, folder: Path) -> None:
         """Start the nodes, then the driver."""
         self.cluster.start(folder)
         python, endpoints, env = Path(sys.executable), self.cluster.endpoints, import_path(self.source)
-        self.driver = Driver(python, "snakepit_steps", endpoints, log=folder / "log", env=env)
+        self.driver = Driver(python, self.program, endpoints, log=folder / "log", env=env)
         self.driver.wait_ready()
 
     def stop(self) -> None:

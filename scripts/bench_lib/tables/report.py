@@ -46,7 +46,7 @@ class Results:
 def report(results: Results, flags: argparse.Namespace, first: list[str]) -> str:
     """Write the medians: the lines `first`, tables for state and calls, and the extra measurements."""
     lines = [*first, *(_state(results, flags) if flags.state and flags.ops else [])]
-    if not flags.python and any(run["op"] == "call" for run in results.runs):
+    if not (flags.python or flags.jobs) and any(run["op"] == "call" for run in results.runs):
         lines += _calls(results)
     for run in results.runs:
         if run["op"] == "failover":

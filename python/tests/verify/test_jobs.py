@@ -1,0 +1,40 @@
+"""A real node and the verifier agree on the events of jobs."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import snakepit
+from snakepit import LocalCluster
+from snakepit._proto import events_v1_pb2 as pb
+from tests.cluster.test_exports import is_valid, snakepit_log
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S
+from tests.verify import job_tools
+
+
+@needs_nodes
+def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
+    with LocalCluster(adapter=job_tools, workers=1) as cluster, snakepit.connect(cluster.endpoints) as client:
+        session = client.create_session("s")
+        later = session.submit("fail_once", delay_s=3600, data=b"")
+        job = session.submit("fail_once", job_name="é", retries=1, retry_delay_s=0.05, data=b"\x00\xff")
+        assert job.result(WAIT_S) == 2
+        assert later.cancel()
+        client.pause_jobs()
+
+        key = snakepit_log(cluster, "checkpoint")["key"]
+        for form in ("jsonl", "cloudevents", "parquet"):
+            file = tmp_path / form
+            snakepit_log(cluster, "export", "--out", str(file), "--form", form)
+            assert snakepit_log(cluster, "verify", str(file), "--key", key)["verified"]
+            assert form == "parquet" or is_valid(cluster, file)
+
+    lines = [json.loads(line) for line in (tmp_path / "jsonl").read_text(encoding="utf-8").splitlines()]
+    kinds = {name for name in pb.DESCRIPTOR.message_types_by_name if name.startswith("Job")}
+    assert kinds - {line["event"] for line in lines} == {"JobOptions", "JobRules", "JobsStoppedAnswer"}
+    options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
+    assert options == [None, {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}]
+    manifest = json.loads((tmp_path / "jsonl.manifest.json").read_text(encoding="utf-8"))
+    assert manifest["format"] == "snakepit-export/2"

@@ -1,13 +1,14 @@
 //! Simulated tasks, time and connections. Everything runs on one thread, in an order that depends on a seed. Each task
-//! belongs to the [`Process`] in which it was spawned. When the process is killed, its tasks stop immediately.
+//! belongs to the [`Process`] in which it was spawned. When the process is killed, its tasks stop immediately. While
+//! it is frozen, they wait.
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::ops::{Add, Sub};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
@@ -20,10 +21,19 @@ use tonic::codegen::{Service, http};
 pub(crate) use openraft_rt_sim::SimSleep as Sleep;
 
 pub use crate::bugs::Bug;
+use crate::runtime::lock;
 
 /// A simulated process.
 #[derive(Clone, Debug, Default)]
-pub struct Process(Arc<AtomicBool>);
+pub struct Process(Arc<ProcessState>);
+
+#[derive(Debug, Default)]
+struct ProcessState {
+    is_killed: AtomicBool,
+    is_frozen: AtomicBool,
+    /// The tasks that would have run while the process was frozen.
+    waiting: Mutex<Vec<Waker>>,
+}
 
 thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
@@ -34,12 +44,34 @@ thread_local! {
 impl Process {
     /// Stop all tasks of this process immediately.
     pub fn kill(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.is_killed.store(true, Ordering::Relaxed);
+        self.thaw();
     }
 
     /// Whether the process was killed.
     pub fn is_killed(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.is_killed.load(Ordering::Relaxed)
+    }
+
+    /// Run no task of this process until [`Self::thaw`]. Its clocks go on, and its connections stay open.
+    pub fn freeze(&self) {
+        self.0.is_frozen.store(true, Ordering::Relaxed);
+    }
+
+    /// Let the tasks of a frozen process go on.
+    pub fn thaw(&self) {
+        self.0.is_frozen.store(false, Ordering::Relaxed);
+        let waiting = std::mem::take(&mut *lock(&self.0.waiting));
+        waiting.into_iter().for_each(Waker::wake);
+    }
+
+    /// Whether the process is frozen. If it is, the task that asks is woken when this ends.
+    pub fn holds(&self, context: &Context<'_>) -> bool {
+        let is_frozen = self.0.is_frozen.load(Ordering::Relaxed);
+        if is_frozen {
+            lock(&self.0.waiting).push(context.waker().clone());
+        }
+        is_frozen
     }
 
     /// Run a task in this process. If the process is killed first, the returned handle never completes.
@@ -69,9 +101,11 @@ impl<F: Future> Future for ProcessTask<F> {
         if this.process.as_ref().is_some_and(Process::is_killed) {
             this.future = None;
         }
+        let is_held = |process: &Process| process.holds(context);
+        let is_held = this.process.as_ref().is_some_and(is_held);
         match &mut this.future {
-            Some(future) => future.as_mut().poll(context),
-            None => Poll::Pending,
+            Some(future) if !is_held => future.as_mut().poll(context),
+            _ => Poll::Pending,
         }
     }
 }

@@ -60,6 +60,13 @@ impl Checks {
         self.observations().operations
     }
 
+    /// The position of the last event that any machine was seen to have.
+    pub fn position(&self) -> u64 {
+        let observations = self.observations();
+        let last = observations.states.values().next_back();
+        last.map_or(0, |(position, _)| *position)
+    }
+
     /// Count an operation that needs no check.
     pub fn count_operation(&self) {
         self.observations().operations += 1;

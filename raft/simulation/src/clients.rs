@@ -118,7 +118,7 @@ pub async fn propose(
     None
 }
 
-fn create(session_id: &str) -> Body {
+pub fn create(session_id: &str) -> Body {
     Body::CreateSession(CreateSession {
         session_id: session_id.into(),
         metadata: BTreeMap::new(),

@@ -8,7 +8,7 @@ use simulated_raft::simulation::sleep;
 
 use crate::clients::{self, Clients};
 use crate::world::World;
-use crate::{members, restore, suspicions};
+use crate::{jobs, members, restore, suspicions};
 
 const FAULTS_MIN: u64 = 10;
 /// Maximum number of faults. If the clients have not finished by then, they are stuck.
@@ -21,6 +21,8 @@ const HOUR_MS: i64 = 3_600_000;
 /// Duration of an outage of most machines. It is longer than the life of a session.
 const OUTAGE: Duration = Duration::from_secs(60 * 24 * 3_600);
 const LOST_DISKS_MAX: u64 = 2;
+/// In a run with jobs, one of this number of faults aims at them.
+const JOB_FAULT_RATE: u64 = 3;
 
 /// Cause faults until the clients have finished. Returns the number of faults.
 pub async fn run(world: &World, clients: Clients) -> Result<u64, String> {
@@ -32,6 +34,9 @@ pub async fn run(world: &World, clients: Clients) -> Result<u64, String> {
         }
         world.pause(FAULT_PAUSE_MAX).await;
         match world.random(12) {
+            _ if world.has_jobs && world.random(JOB_FAULT_RATE) == 0 => {
+                jobs::faults::cause(world).await?;
+            }
             0 => cut_power(world, 1).await?,
             1 => {
                 let count = 1 + world.random(3) as usize;

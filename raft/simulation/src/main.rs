@@ -1,13 +1,14 @@
 //! Runs the real Raft group, with its proposer, reads, network code and membership, on simulated machines. Clients read
-//! and write while machines lose power, disks and connections, or have wrong clocks. The seed determines the whole run.
+//! and write while machines lose power, disks and connections, or have wrong clocks. Some runs also have jobs, and frozen
+//! machines. The seed determines the whole run.
 //!
 //! ```text
-//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--bugs]
+//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--bugs | --bug NAME]
 //! ```
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
 //! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
-//! same seed passes without it.
+//! same seed passes without it. `--bug` does this for one of them.
 
 // The output is the result of this program.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
@@ -15,6 +16,7 @@
 mod checks;
 mod clients;
 mod faults;
+mod jobs;
 mod members;
 mod network;
 mod restore;
@@ -23,7 +25,6 @@ mod transfers;
 mod world;
 
 use std::cell::RefCell;
-use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -37,7 +38,8 @@ struct Options {
     seeds: u64,
     from: u64,
     repeat: bool,
-    bugs: bool,
+    /// The known bugs to find.
+    bugs: Vec<Bug>,
 }
 
 const BUGS: [Bug; 20] = [
@@ -63,12 +65,24 @@ const BUGS: [Bug; 20] = [
     Bug::ReadWithoutPromises,
 ];
 
+/// Only runs with jobs can find these.
+const JOB_BUGS: [Bug; 8] = [
+    Bug::NoFence,
+    Bug::RunBeforeClaim,
+    Bug::ClaimWithoutPosition,
+    Bug::KeepRunningWhenCutOff,
+    Bug::CountFromAnswer,
+    Bug::GiveUpInOldTerm,
+    Bug::ForgetAttemptsAfterRestart,
+    Bug::EndApartFromCommit,
+];
+
 fn options() -> Result<Options, String> {
     let mut options = Options {
         seeds: 10,
         from: 1,
         repeat: false,
-        bugs: false,
+        bugs: Vec::new(),
     };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -82,15 +96,24 @@ fn options() -> Result<Options, String> {
             "--seeds" => options.seeds = number()?,
             "--from" => options.from = number()?,
             "--repeat" => options.repeat = true,
-            "--bugs" => options.bugs = true,
+            "--bugs" => options.bugs = [&BUGS[..], &JOB_BUGS].concat(),
+            "--bug" => options
+                .bugs
+                .push(bug_named(&arguments.next().unwrap_or_default())?),
             other => {
                 return Err(format!(
-                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --bugs"
+                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --bugs, --bug NAME"
                 ));
             }
         }
     }
     Ok(options)
+}
+
+fn bug_named(name: &str) -> Result<Bug, String> {
+    let mut bugs = BUGS.into_iter().chain(JOB_BUGS);
+    bugs.find(|bug| format!("{bug:?}") == name)
+        .ok_or_else(|| format!("there is no known bug {name:?}; hint: see raft/group/src/bugs.rs"))
 }
 
 thread_local! {
@@ -137,9 +160,11 @@ fn simulate(seed: u64) -> Result<Report, String> {
 fn find_bugs(options: &Options) -> ExitCode {
     let missed = AtomicU64::new(0);
     let next = AtomicU64::new(0);
+    let bugs = &options.bugs;
     let work = || {
-        while let Some(bug) = BUGS.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
+        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
             let seeds = options.from..options.from + options.seeds;
+            let seeds = seeds.filter(|seed| jobs::is_in_seed(*seed) || !JOB_BUGS.contains(bug));
             let with_bug = |seed, is_planted: bool| {
                 plant(is_planted.then_some(*bug));
                 run(seed).map(drop)
@@ -159,13 +184,13 @@ fn find_bugs(options: &Options) -> ExitCode {
         }
     });
     let missed = missed.into_inner();
-    println!("simulation: {} known bugs, {missed} not found", BUGS.len());
+    println!("simulation: {} known bugs, {missed} not found", bugs.len());
     ExitCode::from(u8::from(missed > 0))
 }
 
 /// Search for a seed that fails because of a bug. `run` takes a seed, and whether the bug is enabled.
 fn search(
-    mut seeds: Range<u64>,
+    mut seeds: impl Iterator<Item = u64>,
     run: impl Fn(u64, bool) -> Result<(), String>,
 ) -> Result<String, String> {
     let failure = seeds.find_map(|seed| Some((seed, run(seed, true).err()?)));
@@ -192,12 +217,12 @@ fn main() -> ExitCode {
             first.get_or_insert_with(|| panic.to_string());
         });
     }));
-    if options.bugs {
+    if !options.bugs.is_empty() {
         return find_bugs(&options);
     }
     let start = Instant::now();
     let (next, failed) = (AtomicU64::new(options.from), AtomicU64::new(0));
-    let (operations, faults) = (AtomicU64::new(0), AtomicU64::new(0));
+    let [operations, jobs, faults] = [0; 3].map(AtomicU64::new);
     let end = options.from + options.seeds;
     let work = || {
         loop {
@@ -212,6 +237,7 @@ fn main() -> ExitCode {
             match result {
                 Ok(report) => {
                     operations.fetch_add(report.operations, Ordering::Relaxed);
+                    jobs.fetch_add(report.jobs, Ordering::Relaxed);
                     faults.fetch_add(report.faults, Ordering::Relaxed);
                 }
                 Err(violation) => {
@@ -228,9 +254,10 @@ fn main() -> ExitCode {
     });
     let failed = failed.into_inner();
     println!(
-        "simulation: {} seeds, {} operations, {} faults, {failed} failed, {:.0} s",
+        "simulation: {} seeds, {} operations, {} jobs, {} faults, {failed} failed, {:.0} s",
         options.seeds,
         operations.into_inner(),
+        jobs.into_inner(),
         faults.into_inner(),
         start.elapsed().as_secs_f64()
     );

@@ -131,17 +131,19 @@ impl Network {
         Err(Status::unavailable("the connection broke"))
     }
 
-    /// Transfer a body frame by frame.
+    /// Transfer a body frame by frame, from the first process to the second.
     fn transfer(&self, body: Body, link: (u64, u64), processes: [Process; 2]) -> Body {
         let (sender, receiver) = mpsc::channel(FRAMES_MAX);
         let this = self.clone();
         self.process.spawn(async move {
             let mut body = Box::pin(body);
             loop {
-                // A body runs code of its process, which must not run after the process has ended.
-                let frame = poll_fn(|context| match processes.iter().any(Process::is_killed) {
-                    true => Poll::Pending,
-                    false => body.as_mut().poll_frame(context),
+                // A body runs code of its process, which must not run after the process has ended, or while it is frozen.
+                let frame = poll_fn(|context| {
+                    match processes.iter().any(Process::is_killed) || processes[0].holds(context) {
+                        true => Poll::Pending,
+                        false => body.as_mut().poll_frame(context),
+                    }
                 });
                 let frame = this.while_open(link, &processes, frame);
                 let frame = match select(Box::pin(frame), Box::pin(sender.closed())).await {
@@ -234,7 +236,8 @@ impl simulated_raft::simulation::Network for Network {
             let response = this.while_open((to, from), &processes, response).await?;
             let response = response.map_err(|_| Status::unavailable("the server task failed"))?;
             this.deliver(to, from).await?;
-            Ok(response.map(|body| this.transfer(body, (to, from), processes)))
+            let [caller, server] = processes;
+            Ok(response.map(|body| this.transfer(body, (to, from), [server, caller])))
         })
     }
 }

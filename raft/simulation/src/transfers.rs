@@ -23,7 +23,7 @@ fn name(number: u64) -> String {
     format!("account-{number}")
 }
 
-fn set(name: String, amount: i64) -> VariableChange {
+pub fn set(name: String, amount: i64) -> VariableChange {
     VariableChange {
         name,
         action: ChangeAction::Set {

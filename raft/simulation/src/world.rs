@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use simulated_raft::simulation::{Bug, Process, is_planted, set_network, sleep, spawn, timeout};
-use simulated_raft::{Clocks, Group, Instant, LocalNode, RaftOptions, Role};
+use simulated_raft::{Clocks, Group, Instant, LocalNode, RaftOptions, Role, Runner};
 use snakepit_storage::{
     Identity, LogStorage as _, MemoryLogStore, MemoryStateStore, NodeAddress, StateStorage as _,
     VoteRecord,
@@ -17,6 +17,7 @@ use snakepit_storage::{
 
 use crate::checks::{Checks, TIME_DIFFERENCE_MAX_MS};
 use crate::clients::LARGE_VALUE_BYTES;
+use crate::jobs::{self, JobChecks};
 use crate::network::{Network, Server};
 use crate::{clients, faults};
 
@@ -43,6 +44,7 @@ fn message_bytes_max(id: u64) -> usize {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub operations: u64,
+    pub jobs: u64,
     pub faults: u64,
     /// Hash of the last event, and the simulated time that has passed.
     pub end: ([u8; 32], Duration),
@@ -88,6 +90,8 @@ pub struct Machine {
     pub log: Arc<MemoryLogStore>,
     pub state: Arc<MemoryStateStore>,
     pub running: Option<(Process, Group)>,
+    /// That of its last process, in a run with jobs.
+    pub runner: Option<Arc<Runner>>,
 }
 
 impl Machine {
@@ -112,6 +116,8 @@ impl Machine {
 pub struct World {
     pub network: Network,
     pub checks: Checks,
+    pub has_jobs: bool,
+    pub jobs: JobChecks,
     machines: Arc<Mutex<BTreeMap<u64, Machine>>>,
     random: Arc<Mutex<StdRng>>,
     folder: Arc<tempfile::TempDir>,
@@ -133,6 +139,8 @@ impl World {
         Ok(Self {
             network: Network::new(seed),
             checks: Checks::default(),
+            has_jobs: jobs::is_in_seed(seed),
+            jobs: JobChecks::default(),
             machines: Arc::default(),
             random: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))),
             folder: Arc::new(folder),
@@ -165,6 +173,12 @@ impl World {
             .iter()
             .filter(|(_, machine)| machine.running.is_some());
         up.map(|(id, _)| *id).collect()
+    }
+
+    /// The process of a running machine.
+    pub fn process(&self, id: u64) -> Option<Process> {
+        let machines = self.machines();
+        Some(machines.get(&id)?.running.as_ref()?.0.clone())
     }
 
     /// Run a function in the process of a machine. Returns `None` if the machine does not respond in time.
@@ -212,6 +226,7 @@ impl World {
             log: Arc::new(MemoryLogStore::with_disk()),
             state: Arc::new(MemoryStateStore::new(&folder)),
             running: None,
+            runner: None,
         };
         self.machines().insert(id, machine);
     }
@@ -278,8 +293,17 @@ impl World {
                 }
             }
         });
-        let group = process
-            .spawn(async move { Group::start(local, options, log, state, clocks).await })
+        let (world, own) = (self.clone(), process.clone());
+        let started = async move {
+            let group = Group::start(local, options, log, state.clone(), clocks).await;
+            group.map(|group| {
+                let has_jobs = world.has_jobs;
+                let runner = has_jobs.then(|| jobs::start_runner(world, own, &group, state));
+                (group, runner.map(Arc::new))
+            })
+        };
+        let (group, runner) = process
+            .spawn(started)
             .await
             .map_err(|error| format!("node {id}: {error}"))?
             .map_err(|error| format!("node {id}: {error}"))?;
@@ -296,6 +320,7 @@ impl World {
         });
         if let Some(machine) = self.machines().get_mut(&id) {
             machine.running = Some((process, group));
+            machine.runner = runner;
         }
         Ok(())
     }
@@ -422,7 +447,7 @@ impl World {
     }
 
     /// Whether all machines are running and have applied the same entries.
-    fn is_consistent(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         let machines = self.machines();
         let mut heads = machines.values().map(|machine| {
             let has_leader = machine
@@ -466,8 +491,16 @@ pub async fn run(seed: u64) -> Result<Report, String> {
     result.map_err(|error| error.to_string())?;
     spawn(world.clone().run_checks());
     clients::create_registers(&world).await?;
+    let job_client = match world.has_jobs {
+        true => Some(jobs::Client::start(&world).await?),
+        false => None,
+    };
     let clients = clients::start(&world);
     let faults = faults::run(&world, clients).await?;
+    let jobs = match job_client {
+        Some(client) => client.finish(&world).await?,
+        None => 0,
+    };
     world
         .eventually("all machines agree", || world.is_consistent())
         .await?;
@@ -489,6 +522,7 @@ pub async fn run(seed: u64) -> Result<Report, String> {
         .map(|machine| machine.state.head());
     Ok(Report {
         operations: world.checks.operations(),
+        jobs,
         faults,
         end: (head.unwrap_or_default().chain_head, world.began.elapsed()),
     })

@@ -1,0 +1,234 @@
+//! Runs the tools of a node as its tasks. They end and freeze with its process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use simulated_raft::simulation::{Bug, Process, is_planted, sleep, spawn, timeout};
+use simulated_raft::{
+    Attempt, Ending, Group, Instant, PoolOffer, Proposed, ReadyJob, Runner, Start, Stop, ToolOffer,
+    Workers,
+};
+use snakepit_machine::prepare::{Time, prepare};
+use snakepit_machine::{
+    Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, StartJob,
+};
+use snakepit_storage::MemoryStateStore;
+
+use super::checks::{Run, read_counter};
+use super::tools::Tool;
+use super::{NODE_TIMEOUT, SESSION, empty_commit};
+use crate::clients::ATTEMPT_TIMEOUT;
+use crate::transfers::set;
+use crate::world::World;
+
+const SLOTS: u32 = 2;
+/// Maximum time that a node needs for the rules of a job, and the maximum delay of the copy of a claim.
+const DELAY_MAX: Duration = Duration::from_millis(50);
+/// Maximum time before each write of a tool.
+const STEP_MAX: Duration = Duration::from_millis(400);
+/// A long job makes this number of steps, in two and a half timeouts of a node.
+const LONG_STEPS: u32 = 5;
+
+struct NodeWorkers {
+    world: World,
+    process: Process,
+    group: Group,
+    state: Arc<MemoryStateStore>,
+}
+
+/// Start the runner of a node. This must be called in its process.
+pub fn start_runner(
+    world: World,
+    process: Process,
+    group: &Group,
+    state: Arc<MemoryStateStore>,
+) -> Runner {
+    let workers = NodeWorkers {
+        world,
+        process,
+        group: group.clone(),
+        state,
+    };
+    group.run_jobs(Arc::new(workers), NODE_TIMEOUT)
+}
+
+impl Workers for NodeWorkers {
+    type End = CommitJobs;
+
+    fn offers(&self) -> Vec<PoolOffer> {
+        let offer = |tool: Tool| ToolOffer {
+            name: tool.name().into(),
+            is_default: true,
+            running_max: tool.rules().running_max as u32,
+        };
+        vec![PoolOffer {
+            name: "default".into(),
+            slots: SLOTS,
+            tools: Tool::ALL.map(offer).into(),
+        }]
+    }
+
+    async fn rules(&self, job: &ReadyJob) -> Start {
+        let Some(tool) = Tool::named(&job.row.tool) else {
+            return Start::Skip;
+        };
+        if tool != Tool::Count {
+            self.world.pause(DELAY_MAX).await;
+        }
+        Start::Claim {
+            rules: tool.rules(),
+            next_ms: 0,
+        }
+    }
+
+    async fn run(&self, attempt: &Attempt) -> Result<CommitJobs, Stop> {
+        let tool = Tool::named(&attempt.job.row.tool);
+        let tool = tool.ok_or_else(|| Stop::Failed("there is no such tool".into()))?;
+        if tool == Tool::Once && self.world.random(8) == 0 {
+            return Err(Stop::Postponed("the pool is full".into()));
+        }
+        let _run = Run::begin(&self.world, &self.process, &self.state, attempt, tool);
+        let mut end = EndAttempt {
+            call_id: attempt.call_id.clone(),
+            outcome: "ok".into(),
+            ..EndAttempt::default()
+        };
+        let (mut commit, mut submit) = (empty_commit(), Vec::new());
+        match tool {
+            Tool::Once | Tool::Flaky => {
+                for _ in 0..=self.world.random(2) {
+                    self.world.pause(STEP_MAX).await;
+                    self.write(attempt, tool).await;
+                }
+            }
+            Tool::Long => {
+                for _ in 0..LONG_STEPS {
+                    sleep(NODE_TIMEOUT / 2).await;
+                    self.write(attempt, tool).await;
+                }
+            }
+            Tool::Count => {
+                commit = self.add_one(tool);
+                if self.world.random(4) == 0 {
+                    submit.push(Tool::Once.job(format!("after-{}", attempt.job.row.key)));
+                }
+            }
+            Tool::Turn => {
+                commit = self.add_one(tool);
+                self.world.pause(STEP_MAX).await;
+            }
+        }
+        if tool == Tool::Flaky && self.world.random(3) == 0 {
+            self.send_late_copy_of_claim(attempt);
+            if self.world.random(2) == 0 {
+                return Err(Stop::Lost("its worker has died".into()));
+            }
+            end.outcome = "raised".into();
+            end.retry_after_ms = Some(self.world.random(2) * 100);
+        }
+        let end = Some(end);
+        Ok(CommitJobs {
+            commit,
+            submit,
+            end,
+        })
+    }
+
+    async fn end(&self, attempt: &Attempt, end: &mut CommitJobs) -> Ending {
+        let is_apart = is_planted(Bug::EndApartFromCommit) && !end.commit.changes.is_empty();
+        let body = match is_apart {
+            true => Body::Commit(end.commit.clone()),
+            false => Body::CommitJobs(end.clone()),
+        };
+        let request_id = format!("{}-{}-{is_apart}", attempt.call_id, attempt.runs);
+        let Some(Proposed { index, outcome, .. }) = self.propose(attempt, request_id, body).await
+        else {
+            return Ending::Retry;
+        };
+        let rejection = match outcome {
+            Ok(_) if is_apart => {
+                end.commit = empty_commit();
+                return Ending::Retry;
+            }
+            Ok(_) => return Ending::Done,
+            Err(rejection) => rejection,
+        };
+        match rejection.kind {
+            RejectionKind::Fenced => Ending::Done,
+            RejectionKind::Exhausted | RejectionKind::Outdated => Ending::Retry,
+            RejectionKind::Conflict if !attempt.job.row.serial => {
+                // The next run must see the write that has caused the conflict.
+                match timeout(ATTEMPT_TIMEOUT, self.group.applied_index().reach(index)).await {
+                    Ok(Ok(_)) => Ending::RunAgain,
+                    _ => Ending::Retry,
+                }
+            }
+            _ => {
+                let name = &attempt.job.name;
+                let violation = format!("the end of job {name} is refused: {rejection}");
+                self.world.checks.violate(violation);
+                Ending::Retry
+            }
+        }
+    }
+}
+
+impl NodeWorkers {
+    /// Propose a command of an attempt once.
+    async fn propose(&self, attempt: &Attempt, request_id: String, body: Body) -> Option<Proposed> {
+        let origin = Origin {
+            request_id,
+            call_id: attempt.call_id.clone(),
+            ..Origin::default()
+        };
+        let (mut command, limits) = (Command { origin, body }, Limits::default());
+        let state = &self.state;
+        let prepared = state.read(|rows| prepare(rows, &limits, &mut command, Time::Any));
+        prepared.ok()?;
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        self.group.propose(command, deadline).await.ok()
+    }
+
+    /// The tool goes on also if the write fails.
+    async fn write(&self, attempt: &Attempt, tool: Tool) {
+        let commit = Commit {
+            changes: vec![set(tool.name().into(), self.world.random(1 << 32) as i64)],
+            ..empty_commit()
+        };
+        self.propose(attempt, String::new(), Body::Commit(commit))
+            .await;
+    }
+
+    fn add_one(&self, tool: Tool) -> Commit {
+        let (seen, count) = read_counter(&self.state, tool);
+        Commit {
+            seen: vec![seen],
+            changes: vec![set(tool.name().into(), count + 1)],
+            ..empty_commit()
+        }
+    }
+
+    /// A claim that was repeated can still be on its way when its attempt ends. Simulated connections are too orderly for
+    /// that.
+    fn send_late_copy_of_claim(&self, attempt: &Attempt) {
+        let claim = StartJob {
+            session_id: SESSION.into(),
+            name: attempt.job.name.clone(),
+            position: attempt.job.row.order,
+            call_id: attempt.call_id.clone(),
+            pool: attempt.job.pool.clone(),
+            rules: attempt.rules,
+            next_ms: 0,
+        };
+        let command = Command {
+            origin: Origin::default(),
+            body: Body::StartJob(claim),
+        };
+        let (world, group) = (self.world.clone(), self.group.clone());
+        spawn(async move {
+            world.pause(DELAY_MAX).await;
+            let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+            group.propose(command, deadline).await
+        });
+    }
+}

@@ -1,7 +1,7 @@
-"""A demo of Snakepit: three nodes share a search on scikit-learn's digits, and the leader is killed.
+"""A demo of Snakepit: three nodes share a search on digits. The leader is killed, and then the node of a job.
 
-``scripts/demo`` installs what this needs and runs it. The exit code is 0 if every trial has a score, all
-nodes have the same log, and replaying the log gives the state that the nodes serve.
+``scripts/demo`` installs what this needs and runs it. The exit code is 0 if every trial has a score, the job
+has succeeded, all nodes have the same log, and replaying the log gives the state that the nodes serve.
 """
 
 from __future__ import annotations
@@ -27,20 +27,31 @@ if not sys.stdout.isatty() or "NO_COLOR" in os.environ:
 SESSION = "digits"
 SESSIONS = 6
 CATCH_UP_S = 30.0
+SPLITS = 8
+JOB_S = 120.0
+# The default is 10 s, which suits slower networks.
+NODE_TIMEOUT_S = 3
 
 
 def main() -> int:
     """Run the demo; return 0 if all checks passed."""
     flags = _flags()
     folder = Path(tempfile.mkdtemp(prefix="snakepit-demo-"))
+    settings = {"SNAKEPIT_JOBS__NODE_TIMEOUT_MS": str(1000 * NODE_TIMEOUT_S)}
     cluster = LocalCluster(
-        3, adapter="snakepit.demo.digits", workers=1, dir=folder, base_port=flags.base_port
+        3,
+        adapter="snakepit.demo.digits",
+        workers=1,
+        dir=folder,
+        base_port=flags.base_port,
+        environment=settings,
     )
     started = time.monotonic()
     with cluster:
         say("three nodes are running", f"{time.monotonic() - started:.1f} s, data in {folder}")
-        ok, best_session = _search(cluster, folder / "steps.jsonl", flags.trials)
-        ok = _audit(cluster, best_session) and ok
+        ok, best = _search(cluster, folder / "steps.jsonl", flags.trials)
+        ok = ok and _validate(cluster, best["params"])
+        ok = _audit(cluster, best.get("session", "")) and ok
     if ok and not flags.keep:
         shutil.rmtree(folder)
     else:
@@ -61,10 +72,10 @@ def _flags() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _search(cluster: LocalCluster, steps: Path, trials: int) -> tuple[bool, str]:
+def _search(cluster: LocalCluster, steps: Path, trials: int) -> tuple[bool, dict[str, Any]]:
     """Run the search. Kill the leader after a third of the trials, and start it again after two thirds.
 
-    Returns whether all trials have a score, and the session with the best one.
+    Returns whether all trials have a score, and the best one.
     """
     kill_at, start_at = trials // 3, 2 * trials // 3
     say(
@@ -76,12 +87,12 @@ def _search(cluster: LocalCluster, steps: Path, trials: int) -> tuple[bool, str]
     command += ["--events", str(steps), "--trials", str(trials)]
     command += ["--sessions", str(SESSIONS), "--session", SESSION]
     killed = 0
-    session_of: dict[int, str] = {}
+    done: dict[int, dict[str, Any]] = {}
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as driver:
         assert driver.stdout is not None
         for number, line in enumerate(driver.stdout, start=1):
             trial = json.loads(line)
-            session_of[trial["trial"]] = trial["session"]
+            done[trial["trial"]] = trial
             _show(trial)
             if number == kill_at:
                 killed = cluster.leader()
@@ -93,13 +104,42 @@ def _search(cluster: LocalCluster, steps: Path, trials: int) -> tuple[bool, str]
         errors = driver.stderr.read() if driver.stderr else ""
     if driver.returncode != 0:
         print(errors, file=sys.stderr)
-        return False, ""
+        return False, {}
     summary = json.loads(steps.read_text().splitlines()[-1])
     by_node = ", ".join(f"node {node}: {count}" for node, count in summary["trials_by_node"].items())
     say("the search is done", f"best score {summary['best_score']:.4f} in trial {summary['best_trial']}")
     say("trials by node", by_node)
     say("longest pause of a session", f"{summary['largest_gap_ms']:.0f} ms, including the failover")
-    return bool(summary["trials"] == trials), session_of[summary["best_trial"]]
+    return bool(summary["trials"] == trials), done[summary["best_trial"]]
+
+
+def _validate(cluster: LocalCluster, params: dict[str, Any]) -> bool:
+    """Submit a job, and kill its node in the middle. Return whether another node has finished it."""
+    with cluster.connect() as client:
+        session = client.create_session("validation")
+        job = session.submit("validate", job_name="best", params=params, splits=SPLITS, pause_s=0.4)
+        say("validating the best trial", f"the job {job.id} scores it on {SPLITS} other splits of the data")
+        killed, shown, deadline = 0, 0, time.monotonic() + JOB_S
+        while time.monotonic() < deadline:
+            status, scores = job.status(), session.get("scores", [])
+            for number, score in enumerate(scores[shown:], start=shown + 1):
+                print(f"{number:>5}  attempt {status.attempt} node {status.node_id} {score:.4f}", flush=True)
+            shown = len(scores)
+            if status.has_ended:
+                break
+            if not killed and status.state == "running" and shown >= 2:
+                killed = status.node_id
+                cluster.kill(killed)
+                outlook = f"after {NODE_TIMEOUT_S} s of silence, another node continues"
+                print(f"{RED}       its node {killed} got SIGKILL; {outlook}{PLAIN}", flush=True)
+            time.sleep(0.05)
+        mean = job.result(timeout_s=0)
+    say("the job is done", f"mean score {mean:.4f}; these are its attempts")
+    is_shown = _run(cluster, "job", "show", job.id)
+    if killed:
+        cluster.start(killed)
+        print(f"{GREEN}       node {killed} was started again{PLAIN}")
+    return is_shown and shown == SPLITS and killed not in (0, status.node_id)
 
 
 def _show(trial: dict[str, Any]) -> None:

@@ -166,7 +166,7 @@ def _select_jobs(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> 
         parser.error("with --jobs, --before needs --before-binary")
     defaults = {"against": jobs.RIVALS, "cells": jobs.PARTS, "duration": 2, "warmup": 1, "waiting": 1_000_000}
     given = {name: value for name, value in vars(flags).items() if value is not None}
-    others = {"first": None, "state": False, "tools": False, "extra": []}
+    others: dict[str, object] = {"first": None, "state": False, "tools": False, "extra": []}
     flags = argparse.Namespace(**(vars(flags) | defaults | given | others))
     _check(parser, "--against", flags.against, jobs.RIVALS)
     _check(parser, "--cells", flags.cells, jobs.PARTS)

@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import functools
 import os
+import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -50,19 +52,19 @@ class Digits:
     test_y: Any
 
 
-@functools.cache
-def digits() -> Digits:
-    """Load the data once per process."""
+@functools.lru_cache(maxsize=2)
+def digits(split: int = 0) -> Digits:
+    """Load the data, and split it. The search uses split 0."""
     pixels, labels = load_digits(return_X_y=True)
     train_x, test_x, train_y, test_y = train_test_split(
-        pixels / 16.0, labels, test_size=0.3, random_state=SEED, stratify=labels
+        pixels / 16.0, labels, test_size=0.3, random_state=SEED + split, stratify=labels
     )
     return Digits(train_x, test_x, train_y, test_y)
 
 
 def initialize() -> None:
     """Load the data before the first call."""
-    digits()
+    digits(0)
 
 
 @tool("Train with the session's parameters, score, and keep the best.", idempotent=True)
@@ -74,15 +76,30 @@ def train_and_score(session: Session, trial: int) -> dict[str, Any]:
     return {"trial": trial, "score": score, "params": params, "pid": os.getpid(), "best": best}
 
 
+@tool("Score the parameters on further splits of the data, and continue after a failure.", idempotent=True)
+def validate(session: Session, params: dict[str, Any], splits: int, pause_s: float = 0) -> Iterator[float]:
+    """Yields the mean accuracy so far. The list `scores` has one item for each split that is done.
+
+    The data is small. With `pause_s`, each split takes longer, as with real data.
+    """
+    scores = list(session.get("scores", []))
+    for split in range(len(scores), splits):
+        time.sleep(pause_s)
+        scores.append(score_of(params, split + 1))
+        session.append("scores", scores[-1])
+        yield float(np.mean(scores))
+    yield float(np.mean(scores))
+
+
 @tool("Return the best trial so far.", idempotent=True)
 def best(session: Session) -> dict[str, Any]:
     """Returns best_score and best_trial."""
     return session.get_many(BEST_SCORE, BEST_TRIAL)
 
 
-def score_of(params: dict[str, Any]) -> float:
+def score_of(params: dict[str, Any], split: int = 0) -> float:
     """The accuracy of a model with these parameters. Raises Invalid if a parameter is out of range."""
-    data = digits()
+    data = digits(split)
     train_x, test_x = data.train_x, data.test_x
     if params["kernel"] not in ("linear", "rbf"):
         raise Invalid(f"kernel is {params['kernel']!r}; it must be 'linear' or 'rbf'")

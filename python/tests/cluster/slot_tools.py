@@ -6,7 +6,7 @@ import os
 import time
 from pathlib import Path
 
-from snakepit import Session, durable, tool
+from snakepit import Session, Transaction, durable, tool
 
 
 def _wait(gate: str) -> None:
@@ -35,3 +35,9 @@ def measured(gate: str = "", fails: bool = False) -> None:
 @durable
 def count(session: Session) -> int:
     return int(session.add("runs"))
+
+
+@tool
+def change_and_submit(session: Transaction, number: int, then: str) -> None:
+    session["number"] = number
+    session.submit(then)

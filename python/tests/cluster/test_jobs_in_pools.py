@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -152,6 +153,29 @@ def test_a_call_with_a_key_becomes_a_job_when_its_pool_has_started(client: Clien
     assert [job.state for job in client.jobs(session=session)] == ["succeeded"]
 
 
+def test_a_durable_tool_answers_a_repeated_key_as_other_tools_do(client: Client) -> None:
+    session = client.create_session("repeated")
+    options = CallOptions(idempotency_key="once")
+    with ThreadPoolExecutor() as threads:
+        results = list(threads.map(lambda _: client.call("count", session, options=options), range(4)))
+    assert sorted((it.value, it.recorded) for it in results) == [(1, False), *[(1, True)] * 3]
+    with pytest.raises(errors.Invalid, match="idempotency key"):
+        client.call("count", session, options=options, other=1)
+
+
+@pytest.mark.parametrize(("number", "then", "cause"), [(9, "hold", "maximum"), (2, "nope", "no tool")])
+def test_a_job_whose_end_is_refused_fails_without_changes(
+    client: Client, number: int, then: str, cause: str
+) -> None:
+    session = client.create_session(f"refused-{number}")
+    session.register("number", 1, constraints={"max": 5})
+    job = session.submit("change_and_submit", number=number, then=then)
+    with pytest.raises(errors.ToolError, match=cause):
+        job.result(WAIT_S)
+    assert cause not in job.status().reason
+    assert (session["number"], len(list(client.jobs(session=session)))) == (1, 1)
+
+
 def test_metrics_count_open_and_ended_jobs(node: LocalCluster, client: Client, gate: Gate) -> None:
     def counts(name: str, label: str, *values: str) -> list[float]:
         return [metric(node, name, f'tool="measured",{label}="{value}"') for value in values]
@@ -179,3 +203,19 @@ def test_a_job_without_a_worker_shows_as_the_alert_expects(node: LocalCluster, c
     assert metric(node, "snakepit_jobs", 'tool="missing"') == 1
     assert "no worker of pool nowhere offers missing" in job.status().reason
     assert job.cancel()
+
+
+def test_jobs_without_their_key_hold_up_no_others(tmp_path: Path) -> None:
+    cluster = LocalCluster(adapter=slot_tools, workers=1, dir=tmp_path)
+    with cluster, cluster.connect() as client:
+        client.pause_jobs()
+        sealed = client.create_session("sealed:ann", subject="ann")
+        blocked = [sealed.submit("hold").id for _ in range(20)]
+        other = client.submit("hold").id
+    [keys] = tmp_path.rglob("keys")
+    shutil.rmtree(keys)
+    with cluster, cluster.connect() as client:
+        client.resume_jobs()
+        assert client.job(other).result(WAIT_S)
+        wait_until(lambda: len(list(client.jobs(state="waiting"))) == len(blocked))
+        assert "key of subject ann" in client.job(blocked[0]).status().reason

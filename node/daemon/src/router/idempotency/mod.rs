@@ -65,6 +65,13 @@ fn request_key(key: &str) -> String {
     format!("once:{}", blake3::hash(key.as_bytes()).to_hex())
 }
 
+/// The failure of a call whose idempotency key belongs to a different one.
+pub(super) fn key_reused() -> Failure {
+    Failure::Invalid(
+        "the idempotency key has named a call with another tool or other arguments; hint: give each call a key of its own".into(),
+    )
+}
+
 /// The call that has an idempotency key.
 enum KeyOwner {
     /// This call. It has run.
@@ -344,10 +351,10 @@ impl Router {
         // The leader has answered. This node may not have the start of the call yet.
         self.replica.barrier(&context).await?;
         match self.journal.event_at(position).await?.payload {
-            Payload::CallStarted(stored::CallStarted { arguments_digest, .. }) if digests.contains(&arguments_digest) => Ok(()),
-            _ => Err(Failure::Invalid(
-                "the idempotency key has named a call with another tool or other arguments; hint: give each call a key of its own".into(),
-            )),
+            Payload::CallStarted(stored::CallStarted {
+                arguments_digest, ..
+            }) if digests.contains(&arguments_digest) => Ok(()),
+            _ => Err(key_reused()),
         }
     }
 

@@ -29,6 +29,8 @@ impl Router {
             .map_err(|failure| match failure {
                 // The key of its session is erased.
                 Failure::Rejected(rejection) => Stop::Failed(rejection.to_string()),
+                // No node that responds has this key.
+                Failure::Unavailable(reason) => Stop::Blocked(reason),
                 failure => Stop::Postponed(failure.to_string()),
             })?;
         // The end needs no arguments, and they may be large.

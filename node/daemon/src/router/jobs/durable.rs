@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
+use snakepit_machine::{JobRows as _, RejectionKind};
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
+use crate::replica::history::event_at;
 use crate::replica::{RequestContext, submit_of};
 use crate::router::Router;
+use crate::router::idempotency::key_reused;
+use crate::router::journal::start_id;
 
 impl Router {
     /// Runs a call as a job. If the caller goes away or its time ends, the job continues.
@@ -17,6 +21,53 @@ impl Router {
         context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         context.check_may_wait()?;
+        if !call.idempotency_key.is_empty() {
+            return self.call_durable_once(call, context).await;
+        }
+        let deadline = call.deadline;
+        let (session_id, name) = self.submit_call(call, context).await?;
+        self.replica
+            .job_response(context, &session_id, &name, deadline)
+            .await
+    }
+
+    /// Like [`Self::call_durable`], with the answers that other tools give to a repeated idempotency key.
+    async fn call_durable_once(
+        &self,
+        call: ToolCall,
+        context: &RequestContext,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        // By this id, the log shows which of the calls with the key has submitted the job.
+        let (request_id, deadline) = (start_id(&call.call_id), call.deadline);
+        let mut own = self.replica.internal_context(&call.principal)?;
+        request_id.clone_into(&mut Arc::make_mut(&mut own.origin).request_id);
+        (own.deadline, own.trace) = (context.deadline, context.trace.clone());
+        let (session_id, name) = match self.submit_call(call, &own).await {
+            Err(Failure::Rejected(rejection)) if rejection.kind == RejectionKind::AlreadyExists => {
+                return Err(key_reused());
+            }
+            submitted => submitted?,
+        };
+        let response = self
+            .replica
+            .job_response(context, &session_id, &name, deadline);
+        let mut response = response.await?;
+        let is_own = self.replica.read_blocking(move |state| {
+            let job = state.rows().job(&session_id, &name).map_err(invalid_data)?;
+            let submit = job.map(|job| event_at(state, job.submitted)).transpose()?;
+            Ok(submit.is_none_or(|event| event.cause.request_id == request_id))
+        });
+        // The tool has run, so its caller must get the response in any case.
+        response.recorded = matches!(is_own.await, Ok(false));
+        Ok(response)
+    }
+
+    /// Returns the session and the name of the job.
+    async fn submit_call(
+        &self,
+        call: ToolCall,
+        context: &RequestContext,
+    ) -> Result<(String, String), Failure> {
         let (name, session_id) = (job_name(&call), call.session_id().to_owned());
         let mut submit = submit_of(call.request, name.clone());
         submit.pool = call.pool;
@@ -24,10 +75,7 @@ impl Router {
             .mark_submits(vec![submit], !session_id.is_empty())
             .await?;
         let submitted = self.replica.submit_jobs(context, &session_id, submits);
-        let (_, session_id) = submitted.await?;
-        self.replica
-            .job_response(context, &session_id, &name, call.deadline)
-            .await
+        Ok((submitted.await?.1, name))
     }
 
     /// Runs a call with an idempotency key whose tool is not known yet. It does not wait for the tool first, because the log

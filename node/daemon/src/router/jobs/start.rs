@@ -66,9 +66,10 @@ impl JobWorkers {
     pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
         let (replica, row) = (&self.router.replica, &job.row);
         let context = replica.internal_context(&row.principal)?;
-        match replica.session_key(&context, &row.session_id).await {
-            Err(Failure::Rejected(rejection)) => return Ok(Start::Fail(rejection.to_string())),
-            other => drop(other?),
+        // A job whose key is only missing is claimed, and then returned. If it stayed ready, it would hold up its queue.
+        let key = replica.session_key(&context, &row.session_id).await;
+        if let Err(Failure::Rejected(rejection)) = key {
+            return Ok(Start::Fail(rejection.to_string()));
         }
         if !row.user.is_empty() {
             let (replica, row) = (replica.clone(), row.clone());

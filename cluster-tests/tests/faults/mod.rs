@@ -2,6 +2,7 @@
 
 mod clocks;
 mod crashes;
+mod cron;
 mod disks;
 mod failover;
 mod floods;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use snakepit_client::NewSession;
+use snakepit_client::{Job, JobQuery, NewSession};
 use snakepit_cluster_tests::users::with_token;
+use snakepit_machine::JOB_LOSSES_MAX;
 use snakepit_proto::bridge::PingRequest;
 use tonic::Code;
 
@@ -53,9 +54,8 @@ impl Check<'_> {
 
     async fn session(&self, session: &str) {
         let what = format!("{}: session {session}", self.what);
-        let acknowledged = self
-            .model
-            .items(session, |items| items.acknowledged.clone());
+        let expected = self.model.items(session, |items| items.clone());
+        let (acknowledged, jobs_before) = (expected.acknowledged, self.jobs(session).await);
         let client = self.machines.client(self.machine);
         let read = client.get_variables(session, &["items", "count"]).await;
         let read = read.unwrap_or_else(|error| panic!("{what} cannot be read: {error}"));
@@ -75,7 +75,33 @@ impl Check<'_> {
             Some(list.len() as u64),
             "{what} has half a transaction"
         );
+        for item in expected.submitted {
+            let exists = jobs_before.contains_key(&item);
+            assert!(exists, "{what} lacks the acknowledged job {item}");
+        }
+        for (item, job) in jobs_before {
+            assert!(
+                job.state != "succeeded" || found.contains(&item),
+                "{what} lacks the write of {job:?}"
+            );
+        }
+        let jobs = self.jobs(session).await;
+        for (item, job) in &jobs {
+            assert!(
+                job.state == "succeeded" || !found.contains(item),
+                "{what} has the write of {job:?}"
+            );
+            let has_reason = match job.state.as_str() {
+                "failed" => is_lost_too_often(job),
+                // Only the users of these jobs are ever removed.
+                "cancelled" => ["ann", "bob"].contains(&job.principal.as_str()),
+                _ => true,
+            };
+            assert!(has_reason, "{what} has given up {job:?}");
+        }
         self.model.items(session, |items| {
+            let undone = Vec::from_iter(jobs.keys().filter(|item| !items.sent.contains(item)));
+            assert!(undone.is_empty(), "{what} has the undone jobs {undone:?}");
             let foreign: Vec<_> = found.difference(&items.sent).collect();
             assert!(
                 foreign.is_empty(),
@@ -84,6 +110,19 @@ impl Check<'_> {
             // What was read must stay, even if its writer got no answer.
             items.acknowledged.extend(&found);
         });
+    }
+
+    /// The jobs of a session, by their items. If a job ends while it is listed, its later state counts.
+    async fn jobs(&self, session: &str) -> BTreeMap<u64, Job> {
+        let query = JobQuery {
+            session: session.into(),
+            ..JobQuery::default()
+        };
+        let client = self.machines.client(self.machine);
+        let jobs = client.list_jobs(&query, usize::MAX).await;
+        let jobs = jobs.unwrap_or_else(|error| panic!("{}: jobs of {session}: {error}", self.what));
+        let with_item = |job: Job| Some((job.name.parse().ok()?, job));
+        jobs.into_iter().filter_map(with_item).collect()
     }
 
     async fn subjects(&self) {
@@ -170,6 +209,11 @@ impl Check<'_> {
             .await;
         }
     }
+}
+
+/// Whether a job has failed because so many of its nodes have failed, or were too busy to be heard.
+pub fn is_lost_too_often(job: &Job) -> bool {
+    job.state == "failed" && job.outcome == "lost" && job.attempt >= JOB_LOSSES_MAX
 }
 
 /// Whether a folder has the key with this id.

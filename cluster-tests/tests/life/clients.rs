@@ -1,4 +1,5 @@
-//! Clients that write all the time, with the token of a user. They share one client for the whole life.
+//! Clients that write and submit jobs all the time, with the token of a user. They share one client for the whole
+//! life.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +7,9 @@ use std::time::Duration;
 
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, ClientOptions, Commit, ConnectionString, ListChange};
+use snakepit_client::{
+    Client, ClientError, ClientOptions, Commit, ConnectionString, JobRequest, ListChange,
+};
 use snakepit_cluster_tests::within;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -16,6 +19,8 @@ use super::machines::Machines;
 use super::model::Shared;
 
 const WRITERS: usize = 2;
+/// The share of the items that a job appends.
+const JOB_SHARE: f64 = 0.3;
 /// Pause between two writes, unless a step waits for one. Many lives can then share a processor.
 const PAUSE: Duration = Duration::from_millis(800);
 
@@ -61,7 +66,11 @@ impl Clients {
                         true => "plain",
                         false => sessions.choose(&mut rand::rng()).unwrap(),
                     };
-                    if append(&client, session, &model).await.is_ok() {
+                    let written = match rand::random_bool(JOB_SHARE) {
+                        true => submit(&client, session, &model).await,
+                        false => append(&client, session, &model).await,
+                    };
+                    if written.is_ok() {
                         acknowledged.fetch_add(1, Ordering::Relaxed);
                     }
                     let _ = tokio::time::timeout(PAUSE, hurry.notified()).await;
@@ -95,14 +104,39 @@ pub async fn append(client: &Client, session: &str, model: &Shared) -> Result<()
             .if_unchanged(count)?
             .set("count", &json!(count.value.as_u64().unwrap() + 1)),
     };
-    let item = NEXT_ITEM.fetch_add(1, Ordering::Relaxed);
+    let item = new_item(session, model);
     let change = ListChange {
         items: vec![json!(item)],
         ..ListChange::default()
     };
     let commit = commit.change_list("items", change);
-    model.items(session, |items| items.sent.insert(item));
     client.commit(session, commit).await?;
     model.items(session, |items| items.acknowledged.insert(item));
     Ok(())
+}
+
+/// Submit a job that does the same.
+async fn submit(client: &Client, session: &str, model: &Shared) -> Result<(), ClientError> {
+    let item = new_item(session, model);
+    client.submit_job(job_for(session, item)).await?;
+    model.items(session, |items| items.submitted.insert(item));
+    Ok(())
+}
+
+/// The job that appends an item.
+pub fn job_for(session: &str, item: u64) -> JobRequest {
+    JobRequest {
+        tool: "append".into(),
+        session: session.into(),
+        name: item.to_string(),
+        parameters: [("item".into(), json!(item))].into(),
+        ..JobRequest::default()
+    }
+}
+
+/// An item that the list of this session may have from now on.
+pub fn new_item(session: &str, model: &Shared) -> u64 {
+    let item = NEXT_ITEM.fetch_add(1, Ordering::Relaxed);
+    model.items(session, |items| items.sent.insert(item));
+    item
 }

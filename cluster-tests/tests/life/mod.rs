@@ -1,6 +1,6 @@
-//! The random life of a cluster. Clients write all the time, while an operator archives, backs up, erases, changes the
-//! members and restores, and while machines fail. After each step, what has reported success must be true, and what has
-//! failed must have changed nothing.
+//! The random life of a cluster. Clients write and submit jobs all the time, while an operator archives, backs up,
+//! erases, changes the members and restores, and while machines fail. After each step, what has reported success must be
+//! true, and what has failed must have changed nothing.
 //!
 //! `SNAKEPIT_ROUNDS` is the number of steps. A life ends at its first violation. To find others, choose among the
 //! steps in `steps/mod.rs`: `SNAKEPIT_STEPS=erase,back_up` takes only these, and
@@ -77,6 +77,9 @@ impl Life {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = Spec::nodes(machines::COUNT)
             .faulty()
+            .workers(1)
+            .adapter("lists")
+            .set("jobs.node_timeout_ms", 3_000)
             .set("raft.heartbeat_interval_ms", 200)
             .set("raft.election_timeout_min_ms", 500)
             .set("raft.election_timeout_max_ms", 1_000);
@@ -113,6 +116,7 @@ impl Life {
         life.create_subjects().await;
         life.clients = Clients::new(&life.machines, &application);
         life.clients.start(&life.model);
+        life.hold_jobs().await;
         life.remember_moment().await;
         life
     }
@@ -167,5 +171,6 @@ async fn no_success_is_false_in_the_life_of_a_cluster() {
         life.remember_moment().await;
     }
     println!("the end, at {} s", began.elapsed().as_secs());
+    life.release_jobs().await;
     life.verify().await;
 }

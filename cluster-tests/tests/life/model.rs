@@ -13,6 +13,8 @@ pub struct Model {
     pub sessions: BTreeMap<String, Items>,
     pub subjects: BTreeMap<String, Subject>,
     pub users: BTreeMap<String, User>,
+    /// Jobs that wait until a step releases them.
+    pub held: Vec<HeldJob>,
     /// Earlier moments of this history.
     pub moments: Vec<Arc<Model>>,
 }
@@ -24,6 +26,15 @@ pub struct Items {
     pub acknowledged: BTreeSet<u64>,
     /// It may have these, and no others.
     pub sent: BTreeSet<u64>,
+    /// The session must have a job for each of these, whose name is the item.
+    pub submitted: BTreeSet<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct HeldJob {
+    pub session: String,
+    pub item: u64,
+    pub user: String,
 }
 
 #[derive(Clone, Debug)]

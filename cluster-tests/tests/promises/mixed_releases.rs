@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
+use snakepit_client::{ClientError, JobRequest};
 use snakepit_cluster_tests::callers::Callers;
 use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::history::Outcome;
-use snakepit_cluster_tests::tools::{Lines, call, in_pool, run_tool};
+use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, not_done, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
 
 /// Number of writes that must be acknowledged in each step.
@@ -74,7 +75,9 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
     // A new node gets a snapshot of the previous release.
     busy.restart(1, &new, CatchUp::Snapshot).await;
     busy.work_under(3, [&new, &old, &old]).await;
+    jobs_are_refused(&busy.cluster, &[1]).await;
     busy.work_under(1, [&new, &old, &old]).await;
+    jobs_are_refused(&busy.cluster, &[1]).await;
 
     // An old node gets a snapshot from the new leader, and must be able to lead with it.
     busy.restart(2, &old, CatchUp::Snapshot).await;
@@ -82,12 +85,14 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
 
     busy.restart(2, &new, CatchUp::Log).await;
     busy.work_under(2, [&new, &new, &old]).await;
+    jobs_are_refused(&busy.cluster, &[1, 2]).await;
     busy.work_under(3, [&new, &new, &old]).await;
 
     // The last old node hands the leadership over to a new one.
     busy.restart(3, &new, CatchUp::Log).await;
     busy.work_under(3, [&new, &new, &new]).await;
     wait_for_highest_version(&busy.cluster).await;
+    jobs_run(&busy.cluster).await;
 
     let (called, counts) = (busy.callers.end().await, lines.counts());
     assert_eq!(counts.len(), called.len());
@@ -229,6 +234,43 @@ async fn check_node(cluster: &Cluster, id: u64, release: &Release) {
         let python = line.split('\0').next();
         assert_eq!(python, release.python.to_str(), "the Python of node {id}");
     }
+}
+
+/// A job that only this node can run.
+fn job_on(id: u64) -> JobRequest {
+    JobRequest {
+        tool: "pid".into(),
+        pool: own_pool(id),
+        idempotent: Some(true),
+        ..JobRequest::default()
+    }
+}
+
+/// Old nodes could not apply the commands of jobs, so no node may accept one. The `new` nodes say why.
+async fn jobs_are_refused(cluster: &Cluster, new: &[u64]) {
+    for id in cluster.ids() {
+        let client = cluster.client_of(id);
+        let submitted = client.submit_job(job_on(id)).await.map(drop);
+        for result in [submitted, client.pause_jobs(0).await.map(drop)] {
+            let error = result.expect_err("an old node is a member");
+            assert!(not_done(&error), "node {id}: {error:?}");
+            let explains =
+                matches!(error, ClientError::Refused(_)) && error.to_string().contains("upgrade");
+            assert!(explains || !new.contains(&id), "node {id}: {error:?}");
+        }
+    }
+}
+
+/// Each node runs jobs, without another restart. Those that were refused do not exist.
+async fn jobs_run(cluster: &Cluster) {
+    let client = cluster.client();
+    for id in cluster.ids() {
+        let job = client.submit_job(job_on(id)).await.unwrap();
+        let job = client.wait_for_job(&job, Some(WORKERS)).await.unwrap();
+        assert_eq!((&*job.state, job.node), ("succeeded", id), "{job:?}");
+    }
+    let jobs = client.list_jobs(&Default::default(), usize::MAX).await;
+    assert_eq!(jobs.unwrap().len(), cluster.ids().len());
 }
 
 /// Wait until all nodes use the highest version of the state machine that they support.

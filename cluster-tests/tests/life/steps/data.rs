@@ -166,6 +166,7 @@ impl Life {
     /// The thorough check of all members.
     pub async fn verify(&mut self) {
         self.heal().await;
+        self.await_jobs().await;
         for machine in self.healthy() {
             self.complete_moment_of(machine).await;
             self.check(machine, "the cluster").everything().await;

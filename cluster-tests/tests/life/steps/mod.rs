@@ -2,6 +2,7 @@
 
 mod backups;
 mod data;
+mod jobs;
 mod members;
 mod restores;
 mod troubles;
@@ -21,6 +22,8 @@ use super::model::Key;
 const MEMBERS_MAX: usize = 5;
 /// No subjects are created while this number of them has keys.
 const SUBJECTS_MAX: usize = 12;
+/// No more jobs are held while this number of them waits.
+const HELD_JOBS_MAX: usize = 20;
 
 macro_rules! steps {
     ($life:ident; $($name:ident: $weight:literal if $is_possible:expr => $action:expr,)*) => {
@@ -58,6 +61,8 @@ steps! {
     erase: 8 if life.subjects() > 0 => life.erase_any(),
     change_users: 8 if true => life.change_users(),
     archive: 7 if true => life.archive(),
+    hold_jobs: 6 if life.held_jobs() < HELD_JOBS_MAX => life.hold_jobs(),
+    release_jobs: 3 if life.held_jobs() > 0 => life.release_jobs(),
     verify: 1 if true => life.verify(),
 
     kill: 3 if life.can_spare_one() => life.trouble(Fault::Killed),
@@ -117,6 +122,10 @@ impl Life {
 
     fn subjects(&self) -> usize {
         self.model.lock().subjects_with(Key::Present).len()
+    }
+
+    fn held_jobs(&self) -> usize {
+        self.model.lock().held.len()
     }
 
     fn has_room(&self) -> bool {

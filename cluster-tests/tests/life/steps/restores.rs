@@ -117,6 +117,8 @@ impl Life {
         let check = self.check(machine, "the restored cluster");
         check.accept_other_erasures().await;
         check.everything().await;
+        let events = restored["events"].as_u64().unwrap();
+        self.resume_restored_jobs(machine, events).await;
         self.clients.start(&self.model);
     }
 

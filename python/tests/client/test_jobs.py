@@ -321,7 +321,12 @@ def test_serial_jobs_keep_their_turn_between_attempts(client: Any, session: Any)
 
 
 def test_a_key_makes_one_job_of_two_calls(client: Any, session: Any) -> None:
-    assert [client.call("turn", session, text="a", idempotency_key="k").value for _ in range(2)] == [1, 1]
+    calls = [
+        client.call("turn", session, text="a", idempotency_key="k", timeout_s=WAIT_S + n) for n in (0, 1)
+    ]
+    assert [(call.value, call.recorded) for call in calls] == [(1, False), (1, True)]
+    with pytest.raises(errors.Invalid, match="key"):
+        client.call("turn", session, text="b", idempotency_key="k")
     with pytest.raises(errors.ToolError) as raised:
         client.call("stubborn", session, times=9)
     assert client.job(raised.value.job_id).status().state == "failed"

@@ -103,6 +103,10 @@ class Jobs:
                         self._is_paused = request.paused
                     return sessions.PauseJobsResponse(all_paused=self._is_paused)
 
+    def has(self, session_id: str, name: str) -> bool:
+        """Whether a job has this name, also an ended one."""
+        return (session_id or OWN_SESSION, name) in self._jobs
+
     def running(self, attempt: JobAttempt, call_id: str) -> Stored:
         """The job of an attempt. Raises Refused if the attempt has ended. Hold the lock while it is used."""
         name, _, session_id = attempt.id.partition("@")

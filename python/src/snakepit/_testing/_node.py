@@ -101,15 +101,21 @@ class Node:
             parameters=request.parameters,
             binary_parameters=request.binary_parameters,
             parameters_if_declared=request.parameters_if_declared,
-            metadata=request.metadata,
+            metadata={name: text for name, text in request.metadata.items() if name != "timeout_ms"},
         )
-        self.jobs.answer(CommitRequest(session_id=session_id, submits=[submit]), cause)
+        with self._memory.lock:
+            is_repeat = self.jobs.has(session_id, name)
+            try:
+                self.jobs.answer(CommitRequest(session_id=session_id, submits=[submit]), cause)
+            except errors.AlreadyExists:
+                message = "the idempotency key was used for a call with another tool or other arguments"
+                raise errors.Invalid(message, hint="use a new key for each call") from None
         job = self.jobs.answer(GetJobRequest(session_id=session_id, name=name, wait_ms=1), cause)
         if not job.HasField("result") and (error := jobs.error_of(job)) is not None:
             raise error
         response: pb.ExecuteToolResponse = job.result
         response.metadata[tools.JOB_ID] = f"{name}@{job.session_id}"
-        response.attempts = job.attempt
+        response.attempts, response.recorded = job.attempt, is_repeat
         return response
 
     def _run_attempt(

@@ -62,17 +62,16 @@ impl FailedAttempt {
             Some("tool") => ClientError::Raised,
             _ => kind_of(code, maybe_done),
         };
-        let text = match causes(status).last() {
+        let mut text = match causes(status).last() {
             // The outer errors contain little more than "transport error".
             Some(innermost) => format!("{endpoint}: {innermost}"),
             // Servers give no reason for methods that they do not have.
-            None if code == Code::Unimplemented && status.message().is_empty() => join_hint(
-                &format!("{endpoint}: {code}"),
-                "if this is a node of an earlier release, upgrade it",
-            ),
             None if status.message().is_empty() => format!("{endpoint}: {code}"),
             None => status.message().to_owned(),
         };
+        if code == Code::Unimplemented && split_hint(&text).1.is_none() {
+            text = join_hint(&text, "if the node runs an earlier release, upgrade it");
+        }
         let error = kind(ErrorText {
             text,
             missing: headers::missing(status),

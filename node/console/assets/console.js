@@ -146,7 +146,7 @@ document.addEventListener("formdata", ({ target, formData }) => {
 
 pause.addEventListener("click", () => {
   isPaused = !isPaused;
-  pause.textContent = isPaused ? "Continue" : "Pause";
+  pause.textContent = isPaused ? "Continue" : "Pause page";
 });
 
 main.querySelectorAll(":scope > section").forEach(prepare);

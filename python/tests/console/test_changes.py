@@ -176,6 +176,16 @@ def test_the_command_shows_what_its_user_may_see(page, remote, tmp_path):
             assert page.goto(f"{url}session?id={other.id}").status == 403
             assert page.goto(f"{url}log").status == 403
             expect(page.locator("#problem")).to_contain_text("auditor")
+            with cluster.connect() as client:
+                client.submit("need", session.id, job_name="theirs", delay_s=3600, name="a secret")
+                client.submit("need", other.id, job_name="hidden", delay_s=3600, name="x")
+            page.goto(f"{url}jobs")
+            expect(column(page, "Job")).to_have_text(["theirs"])
+            page.get_by_role("link", name="theirs").click()
+            expect(page.locator("#values")).to_contain_text("They are not shown")
+            expect(page.locator("main")).not_to_contain_text("a secret")
+            assert page.goto(f"{url}calls").status == 200
+            expect(page.locator("#ended")).to_contain_text("auditor")
             page.goto(f"{url}variable?session={session.id}&name=loss")
             expect(page.locator("#versions")).to_contain_text("you need the role auditor")
             page.get_by_role("link", name="Roll back to v1").click()

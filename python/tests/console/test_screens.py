@@ -203,6 +203,10 @@ def test_long_lists_and_logs_have_small_pages(page, client, session):
 def test_all_screens_are_accessible(page, client, session, scheme, width):
     session["a-long-name-" * 10] = "x" * 1_000
     call = [client.call("step", session, rate=0.5) for _ in range(2)][1]
+    failed = session.submit("fail", job_name="a-long-name-" * 10)
+    wait_until(lambda: failed.status().state == "failed")
+    session.submit("fail", delay_s=3600)
+    job = f"session={session.id}&name={failed.name}"
     page.emulate_media(color_scheme=scheme)
     page.set_viewport_size({"width": width, "height": 800})
     page.goto("/")
@@ -215,6 +219,10 @@ def test_all_screens_are_accessible(page, client, session, scheme, width):
         f"/call?id={call.call_id}",
         f"/log?session={session.id}",
         "/event?position=1",
+        "/jobs",
+        f"/job?{job}",
+        f"/retry?{job}",
+        "/calls",
         "/tools",
         "/tool?name=step",
         f"/rollback?{loss}&version=1",

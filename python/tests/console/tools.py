@@ -55,3 +55,19 @@ def improve(session: Session, score: float, waits: bool = False) -> None:
         return max(best, score)
 
     session.update("best", better, default=0.0)
+
+
+@tool
+def need(session: Session, name: str) -> object:
+    """Return a variable, or raise an exception."""
+    if name not in session:
+        raise ValueError(f"<b>{name}</b> is missing")
+    return session[name]
+
+
+@tool
+def work(session: Session) -> Iterator[str]:
+    """Report progress until somebody sets `go`."""
+    while "go" not in session:
+        yield "begun"
+        time.sleep(0.02)

@@ -51,7 +51,9 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         checks.fail("leader", problem, problems::HISTORIES_HINT);
         return checks.checks;
     }
-    match check_service(&client).await {
+    let service = check_service(&client).await;
+    let is_serving = service.is_ok();
+    match service {
         Ok(()) => leader(&mut checks, &live),
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
@@ -72,6 +74,9 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
             super::tools::check(&mut checks, &client).await;
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
+    }
+    if is_serving {
+        super::jobs::check(&mut checks, &client, &problems::pauses(&nodes)).await;
     }
     checks.checks
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disk;
+mod jobs;
 mod machine;
 mod ports;
 mod tools;

@@ -26,6 +26,8 @@ pub use self::selection::Selection;
 const FORK_TTL_BEYOND_S: u64 = 60;
 /// Metadata that identifies the recorded call and must not identify the new one.
 const IDENTIFYING: [&str; 3] = ["idempotency_key", "correlation_id", "traceparent"];
+/// Marks a fork in its metadata. Nodes cancel the jobs that tools submit in such a session, before they start.
+const FORK_MARK: &str = "snakepit.replay";
 /// How often the log is read for the record of a call.
 const JOURNAL_ATTEMPTS: u32 = 5;
 /// Time between these attempts.
@@ -72,6 +74,16 @@ impl Replay {
     pub async fn run(&self, reader: &Client, id: &str) -> Result<Comparison> {
         let recorded = read(reader, id).await?;
         let mut request = recorded.request;
+        // A job runs a generator to its end. An ordinary call cannot, unless it becomes a job.
+        if recorded.journal.job.is_some()
+            && let Some(tool) = reader.find_tool(&request.tool_name).await?
+            && tool.only_streams()
+            && tool.durable.is_none()
+        {
+            return Err(failed!(
+                "call {id} cannot be replayed: its tool returns a stream; hint: replay calls that return one result"
+            ));
+        }
         for key in IDENTIFYING {
             request.metadata.remove(key);
         }
@@ -222,6 +234,7 @@ async fn fork(client: &Client, session: &str, position: u64) -> Result<String> {
     let mut export = client.export_session_at(session, moment).await?.value;
     let ttl_s = client.options().timeout.as_secs() + FORK_TTL_BEYOND_S;
     export.config.get_or_insert_default().ttl_seconds = i64::try_from(ttl_s).unwrap_or(i64::MAX);
+    export.metadata.insert(FORK_MARK.into(), String::new());
     let id = format!("{FORK_PREFIX}{}", uuid::Uuid::now_v7());
     Ok(client.import_session(&id, export).await?.value.session_id)
 }
@@ -247,6 +260,9 @@ async fn first_unseen_position(client: &Client, journal: &Journal) -> Result<u64
     let first = caused.next().await.transpose()?;
     // If the call has written beside its transaction, the replay makes this change again.
     let commit = first.filter(|event| event.cause.request_id == journal.commit_id);
+    // Every attempt of a job ends in a commit, also that of a plain tool, which has read the session earlier.
+    let commit =
+        commit.filter(|event| journal.job.is_none() || event.position < journal.end_position);
     Ok(commit.map_or(journal.start_position, |event| event.position))
 }
 

@@ -207,12 +207,10 @@ pub(crate) fn outcome(outcome: &std::result::Result<Json, ToolError>) -> [Block;
             values::block(value),
         ],
         Err(error) => {
-            let lines = [
-                &*format!("{}: {}", error.r#type, error.message),
-                error.advice(),
-                &error.traceback,
-            ]
-            .join("\n\n");
+            let title = format!("{}: {}", error.r#type, error.message);
+            let mut lines = vec![&*title, error.advice(), &error.traceback];
+            lines.retain(|text| !text.is_empty());
+            let lines = lines.join("\n\n");
             [
                 Block::Text(Text::bad("It raised an exception:")),
                 values::lines(lines.trim_end()),

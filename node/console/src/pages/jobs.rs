@@ -134,12 +134,16 @@ fn table(label: &'static str, jobs: &[Job]) -> Table {
 
 fn row(job: &Job) -> Vec<Text> {
     let (session, name) = (&job.session_id, &job.name);
+    let mut reason = Text::or_none(without_hint(&job.reason));
+    if job.state == "waiting" && job.due_ms > job.submitted_ms {
+        reason = reason + ", due " + Text::time(job.due_ms);
+    }
     vec![
         Text::link(cut_middle(name, NAME_CHARS), links::job(session, name)).unbroken(),
         Text::link(session, links::session(session, 0)),
         Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
         job::state(job),
-        Text::or_none(without_hint(&job.reason)),
+        reason,
         Text::count(job.attempt.into()),
         Text::duration(job.duration_ms()),
         Text::time(job.submitted_ms),

@@ -2,11 +2,15 @@
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Job, JobAttempt};
+use snakepit_evidence::format::cut;
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::Submit;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
 use crate::{Context, Result};
+
+/// Maximum length of a reason in a list that is not wide.
+const REASON_CHARS: usize = 70;
 
 const COLUMNS: &[Column<Job>] = &[
     ("job", "id", |j| Cell::text(j.id().to_string())),
@@ -41,7 +45,9 @@ const COLUMNS: &[Column<Job>] = &[
     ("", "call", |j| Cell::text(&j.call_id)),
     ("", "outcome", |j| Cell::text(&j.outcome)),
     ("reason", "reason", |j| {
-        Cell::toned(without_hint(&j.reason), Tone::Long)
+        let reason = without_hint(&j.reason);
+        // Random names are so long that a table with 100 characters would have no room for it.
+        Cell::text(reason).with_short(cut(reason, REASON_CHARS))
     }),
     ("", "hint", |j| {
         Cell::text(split_hint(&j.reason).1.unwrap_or_default())

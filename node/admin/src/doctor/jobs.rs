@@ -1,0 +1,95 @@
+//! Checks that jobs start.
+
+use std::time::Duration;
+
+use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses};
+use snakepit_evidence::format::{counted, human_ms};
+use snakepit_local::check::Checks;
+use snakepit_machine::wording::split_hint;
+use tokio::time::sleep;
+
+/// Maximum number of tools whose jobs are looked at.
+const TOOLS_MAX: usize = 10;
+/// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses) {
+    if pauses.any() {
+        let remedy = "see `snakepit job ls --state ready`, and then run `snakepit job resume`";
+        checks.warn("jobs", pauses.to_string(), remedy);
+    }
+    if pauses.all {
+        return;
+    }
+    match stuck(client).await {
+        Ok(stuck) if stuck.is_empty() && !pauses.any() => {
+            checks.ok("jobs", "none is paused or stuck")
+        }
+        Ok(stuck) => stuck
+            .iter()
+            .for_each(|(ready, job)| warn(checks, *ready, job)),
+        // The node runs a release without jobs.
+        Err(ClientError::Other(_)) => {}
+        Err(error) => checks.warn("jobs", error.reason(), error.hint().unwrap_or_default()),
+    }
+}
+
+/// For each tool that has ready jobs and starts none: their number, and one of them.
+async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
+    let mut waiting = Vec::new();
+    for (tool, ready) in idle_tools(client).await?.into_iter().take(TOOLS_MAX) {
+        let query = JobQuery {
+            states: vec!["ready".into()],
+            tool,
+            ..JobQuery::default()
+        };
+        waiting.extend(
+            client
+                .list_jobs(&query, 1)
+                .await?
+                .pop()
+                .map(|job| (ready, job)),
+        );
+    }
+    if waiting.is_empty() {
+        return Ok(waiting);
+    }
+    sleep(PAUSE).await;
+    let (idle, mut stuck) = (idle_tools(client).await?, Vec::new());
+    for (before, job) in waiting {
+        let is_idle = |(tool, ready): &&(String, u64)| *tool == job.tool && *ready >= before;
+        let Some((_, ready)) = idle.iter().find(is_idle) else {
+            continue;
+        };
+        let now = client.job_status(&job.id()).await.ok();
+        let now = now.filter(|now| now.state == "ready" && now.attempt == job.attempt);
+        stuck.extend(now.map(|job| (*ready, job)));
+    }
+    Ok(stuck)
+}
+
+/// The tools that have ready jobs but no running one, with the number of the ready ones.
+async fn idle_tools(client: &Client) -> Result<Vec<(String, u64)>, ClientError> {
+    let tools = client.find_jobs(&JobQuery::default(), 1, "").await?.tools;
+    let idle = tools
+        .into_iter()
+        .filter(|jobs| jobs.ready > 0 && jobs.running == 0);
+    Ok(idle.map(|jobs| (jobs.tool, jobs.ready)).collect())
+}
+
+fn warn(checks: &mut Checks, ready: u64, job: &Job) {
+    let (reason, hint) = split_hint(&job.reason);
+    let colon = if reason.is_empty() { "" } else { ": " };
+    let found = format!(
+        "tool {} has {} and no running one; {} has waited for {}{colon}{reason}",
+        job.tool,
+        counted(ready, "ready job"),
+        job.id(),
+        human_ms(job.overdue_ms())
+    );
+    checks.warn(
+        "jobs",
+        found,
+        hint.unwrap_or("see docs/operating.md#jobs-do-not-start"),
+    );
+}

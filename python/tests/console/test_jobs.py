@@ -1,0 +1,129 @@
+"""Tests of the pages for jobs and calls, in a real browser and with real nodes."""
+
+from __future__ import annotations
+
+import getpass
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlencode
+
+import pytest
+from playwright.sync_api import expect
+
+from snakepit import ToolError
+from tests.console.finding import cell, column
+from tests.support.mcp_node import snakepit
+from tests.support.real_nodes import needs_nodes
+
+pytestmark = needs_nodes
+
+
+def test_a_running_job_is_watched_and_cancelled(page, session):
+    job = session.submit("work", job_name="slow")
+    page.goto(f"/session?id={session.id}")
+    expect(cell(page, "slow", "State")).to_have_text("running")
+    page.get_by_role("link", name="slow").click()
+    expect(page.locator("#values")).to_contain_text('Its progress:\n"begun"')
+    page.get_by_role("link", name="Cancel").click()
+    assert job.status().state == "running"
+    page.get_by_role("button", name="Cancel the job").click()
+    expect(column(page, "Outcome")).to_have_text(["cancelled"])
+    assert job.status().state == "cancelled"
+    assert page.goto(f"/cancel?session={session.id}&name=slow").status == 409
+    page.goto(f"/session?id={session.id}")
+    expect(page.locator("#jobs")).to_be_empty()
+
+
+def test_a_failed_job_shows_its_attempts_and_is_retried_once(page, session):
+    job = session.submit("need", job_name="load", retries=1, retry_delay_s=0.001, name="data")
+    with pytest.raises(ToolError):
+        job.result()
+    page.goto(f"/jobs?session={session.id}")
+    page.get_by_label("State").select_option("failed")
+    page.get_by_role("button", name="Filter").click()
+    expect(cell(page, "load", "Reason")).to_contain_text("ValueError")
+    expect(cell(page, "load", "Attempts")).to_have_text("2")
+    page.get_by_role("link", name="load").click()
+    expect(column(page, "Attempt")).to_have_text(["2", "1"])
+    expect(column(page, "Error")).to_contain_text(["<b>data</b> is missing"] * 2)
+    session["data"] = 7
+    page.get_by_role("link", name="Retry").click()
+    second = page.context.new_page()
+    second.goto(page.url)
+    page.get_by_role("button", name="Retry the job").click()
+    expect(page.locator("#values")).to_contain_text("It returned:\n7")
+    expect(page.locator("#facts")).to_contain_text(f"Acts for{getpass.getuser()}")
+    second.get_by_role("button", name="Retry the job").click()
+    expect(second.locator("#problem")).to_contain_text("was submitted again meanwhile")
+
+
+def test_a_value_leads_to_the_attempt_the_job_and_its_submit(page, session):
+    session.submit("step", job_name="first", rate=0.5).result()
+    page.goto(f"/variable?session={session.id}&name=loss")
+    expect(column(page, "Arguments")).to_have_text(["rate=0.5"])
+    cell(page, "1", "Through").get_by_role("link").click()
+    expect(page.locator("#facts")).to_contain_text("Callerann")
+    expect(page.locator("#facts")).to_contain_text("first, attempt 1")
+    expect(column(page, "Event")).to_have_text(["VariableRegistered"])
+    page.get_by_role("link", name="its submit").click()
+    expect(column(page, "Event")).to_have_text(["JobSubmitted"])
+    column(page, "Change").get_by_role("link").click()
+    expect(page.locator("pre")).to_contain_text(['"rate": 0.5', '"loss": 0.5'])
+
+
+def test_long_lists_of_jobs_have_pages_and_pauses_are_named(page, nodes, session):
+    with session.transaction() as changes:
+        for number in range(60):
+            changes.submit("improve", job_name=f"j{number:02}", delay_s=3600, score=1.0)
+    snakepit("job", "pause", "--node", "2", "--endpoints", nodes.endpoints[0])
+    try:
+        page.goto("/jobs")
+        expect(page.locator("#pauses")).to_contain_text("jobs are paused on node 2")
+    finally:
+        snakepit("job", "resume", "--endpoints", nodes.endpoints[0])
+    expect(page.locator("#pauses")).to_be_empty()
+    cell(page, "improve", "Waiting").get_by_role("link", name="60").click()
+    page.get_by_role("link", name="More jobs").click()
+    expect(column(page, "Job")).to_have_text([f"j{number}" for number in range(50, 60)])
+    session.delete_session()
+
+
+def test_names_and_arguments_of_jobs_stay_text(page, client):
+    evil = "../<script>alert(1)</script>\"'&name=x#ä"
+    session = client.create_session(f"a@{evil}").with_options(principal=evil)
+    job = session.submit("need", job_name=evil, delay_s=3600, name=evil)
+    page.goto(f"/jobs?{urlencode({'session': session.id})}")
+    assert page.locator("script").count() == 1
+    column(page, "Action").get_by_role("link").click()
+    page.get_by_role("button", name="Cancel the job").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text(evil)
+    expect(page.locator("pre")).to_contain_text("<script>alert(1)</script>")
+    assert page.locator("script").count() == 1
+    assert job.status().state == "cancelled"
+
+
+def test_calls_are_listed_while_they_run_and_afterwards(page, client, session):
+    for _ in range(50):
+        client.call("step", session, rate=0.0)
+    page.goto(f"/calls?session={session.id}")
+    now, ended = page.locator("#open"), page.locator("#ended")
+    with ThreadPoolExecutor() as threads:
+        slow = threads.submit(client.call, "note", session, text="eggs", waits=True)
+        try:
+            expect(now.locator("tbody tr")).to_contain_text(["running"])
+        finally:
+            session["go"] = True
+        slow.result()
+    with pytest.raises(ToolError):
+        client.call("need", session, name="data")
+    expect(now).to_contain_text("No calls were found")
+    # The nodes record calls a moment after their end.
+    expect(ended).to_contain_text("note")
+    expect(ended).to_contain_text("raised ValueError")
+    page.get_by_role("link", name="Older calls").click()
+    expect(column(page, "Outcome")).to_have_text(["ok"] * 2)
+    page.get_by_label("Outcome").select_option("raised")
+    page.get_by_role("button", name="Filter").click()
+    expect(column(page, "Who")).to_have_text(["ann"])
+    column(page, "Call").get_by_role("link").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("need")
+    assert page.goto("/calls?outcome=failed").status == 400

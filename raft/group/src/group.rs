@@ -19,7 +19,6 @@ use crate::error::TransferError;
 use crate::jobs::finder::Finder;
 use crate::jobs::index::JobIndex;
 use crate::jobs::leader::JobLeader;
-use crate::jobs::sweeper;
 use crate::members::addresses::Addresses;
 use crate::members::failover::{Contacts, Failover};
 use crate::members::introduction::Guard;
@@ -295,7 +294,7 @@ impl Group {
         };
         runtime::spawn(group.clone().follow_goal());
         runtime::spawn(group.clone().announce_moves());
-        runtime::spawn(sweeper::sweep(group.clone()));
+        runtime::spawn(group.clone().sweep_jobs());
         Ok(group)
     }
 

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::{Add, Sub};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -21,7 +21,6 @@ use tonic::codegen::{Service, http};
 pub(crate) use openraft_rt_sim::SimSleep as Sleep;
 
 pub use crate::bugs::Bug;
-use crate::runtime::lock;
 
 /// A simulated process.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +60,7 @@ impl Process {
     /// Let the tasks of a frozen process go on.
     pub fn thaw(&self) {
         self.0.is_frozen.store(false, Ordering::Relaxed);
-        let waiting = std::mem::take(&mut *lock(&self.0.waiting));
+        let waiting = std::mem::take(&mut *self.waiting());
         waiting.into_iter().for_each(Waker::wake);
     }
 
@@ -69,9 +68,16 @@ impl Process {
     pub fn holds(&self, context: &Context<'_>) -> bool {
         let is_frozen = self.0.is_frozen.load(Ordering::Relaxed);
         if is_frozen {
-            lock(&self.0.waiting).push(context.waker().clone());
+            self.waiting().push(context.waker().clone());
         }
         is_frozen
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Vec<Waker>> {
+        self.0
+            .waiting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Run a task in this process. If the process is killed first, the returned handle never completes.

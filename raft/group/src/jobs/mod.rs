@@ -22,7 +22,7 @@ mod liveness;
 mod queues;
 pub(crate) mod runner;
 mod slots;
-pub(crate) mod sweeper;
+mod sweeper;
 pub(crate) mod workers;
 
 /// The room of one slot. A job takes all of it, unless it is quick: then it takes one share for each millisecond.

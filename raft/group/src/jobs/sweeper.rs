@@ -18,10 +18,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of timers, and of attempts, in one log entry.
 pub(super) const SWEEP_MAX: usize = 512;
 
-/// Run until the group stops.
-pub(crate) async fn sweep(group: Group) {
-    let both = futures_util::future::join(wake_jobs(&group), give_up_attempts(&group));
-    group.inner.stop.run_until_cancelled(both).await;
+impl Group {
+    /// Run until the group stops.
+    pub(crate) async fn sweep_jobs(self) {
+        let both = futures_util::future::join(wake_jobs(&self), give_up_attempts(&self));
+        self.inner.stop.run_until_cancelled(both).await;
+    }
 }
 
 async fn until_leader(leadership: &mut Leadership) {

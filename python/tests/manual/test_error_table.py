@@ -54,7 +54,7 @@ def daemon() -> str:
 @pytest.fixture(scope="module")
 def kinds(daemon: str) -> dict[str, str]:
     """The kinds that clients can get, by their names in Rust."""
-    [variants] = re.findall(r"enum ErrorKind \{(.*?)\}", daemon, re.DOTALL)
+    [variants] = re.findall(r"enum ErrorKind as \w+ \{(.*?)\}", daemon, re.DOTALL)
     found = dict(re.findall(r'(\w+) = "(\w+)",', variants))
     [sentence] = re.findall(r"The kinds (.*) are internal", PAGE)
     internal = set(re.findall(r"`(\w+)`", sentence))

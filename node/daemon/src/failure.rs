@@ -12,11 +12,9 @@ use snakepit_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::text_enum::text_enum;
-
-text_enum! {
+snakepit_machine::text_enum! {
     /// What went wrong with a request. The header `x-snakepit-error-kind` of a status contains its text.
-    pub(crate) enum ErrorKind {
+    pub(crate) enum ErrorKind as as_str {
         Invalid = "invalid",
         NotFound = "not_found",
         AlreadyExists = "already_exists",
@@ -62,9 +60,9 @@ pub enum Failure {
     /// A limit is reached. It may have a setting.
     #[error("{0}")]
     Exhausted(String, Option<&'static str>),
-    /// The client of a watch reads too slowly.
+    /// The client of a watch reads too slowly. It can continue after this position. An export has none.
     #[error("{0}")]
-    FellBehind(String),
+    FellBehind(String, Option<u64>),
     /// This node cannot serve the request, but a different node may.
     #[error("{0}")]
     Unavailable(String),
@@ -128,6 +126,9 @@ impl Failure {
         {
             set(headers::MISSING, MetadataValue::from_static(object.name()));
         }
+        if let Self::FellBehind(_, Some(position)) = self {
+            set(headers::AFTER_POSITION, position.into());
+        }
         if let Self::Call(CallError::CircuitOpen { retry_after, .. }) = self {
             set(
                 headers::RETRY_AFTER_MS,
@@ -185,7 +186,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
         Failure::Exhausted(..) | Failure::Propose(ProposeError::Exhausted(_)) => {
             (ErrorKind::Exhausted, Code::ResourceExhausted, false)
         }
-        Failure::FellBehind(_) => (ErrorKind::FellBehind, Code::Aborted, false),
+        Failure::FellBehind(..) => (ErrorKind::FellBehind, Code::Aborted, false),
         Failure::Propose(ProposeError::Unknown(_)) => (ErrorKind::Unknown, Code::Unknown, true),
         Failure::Read(ReadError::Deadline) => (ErrorKind::Deadline, Code::DeadlineExceeded, false),
         Failure::Unavailable(_) | Failure::Propose(_) | Failure::Read(_) => {
@@ -306,7 +307,7 @@ pub(crate) fn plain_page(status: &Status) -> String {
 
 /// The kind of the error in a status from [`marked_status`]. `None` if this release does not know it.
 pub(crate) fn error_kind(status: &Status) -> Option<ErrorKind> {
-    ErrorKind::from_text(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
+    ErrorKind::from_name(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
 }
 
 /// Whether the request may have taken effect, from a status from [`marked_status`].
@@ -363,7 +364,7 @@ mod tests {
     fn rejections_keep_their_names() {
         for kind in ErrorKind::ALL {
             if let Some(rejection) = RejectionKind::from_name(kind.as_str()) {
-                assert_eq!(rejection_class(rejection).0, *kind);
+                assert_eq!(rejection_class(rejection).0, kind);
             }
         }
     }

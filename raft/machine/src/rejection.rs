@@ -3,69 +3,32 @@
 use serde::{Deserialize, Serialize};
 
 use crate::REJECTION_BYTES_MAX;
-use crate::wording::{self, MissingObject};
 
 /// Replaces the middle of a long message.
 const CUT: &str = " … ";
-const NO_SESSION: &str = "Session not found: ";
-const LARGE_VALUE: (&str, &str) = ("the value of ", "split it or raise the limit");
-const INVALID_VALUE: &str =
-    "the value does not match the type or the constraints; hint: set it alone to see the error";
 
-/// Kinds of rejections. Each maps to one gRPC code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RejectionKind {
-    /// The request is invalid.
-    Invalid,
-    /// Something that the request names does not exist.
-    NotFound,
-    /// The request would create something that exists and differs.
-    AlreadyExists,
-    /// The current version is not the expected one.
-    Conflict,
-    /// The current state does not allow it, for example because of a lock.
-    Refused,
-    /// A limit is reached.
-    Exhausted,
-    /// Access rules forbid it.
-    Denied,
-    /// The rules for the value have changed since it was checked. The node checks it again.
-    Outdated,
-    /// An earlier attempt may have taken effect, but its answer is no longer stored.
-    Lost,
-}
-
-impl RejectionKind {
-    /// Name in responses and in logs.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid",
-            Self::NotFound => "not_found",
-            Self::AlreadyExists => "already_exists",
-            Self::Conflict => "conflict",
-            Self::Outdated => "outdated",
-            Self::Refused => "refused",
-            Self::Exhausted => "exhausted",
-            Self::Denied => "denied",
-            Self::Lost => "lost",
-        }
-    }
-
-    /// The kind with this name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        [
-            Self::Invalid,
-            Self::NotFound,
-            Self::AlreadyExists,
-            Self::Conflict,
-            Self::Outdated,
-            Self::Refused,
-            Self::Exhausted,
-            Self::Denied,
-            Self::Lost,
-        ]
-        .into_iter()
-        .find(|kind| kind.name() == name)
+crate::text_enum! {
+    /// Kinds of rejections. Each maps to one gRPC code. The text is the name in responses and in logs.
+    #[derive(Serialize, Deserialize)]
+    pub enum RejectionKind as name {
+        /// The request is invalid.
+        Invalid = "invalid",
+        /// Something that the request names does not exist.
+        NotFound = "not_found",
+        /// The request would create something that exists and differs.
+        AlreadyExists = "already_exists",
+        /// The current version is not the expected one.
+        Conflict = "conflict",
+        /// The current state does not allow it, for example because of a lock.
+        Refused = "refused",
+        /// A limit is reached.
+        Exhausted = "exhausted",
+        /// Access rules forbid it.
+        Denied = "denied",
+        /// The rules for the value have changed since it was checked. The node checks it again.
+        Outdated = "outdated",
+        /// An earlier attempt may have taken effect, but its answer is no longer stored.
+        Lost = "lost",
     }
 }
 
@@ -106,60 +69,6 @@ impl Rejection {
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(RejectionKind::Invalid, message)
-    }
-
-    /// There is no such session. Same wording as in Snakepit.
-    pub fn no_session(session_id: &str) -> Self {
-        Self::not_found(format!("{NO_SESSION}{session_id}"))
-    }
-
-    /// There is no such variable. Same wording as in Snakepit.
-    pub fn no_variable(identifier: &str) -> Self {
-        Self::not_found(format!("Variable not found: {identifier}"))
-    }
-
-    /// There is no such program.
-    pub fn no_program(program_id: &str) -> Self {
-        Self::not_found(format!("Program not found: {program_id}"))
-    }
-
-    /// What does not exist.
-    pub fn missing(&self) -> Option<MissingObject> {
-        MissingObject::in_text(&self.message).filter(|_| self.kind == RejectionKind::NotFound)
-    }
-
-    /// The id of the session, if this is [`Self::no_session`].
-    pub fn missing_session(&self) -> Option<&str> {
-        self.missing().and(self.message.strip_prefix(NO_SESSION))
-    }
-
-    /// The name of the setting whose limit is reached.
-    pub fn limit(&self) -> Option<&'static str> {
-        let has_limit = matches!(self.kind, RejectionKind::Invalid | RejectionKind::Exhausted);
-        wording::limit(&self.message).filter(|_| has_limit)
-    }
-
-    /// A value is larger than `value_bytes_max`.
-    pub(crate) fn value_too_large(name: &str, bytes: u64, bytes_max: u64) -> Self {
-        let (start, hint) = LARGE_VALUE;
-        Self::invalid(format!(
-            "{start}{name} has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: {hint}"
-        ))
-    }
-
-    /// Whether a value is too large. Such a message quotes nothing of the value.
-    pub fn is_value_too_large(&self) -> bool {
-        self.message.starts_with(LARGE_VALUE.0) && self.message.ends_with(LARGE_VALUE.1)
-    }
-
-    /// Replaces the rejection of an invalid value in a sealed session, because that is logged and may quote the value.
-    pub fn unquoted_invalid_value() -> Self {
-        Self::invalid(INVALID_VALUE)
-    }
-
-    /// Whether this is [`Self::unquoted_invalid_value`], perhaps with the line of a program.
-    pub fn is_unquoted_invalid_value(&self) -> bool {
-        self.kind == RejectionKind::Invalid && self.message.contains(INVALID_VALUE)
     }
 
     /// An earlier attempt may have changed a session that has ended since.

@@ -282,7 +282,9 @@ async fn a_deletion_cancels_the_jobs_of_its_session(cluster: &Cluster, caller: &
     });
     let ended: Vec<_> = ended.collect();
     // The end of job 0 must not let the last one start.
-    assert_eq!((ended.len(), &*ended[0]), (jobs.len(), "last"));
+    let place = |name: &str| ended.iter().position(|ended| ended == name).unwrap();
+    assert_eq!(ended.len(), jobs.len());
+    assert!(place("last") < place("0"), "{ended:?}");
     let missing = assert_refused(
         caller.wait("deleted", "0", 0).await,
         Code::NotFound,

@@ -7,7 +7,7 @@ use snakepit_cluster_tests::calls::clean_up;
 use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::raw::{any, assert_refused, with_metadata};
 use snakepit_cluster_tests::tools::{Lines, call, in_session, run_tool};
-use snakepit_cluster_tests::{Cluster, Spec, eventually};
+use snakepit_cluster_tests::{Cluster, Spec, eventually, skip};
 use snakepit_proto::bridge::InitializeSessionRequest;
 use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient;
 use snakepit_proto::cluster::ListCallsRequest;
@@ -544,5 +544,31 @@ async fn jobs_that_tools_submit_in_a_replay_never_run() {
         let job = caller.get("fork", &next).await;
         assert_eq!((&*job.state, job.attempt), ("cancelled", 0), "{job:?}");
         assert!(job.reason.contains("replay"), "{job:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_of_the_unix_user_are_not_those_of_a_user_with_its_name() {
+    let spec = Spec::nodes(1).workers(1).set("node.same_user_only", true);
+    let cluster = start(spec, &[1]).await;
+    cluster.session("s").await;
+    let caller = Caller::of(&cluster, 1).await;
+    caller.submit("s", [job("a", "echo", "")]).await.unwrap();
+    let first = caller.ended("s", "a", "succeeded").await;
+    assert!(first.principal_verified);
+    let name = first.principal;
+    if !name.bytes().all(|byte| byte.is_ascii_lowercase()) {
+        return skip("only a user with a plain name can run this");
+    }
+    // The jobs of this user would be cancelled, because it may not call tools.
+    output_of(cluster.command(&["user", "add", &name, "--role", "worker"]));
+    let keeper = caller.submit("", [job("a", "echo", "")]).await;
+    assert_eq!(keeper.unwrap(), "jobs:local");
+    caller
+        .submit("s", [job("b", "submit_plain", "c")])
+        .await
+        .unwrap();
+    for (session, name) in [("", "a"), ("s", "b"), ("s", "c")] {
+        caller.ended(session, name, "succeeded").await;
     }
 }

@@ -56,12 +56,16 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
             _ => row.due_ms,
         },
         started_ms: row.started_ms,
-        ended_ms: ending.filter(|_| has_end).map_or(0, |ending| ending.time_ms),
+        ended_ms: ending
+            .filter(|_| has_end)
+            .map_or(0, |ending| ending.time_ms),
         attempt: row.attempts,
         node: call_id.and_then(attempt_node).unwrap_or(0),
         call_id: call_id.unwrap_or_default().to_owned(),
         cron: row.cron.clone(),
-        outcome: ending.map(|ending| ending.call_outcome.clone()).unwrap_or_default(),
+        outcome: ending
+            .map(|ending| ending.call_outcome.clone())
+            .unwrap_or_default(),
         ..Job::default()
     })
 }
@@ -102,7 +106,15 @@ impl Replica {
                 let session = check_has_session(rows, &id, &name, now_ms)?;
                 let row = rows.job(&id, &name)?;
                 let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
-                Ok::<_, Failure>((session, job_state(rows, &row)?, row))
+                let mut job = job_state(rows, &row)?;
+                // The row does not say why a node has returned the job.
+                if let Some(wait @ JobWait::NextAttempt(_)) = rows.job_wait(&row)?
+                    && let Payload::JobPostponed(last) = event_at(state, row.last_event)?.payload
+                    && last.why == Postponement::Returned.name()
+                {
+                    job.reason = format!("{wait}: {}", last.reason);
+                }
+                Ok::<_, Failure>((session, job, row))
             }))
         });
         let (session, job, row) = read.await??;
@@ -242,7 +254,8 @@ fn history(
     let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
     let mut position = row.last_event;
     for _ in 0..EVENTS_MAX {
-        if position <= row.submitted || attempts.len() == ATTEMPTS_MAX || bytes > RESULTS_BYTES_MAX {
+        if position <= row.submitted || attempts.len() == ATTEMPTS_MAX || bytes > RESULTS_BYTES_MAX
+        {
             break;
         }
         let event = event_at(state, position)?;
@@ -256,7 +269,8 @@ fn history(
         let started = match event.payload {
             Payload::JobStarted(started) => started,
             Payload::JobEnded(end) => {
-                (attempt, call_position) = (Some(ended(end.call_outcome, end.reason)), end.call_position);
+                (attempt, call_position) =
+                    (Some(ended(end.call_outcome, end.reason)), end.call_position);
                 continue;
             }
             Payload::JobPostponed(end) => {

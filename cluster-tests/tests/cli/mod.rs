@@ -1,6 +1,7 @@
 //! The `snakepit` command, as people and scripts use it.
 
 mod generated_adapters;
+mod job_commands;
 mod local_cluster;
 mod scripting;
 mod tool_commands;

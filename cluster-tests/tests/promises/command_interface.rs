@@ -106,6 +106,15 @@ fn no_part_of_the_interface_disappears() {
          tool ls|
          tool show|add
          call|increment name=y -s s --pool full --idempotency-key k
+         job submit|add a=1 b=2 -s s --name j --delay 1h --retries 1
+         job cancel|j@s
+         job retry|j@s
+         job wait|j@s
+         job show|j@s
+         job ls|
+         job pause|--wait
+         job resume|
+         calls|
          log replay|
          log state|--at 2 -s s
          log diff|1 9 -s s

@@ -40,12 +40,7 @@ pub(super) async fn pause(context: &Context, client: &Client, args: &PauseArgs) 
 
 pub(super) async fn resume(context: &Context, client: &Client, args: &ResumeArgs) -> Result {
     let pauses = client.resume_jobs(args.node.unwrap_or(0)).await?;
-    print(context, &pauses)?;
-    match args.node {
-        Some(node) if pauses.all => Err(failed!("node {node} still starts no jobs")
-            .hint("end the pause of all nodes with `snakepit job resume`")),
-        _ => Ok(()),
-    }
+    print(context, &pauses)
 }
 
 fn print(context: &Context, pauses: &Pauses) -> Result {

@@ -130,6 +130,8 @@ pub fn job_for(session: &str, item: u64) -> JobRequest {
         session: session.into(),
         name: item.to_string(),
         parameters: [("item".into(), json!(item))].into(),
+        // The tool raises an exception if it cannot read, because its node has no leader or stops.
+        retries: Some(3),
         ..JobRequest::default()
     }
 }

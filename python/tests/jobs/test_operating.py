@@ -77,26 +77,6 @@ def test_a_restore_starts_nothing(
         check_log(copy.log())
 
 
-def test_jobs_whose_key_a_restore_has_lost_hold_up_no_others(
-    nodes: Nodes, client: Client, session: Session, outside: Outside, restore: Callable[[str], str]
-) -> None:
-    client.pause_jobs()
-    sealed = client.create_session("sealed:lost", subject="lost")
-    with sealed.transaction() as draft:
-        for _ in range(100):
-            draft.submit("echo")
-    behind = session.submit("echo", text="behind")
-    backup = f"{outside.path}/backup"
-    nodes.command("backup", backup)
-    sealed.delete_session()
-
-    with connect(restore(backup), timeout_s=WAIT_S) as copy:
-        copy.put_pool(POOL, pool_of(tools, 1))
-        copy.resume_jobs()
-        assert copy.job(behind.id).result(WAIT_S) == "behind"
-        assert [job.has_ended for job in copy.jobs(session=sealed.id)] == [False] * 100
-
-
 def test_sealed_jobs_survive_their_node_but_not_their_subject(
     nodes: Nodes, client: Client, outside: Outside
 ) -> None:

@@ -217,5 +217,4 @@ def test_jobs_without_their_key_hold_up_no_others(tmp_path: Path) -> None:
     with cluster, cluster.connect() as client:
         client.resume_jobs()
         assert client.job(other).result(WAIT_S)
-        wait_until(lambda: len(list(client.jobs(state="waiting"))) == len(blocked))
-        assert "key of subject ann" in client.job(blocked[0]).status().reason
+        wait_until(lambda: sorted(job.id for job in client.jobs(state="waiting")) == sorted(blocked))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{JOB_LOSSES_MAX, JobRow, Payload};
+use snakepit_machine::{JobRow, Payload};
 use snakepit_pool::{CallError, JobAttempt, Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::worker;
@@ -41,7 +41,6 @@ impl Router {
             request,
             ..call.clone()
         };
-        let is_last = attempt.job.row.losses + 1 >= JOB_LOSSES_MAX;
         match self.run_here(whole).await {
             Ok(response) => Ok(End::of_response(call, response)),
             Err(Failure::Call(error @ CallError::DeadlineExceeded { .. })) => {
@@ -55,11 +54,7 @@ impl Router {
                 let reason = error.to_string();
                 Ok(End::of_error(call, error, reason))
             }
-            Err(failure) if failure.maybe_done() => Err(loss(
-                &failure.to_string(),
-                attempt.rules.repeatable,
-                is_last,
-            )),
+            Err(failure) if failure.maybe_done() => Err(loss(&failure, attempt)),
             Err(failure) => Err(Stop::Postponed(failure.to_string())),
         }
     }

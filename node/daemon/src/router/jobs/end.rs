@@ -116,9 +116,9 @@ impl Router {
         if end.is_outdated {
             return after_conflict(attempt, end).await;
         }
-        // This refusal is not about the attempt, and another node will give it up.
-        if self.replica.check_takes_writes().is_err() {
-            return Ending::Retry;
+        // This node will never write the end. The leader still hears from it, and so would not give up the attempt.
+        if let Err(failure) = self.check_ends_jobs() {
+            return Ending::Stop(loss(&failure, attempt));
         }
         end.check_size(self.replica.settings.limits.value_bytes_max);
         loop {
@@ -151,6 +151,12 @@ impl Router {
                 }
             }
         }
+    }
+
+    /// Fails if the data of this node is wrong or damaged.
+    pub(super) fn check_ends_jobs(&self) -> Result<(), Failure> {
+        self.replica.check_in_service()?;
+        self.replica.check_takes_writes()
     }
 
     async fn propose_attempts_end(&self, attempt: &Attempt, end: &mut End) -> Result<(), Failure> {
@@ -239,10 +245,12 @@ async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
     }
 }
 
-/// The end of an attempt whose worker is gone. `is_last` says whether the job has had too many losses.
-pub(super) fn loss(cause: &str, is_repeatable: bool, is_last: bool) -> Stop {
-    let cause = without_hint(cause);
-    Stop::Lost(match (is_repeatable, is_last) {
+/// The end of an attempt whose tool may have run, but whose result is gone.
+pub(super) fn loss(failure: &Failure, attempt: &Attempt) -> Stop {
+    let message = failure.to_string();
+    let cause = without_hint(&message);
+    let is_last = attempt.job.row.losses + 1 >= JOB_LOSSES_MAX;
+    Stop::Lost(match (attempt.rules.repeatable, is_last) {
         (false, _) => format!(
             "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
         ),

@@ -19,7 +19,7 @@ const TIMEOUT_MS_MAX: u64 = 3_650 * TIMEOUT_MS;
 impl JobWorkers {
     pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
         let router = &self.router;
-        if router.replica.check_takes_writes().is_err() {
+        if router.check_ends_jobs().is_err() {
             return Vec::new();
         }
         let rooms = router.pools.job_rooms().into_iter();

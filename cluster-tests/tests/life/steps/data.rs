@@ -85,6 +85,11 @@ impl Life {
         self.issue_token(name, &["user", "add", name, "--role", role])
     }
 
+    pub fn remove_user(&mut self, name: &str) {
+        self.operate(&["user", "rm", name]).succeed();
+        self.model.lock().users.remove(name);
+    }
+
     fn issue_token(&mut self, name: &str, words: &[&str]) -> String {
         let issued = self.operate(words).succeed();
         let string = issued["connection_string"].as_str().unwrap().to_owned();
@@ -115,10 +120,7 @@ impl Life {
                     self.issue_token(name, &["user", "renew", name]);
                 }
             }
-            _ => {
-                self.operate(&["user", "rm", name]).succeed();
-                self.model.lock().users.remove(name);
-            }
+            _ => self.remove_user(name),
         }
         let machine = self.pick(&self.healthy());
         self.check(machine, "the cluster").tokens().await;

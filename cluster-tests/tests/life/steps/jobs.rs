@@ -14,6 +14,8 @@ use crate::life::{Life, wait_until};
 
 /// Longer than any life.
 const NEVER: Duration = Duration::from_secs(10 * 86_400);
+/// A user who is often removed while its jobs wait.
+const LEAVER: &str = "ann";
 
 /// The job that another one waits for. Its item is not in the model, so it must never run.
 fn gate_of(item: u64) -> String {
@@ -23,6 +25,9 @@ fn gate_of(item: u64) -> String {
 impl Life {
     /// Each user submits a job that waits, in any session.
     pub async fn hold_jobs(&mut self) {
+        if !self.model.lock().users.contains_key(LEAVER) {
+            self.add_user(LEAVER, "client");
+        }
         let model = self.model.copy();
         for (user, known) in &model.users {
             let session = self.pick(&model.usable_sessions());
@@ -57,6 +62,10 @@ impl Life {
 
     /// A job runs if it still has its key and its user.
     pub async fn release_jobs(&mut self) {
+        let is_user = self.model.lock().users.contains_key(LEAVER);
+        if is_user && self.chance(0.5) {
+            self.remove_user(LEAVER);
+        }
         let held = std::mem::take(&mut self.model.lock().held);
         let (model, client) = (self.model.copy(), self.machines.client(self.healthy()[0]));
         for job in &held {

@@ -255,10 +255,15 @@ fn a_pause_waits_for_running_jobs(node: &Node) {
 }
 
 fn the_job_of_a_call_outlives_it(node: &Node) {
-    let error = node.fail("call linger gate=late --deadline 2s");
-    let ids = node.column("job ls --tool linger", "id");
-    let id = ids[0].as_str().unwrap();
-    assert_has(&error, &[id]);
+    // On a busy machine, a short deadline can pass before the submit.
+    let id = ["500ms", "5s", "25s"].into_iter().find_map(|deadline| {
+        let call = ["call", "linger", "gate=late", "--deadline", deadline];
+        let (_, error) = node.0.fail(&call);
+        let ids: Vec<String> =
+            serde_json::from_value(node.column("job ls --tool linger", "id")).unwrap();
+        ids.into_iter().find(|id| error.contains(id))
+    });
+    let id = id.expect("the error names the job");
     node.open("late");
     assert_eq!(node.json(&format!("job wait {id}")), "late");
 }

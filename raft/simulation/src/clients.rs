@@ -29,6 +29,10 @@ pub const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Reads use the lease during this number of operations, and then not for twice as long.
 const LEASE_OPERATIONS: u64 = 60;
 const PAUSE: Duration = Duration::from_millis(40);
+/// One of this number of answers is lost.
+const LOST_ANSWER_RATE: u64 = 32;
+/// Maximum time until its request is repeated. Other clients can delete its session meanwhile.
+const LOST_ANSWER_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The permanent session, which contains the registers.
 pub const SESSION: &str = "s";
 /// A session that is repeatedly created and deleted.
@@ -100,6 +104,11 @@ pub async fn propose(
             world.checks.violate(violation);
         }
         match proposed {
+            // The answer is lost on its way to the client. Other faults rarely cause this.
+            Ok(_) if world.random(LOST_ANSWER_RATE) == 0 => {
+                is_repeat = true;
+                world.pause(LOST_ANSWER_PAUSE_MAX).await;
+            }
             Ok(proposed) => match proposed.outcome {
                 // The node did not know the variable or its current rules yet.
                 Err(rejection) if rejection.kind == RejectionKind::Outdated => {}

@@ -182,7 +182,7 @@ class Lost(Unknown):
 
 
 class JobCancelled(SnakepitError):
-    """The job was cancelled or replaced. If it had started, what it has done stays."""
+    """The job was cancelled. If it had started, what it has done stays."""
 
     default_hint = "call retry to run it again"
     default_maybe_done = True

@@ -132,9 +132,10 @@ def test_a_name_submits_once(session: Any) -> None:
     key = job.result()
     assert session.submit("key", job_name="once").result() == key
     assert session.submit_with("key", {}, job_name="once").result() == key
-    for other in ({"retries": 1}, {"value": 1}):
+    session.submit("echo", job_name="same", value=1)
+    for other in ({"retries": 1, "value": 1}, {"value": 2}):
         with pytest.raises(errors.AlreadyExists):
-            session.submit("key", job_name="once", **other)
+            session.submit("echo", job_name="same", **other)
     assert session.submit("key", job_name="once", replace_job=True).result() != key
     assert session.submit("key").result() != session.submit("key").result()
 
@@ -198,7 +199,8 @@ def test_an_exception_chooses_whether_and_when_to_retry(client: Any, session: An
     [("next_day", {}), ("next_day", {"day": "soon"}), ("echo", {"other": 1}), ("unsendable", {})],
 )
 def test_what_cannot_succeed_is_not_retried(session: Any, tool: str, arguments: dict[str, Any]) -> None:
-    job = session.submit(tool, retries=5, retry_delay_s=0, **arguments)
+    # With a pool, the names of the arguments are not checked at the submit.
+    job = session.submit(tool, pool="default", retries=5, retry_delay_s=0, **arguments)
     with pytest.raises(errors.ToolError):
         job.result(WAIT_S)
     assert job.status().attempt == 1
@@ -366,23 +368,34 @@ def test_paused_jobs_do_not_start(client: Any, session: Any) -> None:
     ("options", "message"),
     [
         ({"delay_s": "30"}, "delay_s is a str"),
+        ({"delay_s": timedelta(seconds=5)}, "not a number of seconds; use its total_seconds"),
         ({"delay_s": -1}, "delay_s is -1"),
         ({"delay_s": float("nan")}, "delay_s is nan"),
-        ({"timeout_s": 0}, "timeout_s is 0"),
-        ({"retries": 1.5}, "retries is 1.5"),
+        ({"timeout_s": 0}, "timeout_s is 0; give a number of seconds above 0"),
+        ({"retries": 1.5}, "retries is 1.5; give a whole number"),
         ({"start_at": datetime(2030, 1, 1)}, "no time zone"),
         ({"delay_s": 1, "start_at": datetime(2030, 1, 1, tzinfo=UTC)}, "only one of"),
         ({"cron": "* * * * *"}, "cron needs a job_name"),
         ({"replace_job": True}, "replace_job needs a job_name"),
-        ({"job_name": 7}, "job_name is a int"),
+        ({"job_name": 7}, "job_name must be a str, not int"),
         ({"when_ended": ["a@other"]}, "another session"),
-        ({"when_ended": [1]}, "when_ended has a int"),
-        ({"options": {}}, "options is a dict"),
+        ({"when_ended": [1]}, "when_ended must be a Job or str, not int"),
+        ({"options": {}}, "options must be a JobOptions, not dict"),
     ],
 )
 def test_wrong_options_are_refused_before_a_request(options: dict[str, Any], message: str) -> None:
-    with pytest.raises(errors.Invalid, match=message):
+    with pytest.raises(errors.Invalid) as raised:
         Transaction().submit("echo", **options)
+    assert message in str(raised.value)
+
+
+def test_wrong_tools_ids_and_states_say_what_is_allowed(memory: Any) -> None:
+    with pytest.raises(errors.Invalid, match=r'not function; give its name, as in submit\("echo"\)'):
+        memory.submit(job_tools.echo)
+    with pytest.raises(errors.Invalid, match=r"must be a str, not Job; give job\.id"):
+        memory.job(memory.submit("echo"))
+    with pytest.raises(errors.Invalid, match="use one of waiting, ready, running"):
+        list(memory.jobs(state="pending"))
 
 
 def test_variables_and_attributes_keep_the_names_of_the_new_methods(memory: Any) -> None:
@@ -484,7 +497,10 @@ def test_an_offer_runs_jobs_and_submits_them(local: LocalCluster) -> None:
     with snakepit.connect(local.endpoints) as client:
         session = client.create_session(f"s-{uuid.uuid4()}")
         job = session.submit("offered", pool="late")
-        assert "no worker of pool late offers offered" in job.status().reason
+        assert job.status().reason.startswith("there is no pool late, only default; hint: ")
+        elsewhere = client.submit("offered", pool="default")
+        assert "no worker of pool default offers offered" in elsewhere.status().reason
+        assert elsewhere.cancel()
         with snakepit.serve([offered], local.endpoints, name="late"):
             assert session.job(job.result(WAIT_S)).result(WAIT_S) == 1
 

@@ -168,7 +168,7 @@ class Client:
         Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
         x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
         apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
-        is no such tool.
+        is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
         """
         options, arguments = submits.separate_options(options, arguments)
         try:
@@ -208,7 +208,8 @@ class Client:
     ) -> Iterator[JobStatus]:
         """The jobs of all sessions or of one, read in pages while you iterate. The open ones come first.
 
-        `state` is one state or several. A job that ends meanwhile can occur twice.
+        `state` is one state or several. A job that ends meanwhile can occur twice. `value` and `error` are
+        None here: `reason` says why a job has failed, and `client.job(id).status()` has both.
         """
         return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
 

@@ -17,6 +17,7 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
+from snakepit._testing._arguments import check_arguments
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods
 from snakepit._values._durations import to_ms
@@ -86,7 +87,10 @@ class Jobs:
         with self._lock:
             match request:
                 case sessions.CommitRequest():
-                    return self._commit(request, cause)
+                    for submit in request.submits:
+                        if not submit.pool and (spec := self._find_tool(submit.tool)) is not None:
+                            check_arguments(submit, spec)
+                    return self.commit(request, cause)
                 case sessions.GetJobRequest():
                     return self._show(self._find(request.session_id, request.name))
                 case sessions.ListJobsRequest():
@@ -121,7 +125,8 @@ class Jobs:
             for key in [key for key in self._jobs if key[0] == session_id]:
                 self._cancel(self._jobs.pop(key), "its session was deleted")
 
-    def _commit(self, request: sessions.CommitRequest, cause: pb.ChangeCause) -> sessions.CommitJobsResponse:
+    def commit(self, request: sessions.CommitRequest, cause: pb.ChangeCause) -> sessions.CommitJobsResponse:
+        """Write changes and jobs, whatever arguments these have. Hold the lock."""
         session_id = request.session_id or OWN_SESSION
         if not request.session_id:
             self._memory.answer(

@@ -106,7 +106,7 @@ class Node:
         with self._memory.lock:
             is_repeat = self.jobs.has(session_id, name)
             try:
-                self.jobs.answer(CommitRequest(session_id=session_id, submits=[submit]), cause)
+                self.jobs.commit(CommitRequest(session_id=session_id, submits=[submit]), cause)
             except errors.AlreadyExists:
                 message = "the idempotency key was used for a call with another tool or other arguments"
                 raise errors.Invalid(message, hint="use a new key for each call") from None

@@ -62,6 +62,11 @@ def _inner(function: Any) -> Any:
     return next(filter(callable, attributes), call)
 
 
+def is_decorated(function: Any) -> bool:
+    """Whether a decorator may supply or take arguments, whatever the parameters of its function are."""
+    return any(hasattr(layer, "__wrapped__") for layer in layers(function))
+
+
 def _call_of(function: Any) -> FunctionType | None:
     """The method `__call__` of an object, if it is written in Python."""
     call = getattr(type(function), "__call__", None)  # noqa: B004

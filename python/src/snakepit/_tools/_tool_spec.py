@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._tools import _docstrings, _mcp_context, _pydantic_fields
-from snakepit._tools._callables import BOUND, doc_of, is_stream, parameters_of
+from snakepit._tools._callables import BOUND, doc_of, is_decorated, is_stream, parameters_of
 from snakepit._tools._durable import DurableMetadata
 from snakepit._tools._schemas import members
 from snakepit._tools._schemas.builder import schema_of_arguments
@@ -73,6 +73,8 @@ def _metadata(function: Callable[..., Any], marked: ToolMetadata, *, has_paramet
         "idempotent": marked.idempotent or is_atomic(function),
         "uses_session": has_parameter or _reads_own_session(function),
         "returns_stream": is_stream(function),
+        # Nodes then do not check the arguments of its jobs.
+        "decorated": is_decorated(function),
     }
     return {**marked.metadata, **{flag: "true" for flag, is_set in flags.items() if is_set}}
 

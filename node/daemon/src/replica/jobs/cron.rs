@@ -10,6 +10,24 @@ use crate::failure::{Failure, check_length};
 
 /// Minute, hour, day of the month, month, and day of the week.
 const FIELDS: usize = 5;
+/// What each field allows.
+const ALLOWED: [(&str, &str); FIELDS] = [
+    ("minute", "0 to 59"),
+    ("hour", "0 to 23"),
+    ("day", "1 to 31"),
+    ("month", "1 to 12 or JAN to DEC"),
+    ("weekday", "0 to 7 or SUN to SAT"),
+];
+/// Names that other programs accept, and their fields.
+const SHORT_FORMS: [(&str, &str); 7] = [
+    ("@hourly", "0 * * * *"),
+    ("@daily", "0 0 * * *"),
+    ("@midnight", "0 0 * * *"),
+    ("@weekly", "0 0 * * 0"),
+    ("@monthly", "0 0 1 * *"),
+    ("@yearly", "0 0 1 1 *"),
+    ("@annually", "0 0 1 1 *"),
+];
 /// Maximum length of a text, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
 
@@ -25,18 +43,52 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     let words: Vec<_> = text.split_whitespace().collect();
     let zone = match words.get(FIELDS..) {
         Some([]) => TimeZone::UTC,
-        Some([name]) => zone(name).ok_or_else(|| invalid(&format!("{name} is no time zone")))?,
-        _ => return Err(invalid(&format!("it needs {FIELDS} fields"))),
+        Some([name]) if !is_field(FIELDS - 1, name) && name.parse::<u32>().is_err() => {
+            zone(name).ok_or_else(|| invalid(&format!("{name} is no time zone")))?
+        }
+        _ => return Err(invalid(&wrong_count(&words))),
     };
     // With this rule, `30 2,14 * * *` also runs once on each day on which the clocks change.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
     let pattern = parser.build().parse(&words[..FIELDS].join(" "));
-    let pattern = pattern.map_err(|error| invalid(&error))?;
+    let pattern = pattern
+        .map_err(|error| invalid(&wrong_field(&words).unwrap_or_else(|| error.to_string())))?;
     let after_s = i64::try_from(after_ms / 1_000).unwrap_or(i64::MAX);
     let after = Timestamp::from_second(after_s).map_err(|error| invalid(&error))?;
     let next = pattern.find_next_occurrence(&after.to_zoned_datetime(zone), false);
     let next = next.map_err(|_| invalid(&"no such time will come"))?;
     Ok(next.timestamp().as_millisecond().unsigned_abs())
+}
+
+fn wrong_count(words: &[&str]) -> String {
+    let first = words.first().copied().unwrap_or_default();
+    let short = SHORT_FORMS.iter().find(|(name, _)| *name == first);
+    match short {
+        Some((name, fields)) => {
+            format!("it needs {FIELDS} fields, so write \"{fields}\" for {name}")
+        }
+        None if words.len() > FIELDS => {
+            format!("it needs {FIELDS} fields, and has none for seconds or years")
+        }
+        None => format!("it needs {FIELDS} fields, but has {}", words.len()),
+    }
+}
+
+/// Explains the first field that is wrong. The parser does not name it.
+fn wrong_field(words: &[&str]) -> Option<String> {
+    let index = (0..FIELDS).find(|index| !is_field(*index, words[*index]))?;
+    let (word, (name, allowed)) = (words[index], ALLOWED[index]);
+    Some(format!(
+        "the {name} is {word}, but must be {allowed}, or a pattern such as * or 1,3 or 1-5 or */2"
+    ))
+}
+
+/// Whether a word can be the field at this place.
+fn is_field(index: usize, word: &str) -> bool {
+    let mut fields = ["*"; FIELDS];
+    fields[index] = word;
+    let parser = CronParser::builder().build();
+    parser.parse(&fields.join(" ")).is_ok()
 }
 
 fn zone(name: &str) -> Option<TimeZone> {
@@ -121,9 +173,16 @@ mod tests {
     fn wrong_texts_are_explained() {
         for (text, problem) in [
             ("", "5 fields"),
-            ("@daily", "5 fields"),
+            ("@daily", "5 fields, so write \"0 0 * * *\" for @daily"),
+            ("0 2 * *", "5 fields, but has 4"),
             ("0 30 2 * * * UTC", "5 fields"),
-            ("0 30 2 * * *", "* is no time zone"),
+            ("0 30 2 * * *", "none for seconds"),
+            ("0 30 2 * * MON", "none for seconds"),
+            ("30 2 * * * 2030", "none for seconds or years"),
+            ("0 25 * * *", "the hour is 25, but must be 0 to 23"),
+            ("0 0 32 * * UTC", "the day is 32"),
+            ("0 0 1 MON *", "the month is MON"),
+            ("0 0 * * 8", "the weekday is 8"),
             (
                 "30 2 * * * Europe/Atlantis",
                 "Europe/Atlantis is no time zone",

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use prost::Message as _;
+use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
     JobPlace, JobRow, JobRows as _, JobWait, Payload, Postponement, Rejection, Rows, RowsError,
     RowsExt as _, SessionRow, attempt_node, stored,
@@ -34,7 +35,7 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
         Some(wait @ JobWait::NextAttempt(_)) if !last_reason.is_empty() => {
             format!("{wait}: {last_reason}")
         }
-        Some(wait) => wait.to_string(),
+        Some(wait) => with_failed_run(row, &wait),
         None if row.state().is_open() => String::new(),
         None => last_reason.to_owned(),
     };
@@ -68,6 +69,21 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
             .unwrap_or_default(),
         ..Job::default()
     })
+}
+
+/// What a job waits for. A cron job whose last run has failed says this first, because lists cut long reasons.
+fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
+    let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
+    let last = row.ending.as_ref().filter(|_| is_between_runs);
+    let Some(failed) = last.filter(|ending| ending.call_outcome != "ok") else {
+        return wait.to_string();
+    };
+    let (why, hint) = match failed.reason.as_str() {
+        "" => split_hint(&failed.call_outcome),
+        reason => split_hint(reason),
+    };
+    let hint = hint.map_or_else(String::new, |hint| format!("; hint: {hint}"));
+    format!("its last run has failed: {why}; {wait}{hint}")
 }
 
 /// The session of a job. Callers do not create the sessions for jobs without one, so then the error names the job.
@@ -310,5 +326,44 @@ fn shortened(message: String) -> String {
     match message.floor_char_boundary(MESSAGE_BYTES_MAX) {
         end if end < message.len() => format!("{}…", &message[..end]),
         _ => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::JobEnding;
+
+    use super::*;
+
+    #[test]
+    fn a_cron_job_says_that_its_last_run_has_failed() {
+        let reason = |cron: &str, attempts, outcome: &str, reason: &str| {
+            let row = JobRow {
+                cron: cron.into(),
+                attempts,
+                ending: Some(JobEnding {
+                    call_outcome: outcome.into(),
+                    reason: reason.into(),
+                    ..JobEnding::default()
+                }),
+                ..JobRow::default()
+            };
+            with_failed_run(&row, &JobWait::Time(1))
+        };
+        assert_eq!(
+            reason("* * * * *", 0, "deadline", "too slow; hint: hurry"),
+            "its last run has failed: too slow; waits for its time; hint: hurry"
+        );
+        assert_eq!(
+            reason("* * * * *", 0, "lost", ""),
+            "its last run has failed: lost; waits for its time"
+        );
+        for (cron, attempts, outcome) in [
+            ("* * * * *", 0, "ok"),
+            ("* * * * *", 1, "lost"),
+            ("", 0, "lost"),
+        ] {
+            assert_eq!(reason(cron, attempts, outcome, "why"), "waits for its time");
+        }
     }
 }

@@ -3,12 +3,14 @@
 //! | Module | |
 //! |---|---|
 //! | `tools` | what the tools mean for a submit, and why a job does not start |
+//! | `arguments` | compares the arguments of a submit with the parameters of its tool |
 //! | `durable` | turns the call of a durable tool into a job |
 //! | `start` | which jobs this node takes, and the rules of their attempts |
 //! | `attempt` | runs an attempt on the workers of this node |
 //! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
 //! | `meters` | the metrics of jobs |
 
+mod arguments;
 mod attempt;
 mod durable;
 mod end;

@@ -1,6 +1,6 @@
 //! What the tools and the pools of the cluster mean for a job: at its submit, while it waits, and while it runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
@@ -9,6 +9,7 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::session::Submit;
 use snakepit_proto::worker::Progress;
 
+use super::arguments::{self, Parameters};
 use crate::failure::Failure;
 use crate::replica::MarkedSubmit;
 use crate::router::Router;
@@ -18,9 +19,36 @@ use crate::router::placement::{WorkerDirectory as _, candidates};
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Router {
+    /// Like [`Self::mark_unchecked`], but this also fails if a tool does not take its arguments. Submits that name a pool
+    /// are not checked, so that a caller can be deployed before its tool.
+    pub(crate) async fn mark_submits(
+        &self,
+        submits: Vec<Submit>,
+        has_session: bool,
+    ) -> Result<Vec<MarkedSubmit>, Failure> {
+        let marked = self.mark_unchecked(submits, has_session).await?;
+        let mut known = BTreeMap::new();
+        let submits = marked.iter().map(|marked| &marked.submit);
+        for submit in submits.filter(|submit| submit.pool.is_empty()) {
+            let versions = known.entry(&submit.tool);
+            let versions = versions.or_insert_with(|| self.parameters_of(&submit.tool));
+            arguments::check(submit, versions)?;
+        }
+        Ok(marked)
+    }
+
+    /// The parameters of each version of a tool. Empty if any of them may take other arguments.
+    fn parameters_of(&self, tool: &str) -> Vec<Parameters> {
+        let specs = self.read_providers(tool, "", |provider| provider.spec.cloned());
+        let mut specs: Vec<_> = specs.collect();
+        specs.dedup();
+        let versions = specs.iter().map(|spec| Parameters::of(spec.as_ref()?));
+        versions.collect::<Option<_>>().unwrap_or_default()
+    }
+
     /// Adds to each submit what its tool decides now. Fails if a tool is unknown and cannot come, or if its pool cannot run
     /// jobs.
-    pub(crate) async fn mark_submits(
+    pub(super) async fn mark_unchecked(
         &self,
         submits: Vec<Submit>,
         has_session: bool,
@@ -111,6 +139,30 @@ impl Router {
             ..ToolCall::default()
         };
         candidates(self, &call)
+    }
+
+    /// The reason for a job that names a pool which does not exist. `None` if it exists, or if the job names none.
+    pub(crate) async fn why_no_pool(&self, pool: &str) -> Result<Option<String>, Failure> {
+        if pool.is_empty()
+            || self.pools.affinity(pool).is_some()
+            || self.peers.node_with_pool(pool).is_some()
+        {
+            return Ok(None);
+        }
+        let defined = self.pool_rows().await?.into_iter();
+        let mut names: BTreeSet<_> = defined.map(|row| row.name).collect();
+        if names.contains(pool) {
+            return Ok(None);
+        }
+        names.extend(self.pools.readiness().into_iter().map(|own| own.pool));
+        names.extend(self.peers.served_pools().into_iter().map(|(name, _)| name));
+        let others = match names.is_empty() {
+            true => String::new(),
+            false => format!(", only {}", arguments::listed(names)),
+        };
+        Ok(Some(format!(
+            "there is no pool {pool}{others}; hint: add this pool, or cancel the job and submit it to another one"
+        )))
     }
 
     /// Why no worker takes a job that is ready, as far as the pools explain it.

@@ -23,6 +23,9 @@ pub(super) async fn add(node: &Node, jobs: &mut [Job]) -> Result<(), Failure> {
 }
 
 async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> {
+    if let Some(reason) = node.router.why_no_pool(pool).await? {
+        return Ok(reason);
+    }
     let name = tool.to_owned();
     let read = node.replica.read_blocking(move |state| {
         let rows = state.rows();
@@ -30,12 +33,20 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
         Ok((jobs.running, rows.pauses().map_err(invalid_data)?))
     });
     let (running, pauses) = read.await?;
-    let durable = node.router.tool_spec(tool, pool).and_then(|spec| spec.durable);
+    let durable = node
+        .router
+        .tool_spec(tool, pool)
+        .and_then(|spec| spec.durable);
     let running_max = durable.map_or(0, |durable| u64::from(durable.running_max));
     if (1..=running).contains(&running_max) {
-        return Ok(format!("waits for a running job of {tool}, whose running_max is {running_max}"));
+        return Ok(format!(
+            "waits for a running job of {tool}, whose running_max is {running_max}"
+        ));
     }
-    Ok(with_pauses(&pauses, node.router.why_not_started(tool, pool)))
+    Ok(with_pauses(
+        &pauses,
+        node.router.why_not_started(tool, pool),
+    ))
 }
 
 fn with_pauses(pauses: &PausesRow, reason: String) -> String {
@@ -46,5 +57,9 @@ fn with_pauses(pauses: &PausesRow, reason: String) -> String {
         nodes => format!("jobs are paused on nodes {}", nodes.join(", ")),
     };
     // The reason may end with a hint.
-    if reason.is_empty() { paused } else { format!("{paused}; {reason}") }
+    if reason.is_empty() {
+        paused
+    } else {
+        format!("{paused}; {reason}")
+    }
 }

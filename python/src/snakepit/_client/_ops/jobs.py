@@ -47,7 +47,7 @@ class JobStatus:
 
     `progress` is the last item that its running generator has yielded. `value` is its result, and `error` is
     what `Job.result` raises instead. While a job waits for a retry or for its next time, these two are from
-    its last run. Lists of jobs have None for all three.
+    its last run. Lists of jobs have None for all three, so call `client.job(id).status()` for them.
     """
 
     id: str
@@ -99,7 +99,7 @@ def of_session(scope: Scope) -> Scope:
 def address(scope: Scope, job_id: str) -> Address:
     """The job with this id, or with this name in the scope's session."""
     if not isinstance(job_id, str):
-        raise Invalid(f"the id of the job is a {type(job_id).__name__}", hint="give a text: job.id")
+        raise submits.wrong_type("the id of the job", job_id, "str", "give job.id")
     # The id of a session can contain this sign too.
     name, _, session_id = job_id.partition("@")
     if session_id and scope.session_id not in ("", session_id):
@@ -150,7 +150,8 @@ def list_jobs(scope: Scope, state: str | Sequence[str], tool: str, page_size: in
     """The jobs of the scope's session, or of all sessions."""
     states = ([state] if state else []) if isinstance(state, str) else list(state)
     if unknown := [name for name in states if name not in STATES]:
-        raise Invalid(f"{unknown[0]!r} is no state of a job", hint=f"use one of {', '.join(STATES)}")
+        hint = f"use one of {', '.join(STATES)}"
+        raise Invalid(f"{unknown[0]!r} is no state of a job; {hint}", hint=hint)
     request = pb.ListJobsRequest(session_id=scope.session_id, states=states, tool=tool, page_size=page_size)
     return scope.pages(_methods.LIST_JOBS, request, lambda page: [_listed(job) for job in page.jobs])
 
@@ -247,21 +248,30 @@ def error_of(job: pb.Job) -> SnakepitError | None:
         return None
     elif job.refusal:
         error = _status.from_refusal(job.refusal, job.refusal_kind or "refused")
+        _reword(error, f"the result of {subject} cannot be read: {error}")
     elif job.state == "succeeded" or (is_open and job.outcome == "ok"):
         return None
     elif job.outcome == "lost":
         error = Lost(f"{subject} was lost{why}", hint=hint or "check what it has done, and then call retry")
     elif job.outcome == "deadline":
         # `Unknown` would look like a request that has failed, after which the caller may ask again.
-        message = reason or f"{subject} has reached its time limit"
+        message = reason or "it has reached its time limit"
         error = ToolError("DeadlineExceeded", message, hint=hint or "give the job a longer timeout_s")
+        _reword(error, f"{subject} has failed: {error}")
     elif job.HasField("result") and not job.result.success:
-        error = tools.error_of(job.result)
+        error = raised = tools.error_of(job.result)
+        # A tool that has read the result of a failed job passes its error on, and that has a type already.
+        cause = raised.tool_message if raised.type == ToolError.__name__ else raised.message
+        _reword(error, f"{subject} has failed: {cause}")
     else:
         hint = hint or "remove the cause, and then call retry"
         error = Refused(f"{subject} has failed{why}", maybe_done=job.attempt > 0, hint=hint)
     error.job_id = _id(job)
     return error
+
+
+def _reword(error: SnakepitError, message: str) -> None:
+    error.message, error.args = message, (message,)
 
 
 def _listed(

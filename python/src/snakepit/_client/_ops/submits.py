@@ -108,7 +108,7 @@ def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: J
     """The message for a job. It has a name, so that a repeated request cannot submit a second job."""
     _require("session", session_id, str)
     if not isinstance(tool, str):
-        raise Invalid(f"the tool is a {type(tool).__name__}", hint='give its name, as in submit("train")')
+        raise wrong_type("the tool", tool, "str", f'give its name, as in submit("{_name_of(tool)}")')
     submit = Submit(tool=tool)
     if options is not DEFAULT_JOB_OPTIONS:
         _add_options(submit, options, session_id)
@@ -140,7 +140,8 @@ def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
     if options.start_at is not None:
         _require("start_at", options.start_at, datetime)
         if options.start_at.utcoffset() is None:
-            raise Invalid("start_at has no time zone", hint="give one, for example datetime.now(UTC)")
+            hint = "give one, for example datetime.now(UTC)"
+            raise Invalid(f"start_at has no time zone; {hint}", hint=hint)
         submit.start_at_ms = max(1, to_ms("start_at", max(0.0, options.start_at.timestamp())))
     if options.idempotent is not None:
         _require("idempotent", options.idempotent, bool)
@@ -160,7 +161,7 @@ def _names(jobs: object, session_id: str) -> list[str]:
     for job in jobs if isinstance(jobs, Iterable) and not is_one else (jobs,):
         job_id = getattr(job, "id", job)
         if not isinstance(job_id, str):
-            raise Invalid(f"when_ended has a {type(job).__name__}", hint="give jobs or their names")
+            raise wrong_type("an item of when_ended", job, "Job or str", "give jobs or their names")
         name, _, other = job_id.partition("@")
         if other and not (other == session_id if session_id else other.startswith(OWN_SESSIONS)):
             raise Invalid(
@@ -173,4 +174,15 @@ def _names(jobs: object, session_id: str) -> list[str]:
 
 def _require(name: str, value: object, kind: type) -> None:
     if not isinstance(value, kind):
-        raise Invalid(f"{name} is a {type(value).__name__}, not a {kind.__name__}", hint=_OR_ARGUMENT)
+        raise wrong_type(name, value, kind.__name__, _OR_ARGUMENT)
+
+
+def wrong_type(name: str, value: object, wanted: str, hint: str) -> Invalid:
+    """The error for a value of another type. Its text has the hint, because logs often keep only the text."""
+    return Invalid(f"{name} must be a {wanted}, not {type(value).__name__}; {hint}", hint=hint)
+
+
+def _name_of(function: object) -> str:
+    """The name under which a function is probably a tool."""
+    marked = getattr(function, "__snakepit_tool__", None)
+    return str(getattr(marked, "name", "") or getattr(function, "__name__", "train"))

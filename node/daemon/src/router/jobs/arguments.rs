@@ -1,0 +1,122 @@
+//! Compares the arguments of a submit with the parameters of its tool. Otherwise a misspelt option would become an argument,
+//! and the job would start at once and fail where nobody looks.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value as Json;
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::session::Submit;
+
+use crate::failure::Failure;
+
+/// The mark of a tool whose decorator may supply or take arguments, whatever its parameters say.
+const DECORATED: &str = "decorated";
+/// Maximum number of names in a message.
+const NAMES_MAX: usize = 20;
+/// Maximum length of a name in a message, in characters.
+const NAME_CHARS_MAX: usize = 64;
+
+/// The options of a submit, and what other queues call them. `snakepit.testing` has the same table.
+const OPTIONS: &[(&str, &str)] = &[
+    ("job_name", "name id job_id task_id idempotency_key"),
+    ("replace_job", "replace"),
+    ("delay_s", "delay delay_ms countdown"),
+    ("start_at", "at eta run_at"),
+    ("when_ended", "after depends_on"),
+    ("cron", "schedule"),
+    ("idempotent", "acks_late"),
+    ("retries", "retry max_retries attempts max_attempts"),
+    ("retry_delay_s", "retry_delay retry_backoff backoff"),
+    ("timeout_s", "timeout timeout_ms time_limit deadline"),
+    ("pool", "queue"),
+];
+/// Options that only a tool can have.
+const TOOL_OPTIONS: &[&str] = &["serial", "running_max"];
+
+/// The parameters of a tool that takes no other arguments.
+#[derive(Debug)]
+pub(super) struct Parameters {
+    names: BTreeSet<String>,
+    required: Vec<String>,
+}
+
+impl Parameters {
+    /// `None` if the tool may take other arguments, or does not say.
+    pub(super) fn of(spec: &ToolSpec) -> Option<Self> {
+        let schema: Json = serde_json::from_str(&spec.input_schema_json).ok()?;
+        if spec.metadata.contains_key(DECORATED)
+            || schema["additionalProperties"] != false
+            || !schema["patternProperties"].is_null()
+        {
+            return None;
+        }
+        let required = schema["required"].as_array().into_iter().flatten();
+        let required = required.filter_map(Json::as_str).map(str::to_owned);
+        Some(Self {
+            names: schema["properties"].as_object()?.keys().cloned().collect(),
+            required: required.collect(),
+        })
+    }
+
+    /// What is wrong with the arguments, and a hint. It quotes no values.
+    fn problem(&self, submit: &Submit) -> Option<(String, String)> {
+        let given = submit.parameters.keys();
+        let given = given.chain(submit.binary_parameters.keys());
+        if let Some(name) = given.filter(|name| !self.names.contains(*name)).min() {
+            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+            return Some((format!("has no parameter {name}"), self.hint(&name)));
+        }
+        let is_missing = |name: &&String| {
+            !submit.parameters.contains_key(*name)
+                && !submit.binary_parameters.contains_key(*name)
+                && !submit.parameters_if_declared.contains_key(*name)
+        };
+        let missing: Vec<_> = self.required.iter().filter(is_missing).collect();
+        let problem = || format!("needs an argument for {}", listed(&missing));
+        (!missing.is_empty()).then(|| (problem(), "give arguments by name".to_owned()))
+    }
+
+    fn hint(&self, unknown: &str) -> String {
+        if TOOL_OPTIONS.contains(&unknown) {
+            return format!("give {unknown} to @durable, not to the submit");
+        }
+        let is_alias = |aliases: &str| aliases.split(' ').any(|alias| alias == unknown);
+        if let Some((option, _)) = OPTIONS.iter().find(|(_, aliases)| is_alias(aliases)) {
+            return format!("did you mean the option {option}?");
+        }
+        let parameters = self.names.iter().map(|name| ("parameter", &**name));
+        let known = parameters.chain(OPTIONS.iter().map(|(name, _)| ("option", *name)));
+        let known = known.filter(|(_, name)| name.len() <= NAME_CHARS_MAX);
+        let distance = |name: &str| strsim::osa_distance(name, unknown);
+        match known.min_by_key(|(_, name)| distance(name)) {
+            Some((kind, name)) if distance(name) <= unknown.len() / 3 => {
+                format!("did you mean the {kind} {name}?")
+            }
+            _ if self.names.is_empty() => "it takes no arguments".to_owned(),
+            _ => format!("its parameters are {}", listed(&self.names)),
+        }
+    }
+}
+
+/// Fails if no version of the tool takes the arguments. Without versions, nothing is known, and all arguments pass.
+pub(super) fn check(submit: &Submit, versions: &[Parameters]) -> Result<(), Failure> {
+    let problems = versions.iter().map(|version| version.problem(submit));
+    let problems: Option<Vec<_>> = problems.collect();
+    match problems.as_deref() {
+        Some([(problem, hint), ..]) => Err(Failure::Invalid(format!(
+            "tool {} {problem}, so no job was submitted; hint: {hint}",
+            submit.tool
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Names for a message.
+pub(super) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let names = names.into_iter().take(NAMES_MAX + 1).enumerate();
+    let names = names.map(|(index, name)| match index {
+        NAMES_MAX => "…".to_owned(),
+        _ => name.as_ref().chars().take(NAME_CHARS_MAX).collect(),
+    });
+    names.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,56 @@
+"""Compares the arguments of a submit with the parameters of its tool, as nodes do."""
+
+from __future__ import annotations
+
+import difflib
+import json
+from collections.abc import Sequence
+from typing import Final
+
+from snakepit._proto.session_v1_pb2 import Submit
+from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
+from snakepit.errors import Invalid
+
+# The options of a submit, and what other queues call them. Nodes have the same table.
+OPTIONS: Final = {
+    "job_name": "name id job_id task_id idempotency_key",
+    "replace_job": "replace",
+    "delay_s": "delay delay_ms countdown",
+    "start_at": "at eta run_at",
+    "when_ended": "after depends_on",
+    "cron": "schedule",
+    "idempotent": "acks_late",
+    "retries": "retry max_retries attempts max_attempts",
+    "retry_delay_s": "retry_delay retry_backoff backoff",
+    "timeout_s": "timeout timeout_ms time_limit deadline",
+    "pool": "queue",
+}
+_TOOL_OPTIONS: Final = ("serial", "running_max")
+_SIMILARITY_MIN: Final = 0.7
+
+
+def check_arguments(submit: Submit, spec: ToolSpec) -> None:
+    """Raise Invalid for an unknown or missing argument, unless the tool may take other arguments."""
+    schema = json.loads(spec.input_schema_json or "{}")
+    if "decorated" in spec.metadata or schema.get("additionalProperties") is not False:
+        return
+    names, given = sorted(schema["properties"]), {*submit.parameters, *submit.binary_parameters}
+    missing = [name for name in schema["required"] if name not in {*given, *submit.parameters_if_declared}]
+    if unknown := given.difference(names):
+        problem, hint = f"has no parameter {min(unknown)}", _hint(min(unknown), names)
+    elif missing:
+        problem, hint = f"needs an argument for {', '.join(missing)}", "give arguments by name"
+    else:
+        return
+    raise Invalid(f"tool {submit.tool} {problem}, so no job was submitted; hint: {hint}", hint=hint)
+
+
+def _hint(unknown: str, names: Sequence[str]) -> str:
+    if unknown in _TOOL_OPTIONS:
+        return f"give {unknown} to @durable, not to the submit"
+    for option, aliases in OPTIONS.items():
+        if unknown in aliases.split():
+            return f"did you mean the option {option}?"
+    if similar := difflib.get_close_matches(unknown, [*names, *OPTIONS], 1, _SIMILARITY_MIN):
+        return f"did you mean the {'parameter' if similar[0] in names else 'option'} {similar[0]}?"
+    return f"its parameters are {', '.join(names)}" if names else "it takes no arguments"

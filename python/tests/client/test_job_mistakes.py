@@ -1,0 +1,120 @@
+"""Mistakes with jobs show early, and name their cause. A node and `snakepit.testing` say the same."""
+
+from __future__ import annotations
+
+import pickle
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pytest
+
+import snakepit
+from snakepit import LocalCluster, errors, testing, tool
+from snakepit._testing._arguments import OPTIONS
+from tests.client import submit_tools
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[LocalCluster]:
+    with LocalCluster(adapter=submit_tools, workers=1) as local:
+        yield local
+
+
+@pytest.fixture(params=["memory", pytest.param("node", marks=needs_nodes)])
+def client(request: pytest.FixtureRequest) -> Iterator[Any]:
+    if request.param == "memory":
+        client: Any = testing.connect(submit_tools)
+    else:
+        client = snakepit.connect(request.getfixturevalue("local").endpoints)
+    with client:
+        yield client
+
+
+@pytest.fixture
+def session(client: Any) -> Any:
+    return client.create_session(f"s-{uuid.uuid4()}")
+
+
+def test_unknown_arguments_are_refused_with_the_right_name(session: Any) -> None:
+    hints = {
+        **{
+            wrong: f"did you mean the option {option}?"
+            for option, aliases in OPTIONS.items()
+            for wrong in (option, *aliases.split())
+        },
+        "retires": "did you mean the option retries?",
+        "regoin": "did you mean the parameter region?",
+        "serial": "give serial to @durable, not to the submit",
+        "colour": "its parameters are data, region",
+        "session": "its parameters are data, region",
+    }
+    for wrong, hint in hints.items():
+        with pytest.raises(errors.Invalid, match=f"tool fetch has no parameter {wrong}, so no job") as raised:
+            session.submit_with("fetch", {"region": "eu", wrong: "secret"})
+        assert (raised.value.hint, raised.value.maybe_done) == (hint, False)
+        assert "secret" not in str(raised.value)
+    with pytest.raises(errors.Invalid, match="it takes no arguments"):
+        session.submit("nothing", colour=np.zeros(50_000))
+    with pytest.raises(errors.Invalid, match="tool fetch needs an argument for region"):
+        session.submit("fetch")
+    assert list(session.jobs()) == []
+
+
+def test_a_wrong_submit_refuses_the_changes_of_its_transaction(client: Any, session: Any) -> None:
+    for request in (
+        lambda: session.transact(submit_tools.plan),
+        lambda: client.call("plan", session),
+        lambda: session.submit("plan", retries=3).result(WAIT_S),
+    ):
+        with pytest.raises(errors.SnakepitError, match="has no parameter regoin"):
+            request()
+    assert ([(job.tool, job.attempt) for job in session.jobs()], session.names()) == ([("plan", 1)], [])
+
+
+def test_arguments_that_a_tool_can_take_pass(session: Any) -> None:
+    assert session.submit("fetch", region="eu", data=np.zeros(50_000), retries=1).result(WAIT_S) == "eu"
+    assert session.submit("http", retries=2).result(WAIT_S) == 2
+    assert session.submit("anything", countdown=1).result(WAIT_S) == ["countdown"]
+    assert session.submit("query", text="q", verbose=True).result(WAIT_S) == "db: q"
+
+
+def test_calls_and_submits_with_a_pool_fail_in_the_tool(client: Any, session: Any) -> None:
+    with pytest.raises(errors.ToolError, match=r"^TypeError: .*regoin"):
+        client.call("fetch", session, regoin="eu")
+    job = session.submit("fetch", pool="default", regoin="eu")
+    with pytest.raises(errors.ToolError, match=r"TypeError: .*regoin"):
+        job.result(WAIT_S)
+
+
+@needs_nodes
+def test_one_version_of_a_tool_is_enough(local: LocalCluster) -> None:
+    @tool(name="versioned")
+    def old(a: int) -> None: ...
+
+    @tool(name="versioned")
+    def new(b: int) -> None: ...
+
+    with (
+        snakepit.connect(local.endpoints) as client,
+        snakepit.serve([old], local.endpoints, name="old"),
+        snakepit.serve([new], local.endpoints, name="new"),
+    ):
+        for name in "ab":
+            assert client.submit_with("versioned", {name: 1}, delay_s=3600).cancel()
+        with pytest.raises(errors.Invalid, match="has no parameter"):
+            client.submit("versioned", a=1, b=1)
+
+
+def test_the_error_of_a_fan_in_names_the_failed_part(session: Any) -> None:
+    parts = [session.submit("fetch", job_name=region, region=region) for region in ("eu", "bad")]
+    job = session.submit("merge", job_name="merge", when_ended=parts, names=["eu", "bad"])
+    with pytest.raises(errors.ToolError) as raised:
+        job.result(WAIT_S)
+    text = f"the job {job.id} has failed: the job {parts[1].id} has failed: ConnectionError: down"
+    assert str(raised.value) == str(pickle.loads(pickle.dumps(raised.value))) == text
+    error = parts[1].status().error
+    assert (error.type, error.tool_message, error.job_id) == ("ConnectionError", "down", parts[1].id)

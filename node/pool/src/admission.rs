@@ -12,6 +12,8 @@ use crate::state::{CallKey, CancelResult, ResultSender, Ticket};
 
 /// Time between two checks whether an attempt of a job waits in a pool that has no worker for it.
 const STRANDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An attempt that its worker has not begun within this part of its time limit is recalled, and gets its whole time again.
+const RECALL_DIVISOR: u32 = 10;
 
 impl Pool {
     /// Admit a call. The pool answers it exactly once through `reply`, unless the call is cancelled.
@@ -76,25 +78,50 @@ impl Pool {
         self.expire(call.key)
     }
 
-    /// Like [`Self::enforce_timeouts`], for an attempt of a job. It waits for a worker as long as the pool has one.
+    /// Like [`Self::enforce_timeouts`], for an attempt of a job. It waits as long as the pool has a worker that could run it,
+    /// unless it is wanted back.
     async fn enforce_time_limit(self: &Arc<Self>, key: CallKey, job: &JobAttempt) -> CallError {
+        let mut recalled_for = None;
         loop {
             let now = Instant::now();
-            let deadline = job.deadline().unwrap_or(now + job.time_limit);
-            if deadline <= now {
-                return self.expire(key);
+            let mut wake_at = now + STRANDED_CHECK_INTERVAL;
+            if let Some(deadline) = job.deadline() {
+                if deadline <= now {
+                    return self.expire(key);
+                }
+                wake_at = wake_at.min(deadline);
+                // A worker with a free slot may still let it wait, for example for its only thread.
+                let recall_at = deadline - job.time_limit + job.time_limit / RECALL_DIVISOR;
+                if now < recall_at {
+                    wake_at = wake_at.min(recall_at);
+                } else if recalled_for.replace(deadline) != Some(deadline) {
+                    self.update(|state| state.recall_job(key));
+                }
             }
-            tokio::time::sleep_until(deadline.min(now + STRANDED_CHECK_INTERVAL).into()).await;
-            let stranded = self.state().remove_stranded_job(key);
-            if let Some(ticket) = stranded {
-                let error = self.wait_error(ticket.admitted.elapsed(), false);
-                self.update(|state| {
-                    state.refuse(ticket, error.clone());
-                    state.dispatch_waiting(Instant::now());
-                });
+            drop(tokio::time::timeout_at(wake_at.into(), job.changed.notified()).await);
+            if job.deadline().is_none()
+                && let Some(error) = self.refuse_stranded_job(key)
+            {
                 return error;
             }
         }
+    }
+
+    /// Refuse a waiting attempt that should go to another node.
+    fn refuse_stranded_job(&self, key: CallKey) -> Option<CallError> {
+        let ticket = self.state().remove_stranded_job(key)?;
+        let (pool, tool) = (self.name.clone(), ticket.call.tool().to_owned());
+        let error = match self.wait_error(ticket.admitted.elapsed(), false) {
+            CallError::QueueTimeout { .. } if !self.state().has_worker_for(&ticket) => {
+                CallError::NoSuchPool { pool, tool }
+            }
+            error => error,
+        };
+        self.update(|state| {
+            state.refuse(ticket, error.clone());
+            state.dispatch_waiting(Instant::now());
+        });
+        Some(error)
     }
 
     /// Remove a call from the queue and fail it. None if the call is no longer in the queue.

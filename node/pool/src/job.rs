@@ -1,23 +1,27 @@
 //! What a call has in addition if it is an attempt of a job.
 
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::worker;
+use tokio::sync::Notify;
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
 
-/// One start of a job. It waits for a worker as long as its pool has one, and its time limit begins when it gets one.
+/// One start of a job. Its time limit begins each time it gets a worker.
 #[derive(Debug)]
 pub struct JobAttempt {
     pub(crate) description: worker::JobAttempt,
     pub(crate) time_limit: Duration,
     /// Only then may it wait at a busy worker. If that one dies, nobody knows whether the tool has begun.
     pub(crate) is_repeatable: bool,
-    deadline: OnceLock<Instant>,
+    deadline: Mutex<Option<Instant>>,
+    is_wanted_back: AtomicBool,
+    /// Notified when it gets a worker, or is wanted back.
+    pub(crate) changed: Notify,
     progress: Mutex<Option<Box<worker::Progress>>>,
 }
 
@@ -28,19 +32,39 @@ impl JobAttempt {
             description,
             time_limit,
             is_repeatable,
-            deadline: OnceLock::new(),
+            deadline: Mutex::default(),
+            is_wanted_back: AtomicBool::new(false),
+            changed: Notify::new(),
             progress: Mutex::default(),
         }
     }
 
-    /// When its time ends. None until it has a worker for the first time.
+    /// When its time ends. None while it has no worker.
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadline.get().copied()
+        *self.deadline.lock()
     }
 
     /// The attempt gets a worker. Returns its deadline.
     pub(crate) fn begin(&self, now: Instant) -> Instant {
-        *self.deadline.get_or_init(|| now + self.time_limit)
+        let deadline = now + self.time_limit;
+        *self.deadline.lock() = Some(deadline);
+        self.changed.notify_one();
+        deadline
+    }
+
+    /// The attempt has left its worker without having begun.
+    pub(crate) fn wait_again(&self) {
+        *self.deadline.lock() = None;
+    }
+
+    /// Let the pool refuse the attempt if it waits for a worker. A tool that has begun goes on.
+    pub fn ask_back(&self) {
+        self.is_wanted_back.store(true, Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn is_wanted_back(&self) -> bool {
+        self.is_wanted_back.load(Ordering::Relaxed)
     }
 
     /// The last item that its tool has yielded.

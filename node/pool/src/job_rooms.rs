@@ -14,11 +14,11 @@ use crate::settings::Affinity;
 pub struct JobRoom {
     /// The name of the pool.
     pub pool: String,
-    /// Number of slots that jobs may use, including those that they use now.
+    /// Number of slots that jobs may use, including those that they use now. Those that long calls hold do not count.
     pub slots: usize,
     /// Whether its workers are external processes.
     pub offer: bool,
-    /// The tools whose circuit is not open, sorted, each with its `running_max`.
+    /// The tools that a worker has and whose circuit lets a call pass, sorted, each with its `running_max`.
     pub tools: Vec<(String, u32)>,
 }
 
@@ -28,7 +28,7 @@ impl Pools {
         let now = Instant::now();
         let room = |pool: &Arc<Pool>| {
             let state = pool.state();
-            let slots = state.job_slots();
+            let slots = state.offered_job_slots(now);
             (slots > 0 && state.settings.affinity == Affinity::Hint).then(|| JobRoom {
                 pool: pool.name.clone(),
                 slots,

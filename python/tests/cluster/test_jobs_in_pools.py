@@ -86,7 +86,8 @@ def test_a_job_waits_behind_calls_without_their_time_limits(client: Client, gate
         try:
             wait_for_busy(client, "single", 1)
             job = client.submit("hold", pool="single")
-            wait_until(lambda: job.status().state == "running")
+            # The node claims it only if it has not yet noticed the call.
+            wait_until(lambda: job.status().state == "running" or "busy" in job.status().reason)
             with pytest.raises(errors.Exhausted):
                 client.call("hold", options=options)
         finally:
@@ -201,7 +202,7 @@ def test_a_job_without_a_worker_shows_as_the_alert_expects(node: LocalCluster, c
     job = client.submit("missing", pool="nowhere")
     wait_until(lambda: metric(node, "snakepit_jobs", 'tool="missing",state="ready"') == 1)
     assert metric(node, "snakepit_jobs", 'tool="missing"') == 1
-    assert "no worker of pool nowhere offers missing" in job.status().reason
+    assert "there is no pool nowhere" in job.status().reason
     assert job.cancel()
 
 

@@ -91,7 +91,8 @@ impl State {
     }
 
     pub(super) fn enqueue(&mut self, key: CallKey, ticket: Ticket) {
-        if ticket.call.job.is_some() {
+        if let Some(job) = &ticket.call.job {
+            job.wait_again();
             self.waiting_jobs.insert(key, ticket);
             return;
         }
@@ -127,14 +128,14 @@ impl State {
 
     /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
     /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
-    /// those that accept the size of the call count, and only those with its tool, if there are any.
+    /// those that accept the size of the call count, and only those with its tool, if there are any. A job always waits for its tool.
     pub(super) fn choose_worker(&self, ticket: &Ticket, now: Instant) -> Option<usize> {
         if let Some(index) = self.worker_of_chain(ticket) {
             return Some(index);
         }
         let (tool, preferred) = (ticket.call.tool(), &ticket.call.worker);
-        let must_offer =
-            self.workers_differ && self.workers.iter().any(|worker| worker.offers(tool));
+        let must_offer = ticket.call.job.is_some()
+            || self.workers_differ && self.workers.iter().any(|worker| worker.offers(tool));
         let is_good = |worker: &Worker| worker.accepts_calls() && !worker.tainted(now);
         let avoid_tainted = self.workers.iter().any(is_good);
         // Such a job can only wait behind others, at a worker whose slots they all have.

@@ -58,6 +58,12 @@ impl State {
         Ok(())
     }
 
+    /// Like [`Self::pass_circuit`], but changes nothing.
+    pub(super) fn would_pass_circuit(&self, tool: &str, now: Instant) -> bool {
+        let circuit = self.circuits.get(tool).copied();
+        circuit.is_none_or(|mut circuit| circuit.admit(&self.settings, now).is_ok())
+    }
+
     pub(super) fn record_failure(&mut self, tool: &str, now: Instant) {
         let is_full = self.circuits.len() >= CIRCUITS_MAX && !self.circuits.contains_key(tool);
         if self.settings.breaker_failures == 0 || is_full {

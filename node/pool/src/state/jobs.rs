@@ -2,7 +2,7 @@
 //! the order of their arrival.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::worker::Progress;
 
@@ -10,6 +10,9 @@ use crate::error::CallError;
 use crate::job::JobAttempt;
 use crate::state::{CallKey, State, Ticket, Worker};
 use crate::stream::connection::WorkerKey;
+
+/// How long after its last result a worker is offered to jobs although calls have its slots.
+pub(super) const TURNOVER: Duration = Duration::from_secs(1);
 
 impl State {
     /// Number of slots that jobs may use. A single slot is shared.
@@ -22,6 +25,22 @@ impl State {
         left.max(slots.min(1))
     }
 
+    /// Number of slots for which the node should claim jobs. Slots that long calls hold do not count, so that idle nodes get
+    /// the jobs. But they count for a moment after each result. Otherwise, a steady stream of calls would starve jobs.
+    pub(crate) fn offered_job_slots(&self, now: Instant) -> usize {
+        let offered = |worker: &Worker| match worker.last_result {
+            Some(time) if now < time + TURNOVER => worker.slots,
+            _ => worker.slots.saturating_sub(worker.running() - worker.jobs),
+        };
+        self.job_slots().min(self.ready().map(offered).sum())
+    }
+
+    /// Whether a worker could run an attempt when it is free.
+    pub(crate) fn has_worker_for(&self, ticket: &Ticket) -> bool {
+        self.ready()
+            .any(|worker| worker.offers(ticket.call.tool()) && worker.accepts_size(ticket.bytes))
+    }
+
     /// Whether jobs may take another slot. Those of workers that are being replaced do not count.
     pub(super) fn has_slot_for_job(&self) -> bool {
         let used = |worker: &Worker| worker.jobs.min(worker.slots);
@@ -30,7 +49,8 @@ impl State {
 
     /// Whether a new call must wait behind a job that has the right to the next free slot.
     pub(super) fn is_job_next(&self) -> bool {
-        !self.waiting_jobs.is_empty() && self.has_slot_for_job()
+        let first = self.waiting_jobs.first_key_value();
+        first.is_some_and(|(_, ticket)| self.has_slot_for_job() && self.has_worker_for(ticket))
     }
 
     /// Refuse the ordinary call of a durable tool. Its worker would answer with an exception, which an idempotency key keeps.
@@ -66,7 +86,7 @@ impl State {
             && key < before
         {
             let Some(index) = self.choose_worker(ticket, now) else {
-                let may_be_passed = self.workers_differ || !self.accepts_size(ticket.bytes);
+                let may_be_passed = self.workers_differ || !self.has_worker_for(ticket);
                 return may_be_passed || !self.has_slot_for_job();
             };
             let ticket = self.waiting_jobs.remove(&key).expect("it was found");
@@ -75,19 +95,35 @@ impl State {
         true
     }
 
-    /// Remove an attempt that waits, if no worker could run it. Another node may have one.
+    /// Remove an attempt that waits, if no worker could run it or if it is wanted back. Another node may have a worker.
     pub(crate) fn remove_stranded_job(&mut self, key: CallKey) -> Option<Ticket> {
-        let bytes = self.waiting_jobs.get(&key)?.bytes;
-        if self.ready().any(|worker| worker.accepts_size(bytes)) {
+        let ticket = self.waiting_jobs.get(&key)?;
+        if self.has_worker_for(ticket) && !ticket.call.job.as_ref()?.is_wanted_back() {
             return None;
         }
         self.waiting_jobs.remove(&key)
     }
 
-    /// The tools whose circuit is not open, sorted, each with its `running_max`.
+    /// Ask the worker of an attempt to return it, unless it has begun.
+    pub(crate) fn recall_job(&mut self, key: CallKey) {
+        // The earliest workers would also cancel it if it has begun.
+        for worker in self.workers.iter_mut().filter(|it| it.hello.revision > 0) {
+            if let Some(held) = worker.running.get_mut(&key)
+                && held.sent
+                && !(held.recalled || held.cancelled || held.ticket.begun)
+            {
+                held.recalled = true;
+                worker.cancel(vec![key], "it has not begun in time", true);
+                self.effects.wake.push(worker.connection.clone());
+            }
+        }
+    }
+
+    /// The tools whose attempts would not be refused, sorted, each with its `running_max`. Each refusal costs events.
     pub(crate) fn job_tools(&self, now: Instant) -> Vec<(String, u32)> {
-        let open: Vec<_> = self.open_circuits(now).collect();
-        let usable = self.tools.iter().filter(|(name, _)| !open.contains(name));
+        let usable = self.tools.iter().filter(|(name, _)| {
+            self.would_pass_circuit(name, now) && self.ready().any(|worker| worker.offers(name))
+        });
         let mut tools: Vec<_> = usable
             .map(|(name, tool)| {
                 (

@@ -43,6 +43,7 @@ impl State {
         // A returned call is no progress. The worker would get it again at once.
         if !result.not_begun {
             worker.last_progress = now;
+            worker.last_result = Some(now);
             worker.stalled = false;
             worker.calls += 1;
             if recycle_calls > 0 && worker.calls >= recycle_calls {
@@ -83,7 +84,7 @@ impl State {
         };
         self.effects.finished.push((duration, label));
         let answer = if result.deadline_passed {
-            match ticket.follows_links() && result.not_begun {
+            match (ticket.follows_links() || ticket.call.job.is_some()) && result.not_begun {
                 true => self.release_trial(tool),
                 false => self.record_failure(tool, now),
             }

@@ -90,6 +90,7 @@ pub(crate) struct Worker {
     pub(super) stalled: bool,
     /// Time of the last result, or of the first call after the worker was idle.
     pub(super) last_progress: Instant,
+    pub(super) last_result: Option<Instant>,
     pub(crate) last_message: Instant,
     connected_at: Instant,
     /// Increases the maximum age, so that workers that started together are not replaced together.
@@ -136,6 +137,7 @@ impl Worker {
             telemetry_enabled: false,
             stalled: false,
             last_progress: now,
+            last_result: None,
             last_message: now,
             connected_at: now,
             age_factor: 1.0 + 0.1 * rand::random::<f64>(),

@@ -125,7 +125,7 @@ impl Router {
             let Err(failure) = self.propose_attempts_end(attempt, end).await else {
                 return Ending::Done;
             };
-            let Some(rejection) = lasting_refusal(&failure) else {
+            let Some(rejection) = refusal_of_end(&failure) else {
                 tracing::debug!(?failure, call_id = attempt.call_id, "cannot end a job yet");
                 return Ending::Retry;
             };
@@ -227,6 +227,11 @@ impl Router {
     }
 }
 
+/// Why an end cannot be written. Full disks may pass, but look like a rejection if other commands of the batch are accepted.
+fn refusal_of_end(failure: &Failure) -> Option<Rejection> {
+    lasting_refusal(failure).filter(|rejection| !rejection.is_without_space())
+}
+
 /// The tool runs again as it does in a call. A conflict that remains counts as a loss.
 async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
     let runs = attempt.runs + 1;
@@ -271,6 +276,7 @@ fn backoff_ms(first_ms: u64, failures: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use prost_types::Any;
+    use snakepit_machine::wording::NO_SPACE;
     use snakepit_proto::bridge::ToolError;
 
     use super::*;
@@ -282,6 +288,12 @@ mod tests {
         assert_eq!(backoff_ms(1_000, 999), RETRY_DELAY_MS_MAX);
         assert_eq!(backoff_ms(3_600_000, 5), 3_600_000);
         assert_eq!(backoff_ms(0, 5), 0);
+    }
+
+    #[test]
+    fn full_disks_do_not_replace_a_result() {
+        let refusal = |message| refusal_of_end(&Rejection::exhausted(message).into());
+        assert!(refusal(NO_SPACE).is_none() && refusal("too many jobs").is_some());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::job::JobAttempt;
+use crate::state::jobs::TURNOVER;
 
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 
@@ -81,6 +82,88 @@ fn the_time_of_a_job_begins_when_it_gets_a_worker() {
     bench.now += 10 * TIME_LIMIT;
     bench.send_result(1, call, 50_000, None);
     assert_eq!(job.deadline(), Some(bench.now + TIME_LIMIT));
+}
+
+#[test]
+fn a_job_that_returns_from_a_busy_worker_gets_its_whole_time_again() {
+    let mut bench = Bench::new(1, 1, 4);
+    bench.make_quick(1);
+    let (call, _call) = bench.call();
+    let (key, _answer, job) = bench.job(true);
+    assert_eq!(bench.next_calls(1), Some(vec![call, key]));
+    bench.now += STALL;
+    bench.update(|state, now| state.recall_from_stalled(now));
+    assert_eq!(bench.next_cancel(1), [key]);
+    bench.return_call(1, key);
+    assert_eq!(job.deadline(), None);
+    bench.now += 10 * TIME_LIMIT;
+    bench.send_result(1, call, 50_000, None);
+    assert_eq!(job.deadline(), Some(bench.now + TIME_LIMIT));
+}
+
+#[test]
+fn slots_of_long_calls_are_offered_to_jobs_only_after_a_result() {
+    let mut bench = Bench::new(1, 1, 4);
+    let offered = |bench: &Bench| bench.state.offered_job_slots(bench.now);
+    assert_eq!(offered(&bench), 1);
+    let [(first, _first), (second, _second)] = [bench.call(), bench.call()];
+    assert_eq!(offered(&bench), 0);
+    bench.send_result(1, first, 50_000, None);
+    assert_eq!((bench.state.free(), offered(&bench)), (0, 1));
+    let _job = bench.job(false);
+    bench.now += TURNOVER;
+    assert_eq!(offered(&bench), 0);
+    // The slot of a job always counts.
+    bench.send_result(1, second, 50_000, None);
+    bench.now += TURNOVER;
+    assert_eq!((bench.state.free(), offered(&bench)), (0, 1));
+}
+
+#[test]
+fn only_a_waiting_job_is_given_back() {
+    let mut bench = Bench::new(1, 1, 4);
+    let jobs = [bench.job(false), bench.job(false)];
+    let given_back = jobs.each_ref().map(|(key, _, job)| {
+        job.ask_back();
+        bench.state.remove_stranded_job(*key).is_some()
+    });
+    assert_eq!(given_back, [false, true]);
+}
+
+#[test]
+fn a_job_never_goes_to_a_worker_without_its_tool_and_holds_up_no_call() {
+    let mut bench = Bench::new(1, 1, 4);
+    let _call = bench.call();
+    assert!(bench.next_calls(1).is_some());
+    let (key, _answer, _) = bench.job(false);
+    bench.join_with(2, 1, 4, &["other"]);
+    assert!(bench.state.remove_stranded_job(key).is_none());
+    bench.remove_worker(1, false);
+    assert_eq!(bench.next_calls(2), None);
+    let (other, _other, _) = bench.admit(call("other"), Affinity::Hint);
+    assert_eq!(bench.next_calls(2), Some(vec![other]));
+    assert!(bench.state.remove_stranded_job(key).is_some());
+}
+
+#[test]
+fn tools_whose_jobs_would_be_refused_are_not_offered() {
+    let mut bench = Bench::new(1, 4, 4);
+    bench.change_settings(|settings| settings.breaker_trials = 1);
+    let offered = |bench: &Bench| bench.state.job_tools(bench.now).len();
+    for _ in 0..2 {
+        bench.update(|state, now| state.record_failure("echo", now));
+    }
+    assert_eq!(offered(&bench), 0);
+    bench.now += Duration::from_secs(1);
+    assert_eq!(offered(&bench), 1);
+    let (trial, _trial, _) = bench.job(false);
+    assert_eq!(offered(&bench), 0);
+    bench.send_result(1, trial, 50_000, None);
+
+    bench.join_with(2, 1, 4, &["other"]);
+    assert_eq!(offered(&bench), 1);
+    bench.remove_worker(2, false);
+    assert_eq!(offered(&bench), 0);
 }
 
 #[test]

@@ -81,6 +81,24 @@ def count(to: int, gate: str = "") -> Iterator[dict[str, int]]:
     state.clear()
 
 
+class _Endless:
+    def __aiter__(self) -> _Endless:
+        return self
+
+    async def __anext__(self) -> int:
+        return 1
+
+
+@tool
+def lazy(is_async: bool) -> Any:
+    return _Endless() if is_async else map(str, [1, 2, 3])
+
+
+@tool
+async def lazy_async(is_async: bool) -> Any:
+    return lazy(is_async)
+
+
 @tool
 async def count_async(to: int) -> AsyncIterator[int]:
     for number in range(1, to + 1):

@@ -47,6 +47,33 @@ def test_nodes_are_tried_in_turn_with_backoff() -> None:
     assert [bool(backoff_s) for backoff_s in pauses] == [False, False, True, False, False, True]
 
 
+def outage_s(error: Status, ends_at: float, *, deduplicated: bool = True) -> float:
+    """How long a request of a job is repeated if its attempt ends at this time."""
+    now = [0.0]
+    attempts = Attempts(
+        ["a"],
+        0,
+        30,
+        deduplicated=deduplicated,
+        repeatable=True,
+        more_time_s=lambda: min(30, ends_at - now[0]),
+        clock=lambda: now[0],
+    )
+    while True:
+        try:
+            attempts.delay_after(error)
+        except errors.SnakepitError:
+            return now[0]
+        now[0] += 1
+
+
+def test_more_time_outlasts_an_outage_but_not_the_memory_of_the_nodes() -> None:
+    assert outage_s(Status(CODE.UNAVAILABLE, done="no"), 3600) == 3600
+    assert outage_s(Status(CODE.DEADLINE_EXCEEDED), 3600) == _attempts.REPEAT_MAX_S
+    assert outage_s(Status(CODE.DEADLINE_EXCEEDED), 3600, deduplicated=False) == 30
+    assert outage_s(Status(CODE.PERMISSION_DENIED), 3600) == 0
+
+
 def test_newly_named_nodes_are_tried_without_a_pause() -> None:
     targets, named = ["a"], ["b", "c"]
 

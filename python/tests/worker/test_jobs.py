@@ -85,6 +85,15 @@ def test_a_cancelled_generator_ends_at_its_next_item(link: Link, tool: str, tmp_
     assert (tmp_path / "closed").exists()
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("tool", ["lazy", "lazy_async"])
+def test_an_iterator_that_is_no_generator_fails_for_good(link: Link, tool: str, is_async: bool) -> None:
+    sequence = start(link, tool, ATTEMPT, is_async=is_async)
+    error = link.error(sequence)
+    assert (error.type, error.no_retry, progress(link, sequence)) == ("Invalid", True, [])
+    assert "return a list" in error.hint
+
+
 def test_a_generator_ends_at_its_deadline(link: Link, tmp_path: Path) -> None:
     sequence = link.call_many(
         [("endless", {"closed": str(tmp_path / "x")})], deadline_ms=50, fields=[ATTEMPT]

@@ -30,6 +30,8 @@ _SLOW_BYTES_PER_S: Final = 8 * 1024
 BROKEN_MAX: Final = 4
 # A node reports the end of the time limit as CANCELLED if the request is not complete by then.
 _LATE_CODES: Final = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+# Nodes remember a request id for ten minutes. A later repetition could take effect a second time.
+REPEAT_MAX_S: Final = 540.0
 _PAUSE_MIN_S: Final = 0.02
 _PAUSE_MAX_S: Final = 0.5
 
@@ -94,7 +96,8 @@ class Attempts:
     of `targets`, the leader is next. A request that is neither `deduplicated` nor `repeatable` is not
     repeated once it may have been carried out. If it `runs_tool`, it is repeated while no worker is free.
     `absence` ends the attempts early if no cluster runs. `add_targets` may append to `targets` when
-    none of them has answered.
+    none of them has answered. After each failure that may be an outage, `more_time_s` can extend the time
+    limit: it returns the seconds from now.
 
     A slow link looks like a frozen node. So the first attempt is short, and later ones get the time that
     `request` needs on such a link. An attempt `is_patient` if its transport should also wait long for pings
@@ -112,7 +115,9 @@ class Attempts:
         "_feature",
         "_is_deduplicated",
         "_maybe_done",
+        "_more_time_s",
         "_patience",
+        "_repeat_until",
         "_request",
         "_retryable_codes",
         "_targets",
@@ -136,6 +141,7 @@ class Attempts:
         request: Message | None = None,
         absence: Absence | None = None,
         add_targets: Callable[[], None] | None = None,
+        more_time_s: Callable[[], float] | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._targets = targets
@@ -156,6 +162,8 @@ class Attempts:
         self._unreachable_since: float | None = None
         self._absence = absence
         self._add_targets = add_targets
+        self._more_time_s = more_time_s
+        self._repeat_until = math.inf
         self.index = first
 
     @property
@@ -205,6 +213,9 @@ class Attempts:
         self._broken += is_broken
         may_pass = code in self._retryable_codes or (is_broken and self._broken <= BROKEN_MAX)
         is_final = has_outcome or not may_pass or (self._at_most_once and self._maybe_done)
+        # If a tool is slow, more time would only run it again and again.
+        if self._is_deduplicated or code is grpc.StatusCode.UNAVAILABLE:
+            self._extend()
         is_last = is_final or self._clock() + delay_s >= self._give_up_at(error)
         if self._absence is not None and not is_final:
             self._absence.check(error, delay_s, is_last=is_last)
@@ -223,6 +234,13 @@ class Attempts:
                 delay_s, self.index = 0.0, known - 1
         self.index = self._next(_status.read_trailers(error).get(_status.LEADER, ""))
         return delay_s
+
+    def _extend(self) -> None:
+        if self._more_time_s is not None:
+            now = self._clock()
+            if self._maybe_done:
+                self._repeat_until = min(self._repeat_until, now + REPEAT_MAX_S)
+            self.deadline = max(self.deadline, min(now + self._more_time_s(), self._repeat_until))
 
     def _allow_for_slow_link(self, error: grpc.RpcError) -> None:
         if not self._is_deduplicated:

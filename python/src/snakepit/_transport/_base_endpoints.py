@@ -77,7 +77,13 @@ class BaseEndpoints(ABC):
         """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
         return _attempts.budget_s(method, timeout_s, self._timeout_s)
 
-    def _attempts(self, method: Method[Q, A], request: Q, timeout_s: float | None) -> Attempts:
+    def _attempts(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        more_time_s: Callable[[], float] | None = None,
+    ) -> Attempts:
         may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
         return Attempts(
             self._targets,
@@ -89,6 +95,7 @@ class BaseEndpoints(ABC):
             feature=method.feature,
             absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
             add_targets=self._nodes.add_named,
+            more_time_s=more_time_s,
             request=request,
         )
 

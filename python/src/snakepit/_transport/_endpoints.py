@@ -56,13 +56,14 @@ class Endpoints(BaseEndpoints):
         timeout_s: float | None = None,
         metadata: Metadata = (),
         request_id: str = "",
+        more_time_s: Callable[[], float] | None = None,
     ) -> A:
         """Send a request until a node answers or `timeout_s` (None: the default of this object) is over.
 
         Raises the error of the last attempt. Its `maybe_done` covers all attempts.
         """
         headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
-        attempts = self._attempts(method, request, timeout_s)
+        attempts = self._attempts(method, request, timeout_s, more_time_s)
         while True:
             try:
                 response = self._send(

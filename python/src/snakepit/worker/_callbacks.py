@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 
 from snakepit._client._session import Session
@@ -34,6 +34,8 @@ class Caller(Protocol):
     call: Call
     deadline: float | None
     correlation_id: str
+    stop_reason: tuple[str, str] | None
+    requested_stop: tuple[str, str] | None
 
 
 class Callbacks:
@@ -92,7 +94,8 @@ class _CallTransport:
         """Send a request."""
         limit_s = _remaining_s(self._invocation, timeout_s)
         metadata = self._metadata = self._metadata or _metadata(self._invocation)
-        return self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata)
+        more = _more_time(self._invocation, timeout_s)
+        return self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata, more_time_s=more)
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Iterator[A]:
         """Send a request and return its responses."""
@@ -112,7 +115,10 @@ class _AsyncCallTransport:
     async def unary(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> A:
         """Send a request."""
         limit_s, metadata = _remaining_s(self._invocation, timeout_s), _metadata(self._invocation)
-        return await self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata)
+        more = _more_time(self._invocation, timeout_s)
+        return await self._endpoints.unary(
+            method, request, timeout_s=limit_s, metadata=metadata, more_time_s=more
+        )
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> AsyncIterator[A]:
         """Send a request and return its responses."""
@@ -141,6 +147,15 @@ def _remaining_s(invocation: Caller, timeout_s: float | None) -> float:
     if invocation.deadline is None:
         return limit_s
     return max(0.001, min(limit_s, invocation.deadline - time.monotonic()))
+
+
+def _more_time(invocation: Caller, timeout_s: float | None) -> Callable[[], float] | None:
+    """In a job, a request without a limit of its own outlasts an outage, until the attempt ends."""
+    if timeout_s is not None or not invocation.call.HasField("job"):
+        return None
+    return lambda: (
+        0.0 if invocation.stop_reason or invocation.requested_stop else _remaining_s(invocation, None)
+    )
 
 
 def _is_header(value: str, chars_max: int) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -41,6 +41,21 @@ def require_job(invocation: Invocation) -> None:
         f"the durable tool {call.tool} did not run, because its node has not made the call a job",
         hint="call it again" if call.may_submit else "upgrade all nodes of the cluster",
     )
+
+
+def is_other_iterator(value: object) -> bool:
+    """Whether a result is an iterator, such as a `map`, but no generator. Its items are no progress."""
+    return isinstance(value, Iterator | AsyncIterator) and not isinstance(value, Generator | AsyncGenerator)
+
+
+def iterator_error(value: object) -> Invalid:
+    """The error for such a result. The job would keep only its last item."""
+    error = Invalid(
+        f"the tool returned an iterator of the type {type(value).__name__}, but a job has one result",
+        hint="return a list, or use yield to show progress",
+    )
+    mark_final(error)
+    return error
 
 
 class Items:

@@ -147,6 +147,9 @@ class Runner:
             return value
         if inspect.isawaitable(value):
             value = self._tools.run(_await(value))
+        if invocation.job is not None and _jobs.is_other_iterator(value):
+            self._tools.run(_discard(value))
+            raise _jobs.iterator_error(value)
         if isinstance(value, AsyncIterator):
             return self._tools.run(self._stream_async(invocation, value))
         if isinstance(value, Iterator):
@@ -232,6 +235,9 @@ class Runner:
     async def _resolve_async(self, invocation: Invocation, value: Any) -> Any:
         if inspect.isawaitable(value):
             value = await value
+        if invocation.job is not None and _jobs.is_other_iterator(value):
+            await _discard(value)
+            raise _jobs.iterator_error(value)
         if isinstance(value, AsyncIterator):
             return await self._stream_async(invocation, value)
         if isinstance(value, Iterator):
@@ -403,6 +409,14 @@ async def _aclose(items: AsyncIterator[Any]) -> None:
     """The same for async iterators."""
     if hasattr(items, "aclose"):
         await items.aclose()
+
+
+async def _discard(items: Iterator[Any] | AsyncIterator[Any]) -> None:
+    """Close an iterator of either kind."""
+    if isinstance(items, AsyncIterator):
+        await _aclose(items)
+    else:
+        _close(items)
 
 
 async def _iterate_in_thread(

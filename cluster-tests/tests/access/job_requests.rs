@@ -176,6 +176,11 @@ async fn repeated_requests_get_their_first_answer(caller: &Caller) {
         positions.push(caller.get("", "a").await.position);
     }
     assert_eq!(positions[0], positions[1]);
+    let reused = caller
+        .with(REQUEST_ID, "submit")
+        .submit("", [idle("b")])
+        .await;
+    assert_refused(reused, Code::InvalidArgument, "without job b");
 }
 
 async fn lists_have_filters_and_pages(caller: &Caller) {

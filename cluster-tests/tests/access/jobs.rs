@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use serde_json::json;
-use snakepit_cluster_tests::calls::clean_up;
+use snakepit_cluster_tests::calls::{clean_up, create};
 use snakepit_cluster_tests::command::output_of;
 use snakepit_cluster_tests::raw::{any, assert_refused, with_metadata};
 use snakepit_cluster_tests::tools::{Lines, call, in_session, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, eventually, skip};
-use snakepit_proto::bridge::InitializeSessionRequest;
 use snakepit_proto::bridge::bridge_service_client::BridgeServiceClient;
 use snakepit_proto::cluster::ListCallsRequest;
 use snakepit_proto::cluster::cluster_client::ClusterClient;
@@ -228,6 +227,8 @@ async fn values_of_jobs_are_for_their_user_and_jobs_end_with_its_rights() {
     tools_have_the_rights_of_their_caller(&ann, &bob).await;
     each_user_has_a_session_for_jobs(&ann, &bob, &auditor).await;
 
+    a_cron_job_becomes_that_of_who_replaces_it(&ann, &bob, &admin).await;
+
     // The jobs are ready before the rights end, and start afterwards.
     admin.pause(0, true).await.unwrap();
     let cid = Caller::user(&cluster, "cid").await;
@@ -379,34 +380,59 @@ async fn tools_have_the_rights_of_their_caller(ann: &Caller, bob: &Caller) {
     }
 }
 
+async fn a_cron_job_becomes_that_of_who_replaces_it(ann: &Caller, bob: &Caller, admin: &Caller) {
+    let nightly = |replace| Submit {
+        cron: "30 2 29 2 *".into(),
+        replace,
+        ..job("nightly", "echo", "")
+    };
+    let replaced_by = async |caller: &Caller| {
+        caller.submit("a/1", [nightly(true)]).await.unwrap();
+        let job = caller.get("a/1", "nightly").await;
+        (job.principal, job.position)
+    };
+    let first = replaced_by(ann).await;
+    assert_eq!(replaced_by(ann).await, first);
+    let other = bob.submit("a/1", [nightly(false)]).await;
+    assert_refused(other, Code::AlreadyExists, "nightly@a/1");
+    assert_eq!(replaced_by(bob).await.0, "bob");
+    admin.cancel("a/1", &["nightly"]).await.unwrap();
+    admin.retry("a/1", "nightly").await.unwrap();
+    assert_eq!(replaced_by(bob).await.0, "bob");
+}
+
 async fn each_user_has_a_session_for_jobs(ann: &Caller, bob: &Caller, auditor: &Caller) {
     assert_refused(ann.wait("", "x", 0).await, Code::NotFound, "x@jobs:ann");
     let denied = Code::PermissionDenied;
-    // Bob has no patterns. He can neither make her session before she does, nor use it later.
+    // Sessions that clients create are ordinary ones, whatever their ids. Bob has no patterns.
     let mut bridge = BridgeServiceClient::new(bob.channel.clone());
-    let create = |id: &str| {
-        bob.request(InitializeSessionRequest {
-            session_id: id.into(),
-            ..InitializeSessionRequest::default()
-        })
-    };
+    for id in ["jobs:ann", "jobs:local"] {
+        bridge
+            .initialize_session(bob.request(create(id)))
+            .await
+            .unwrap();
+        bob.submit(id, [job("x", "echo", "")]).await.unwrap();
+        bob.ended(id, "x", "succeeded").await;
+        assert_refused(ann.wait(id, "x", 0).await, denied, "may not use");
+    }
+    let own = ann.submit("", [job("x", "echo", "")]).await;
     assert_refused(
-        bridge.initialize_session(create("jobs:ann")).await,
-        denied,
-        "another user",
+        own,
+        Code::FailedPrecondition,
+        "an ordinary session has this id",
     );
-    bridge.initialize_session(create("jobs:42")).await.unwrap();
+    for id in ["jobs:ann", "jobs:local"] {
+        bridge
+            .cleanup_session(bob.request(clean_up(id, true)))
+            .await
+            .unwrap();
+    }
     for (caller, session) in [(ann, "jobs:ann"), (bob, "jobs:bob")] {
         let keeper = caller.submit("", [job("x", "echo", session)]).await;
         assert_eq!(keeper.unwrap(), session);
         caller.ended(session, "x", "succeeded").await;
     }
-    for (caller, session) in [
-        (ann, "jobs:bob"),
-        (ann, "b/1"),
-        (bob, "jobs:ann"),
-        (bob, "jobs:local"),
-    ] {
+    for (caller, session) in [(ann, "jobs:bob"), (ann, "b/1"), (bob, "jobs:ann")] {
         assert_refused(caller.wait(session, "x", 0).await, denied, "may not use");
         assert_refused(caller.cancel(session, &["x"]).await, denied, "may not use");
         assert_refused(caller.retry(session, "x").await, denied, "may not use");
@@ -416,6 +442,17 @@ async fn each_user_has_a_session_for_jobs(ann: &Caller, bob: &Caller, auditor: &
             "may not use",
         );
     }
+    let taken = bridge
+        .initialize_session(bob.request(create("jobs:ann")))
+        .await;
+    assert_refused(taken, denied, "another user");
+    // The view would also show the past, in which the id was Bob's.
+    let view = ann.request(ViewSessionRequest {
+        session_id: "jobs:ann".into(),
+        ..ViewSessionRequest::default()
+    });
+    let mut sessions = sessions_client::SessionsClient::new(ann.channel.clone());
+    assert_refused(sessions.view_session(view).await, denied, "may not use");
     let deletion = bob.request(clean_up("jobs:ann", true));
     assert_refused(
         bridge.cleanup_session(deletion).await,
@@ -549,7 +586,10 @@ async fn jobs_that_tools_submit_in_a_replay_never_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_of_the_unix_user_are_not_those_of_a_user_with_its_name() {
-    let spec = Spec::nodes(1).workers(1).set("node.same_user_only", true);
+    let spec = Spec::nodes(1)
+        .encrypted()
+        .workers(1)
+        .set("node.same_user_only", true);
     let cluster = start(spec, &[1]).await;
     cluster.session("s").await;
     let caller = Caller::of(&cluster, 1).await;

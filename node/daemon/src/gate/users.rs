@@ -217,7 +217,9 @@ impl Users {
         };
         let confirmed_age = self.replica.confirmed_read_age();
         let next = Known {
-            users: by_token(&reading.rows, now.time_ms),
+            users: by_token(&reading.rows, now.time_ms, |user| {
+                user.in_store(&self.replica.state)
+            }),
             is_outdated: !is_readable || confirmed_age.is_none_or(|age| age > UNCONFIRMED_MAX),
         };
         self.known.send_if_modified(|known| {
@@ -230,14 +232,13 @@ impl Users {
 
 /// The users by their tokens, without those that have ended.
 fn by_token(
-    rows: &Arc<BTreeMap<String, UserRow>>,
+    rows: &BTreeMap<String, UserRow>,
     now_ms: u64,
+    complete: impl Fn(VerifiedUser) -> VerifiedUser,
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
-    for (name, row) in rows.iter() {
-        let Some(user) = VerifiedUser::named(name, rows).map(Arc::new) else {
-            continue;
-        };
+    for (name, row) in rows {
+        let user = Arc::new(complete(VerifiedUser::of_row(name, row)));
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()
@@ -307,7 +308,7 @@ mod tests {
             }],
         };
         Known {
-            users: by_token(&Arc::new([("ann".to_owned(), row)].into()), 1_000),
+            users: by_token(&[("ann".to_owned(), row)].into(), 1_000, |user| user),
             is_outdated: false,
         }
     }

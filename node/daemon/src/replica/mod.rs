@@ -69,8 +69,8 @@ use tokio_util::sync::CancellationToken;
 pub use self::disk_space::{DiskSpace, too_full};
 pub use self::integrity::{Integrity, Standing};
 pub(crate) use self::jobs::{MarkedSubmit, cron, job_state, response_of, submit_of};
-pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
 pub use self::options::VerifiedUser;
+pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
 pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
@@ -217,7 +217,20 @@ impl Replica {
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
         record_session(&session_id);
+        if matches!(
+            body,
+            Body::CommitJobs(_) | Body::StopJobs(_) | Body::PauseJobs(_)
+        ) && self.machine_version() < snakepit_machine::JOBS_SINCE
+        {
+            Box::pin(self.check_knows_jobs(context)).await?;
+        }
         let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
+        let job_names = match &body {
+            Body::CommitJobs(body) if has_callers_id => {
+                body.submit.iter().map(|job| job.name.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
         let mut command = Command { origin, body };
         let mut copy = prepare::copy_for_retry(&command, has_callers_id);
         // The copy has the origin of nearly all commands.
@@ -255,6 +268,10 @@ impl Replica {
                 _ => break proposed,
             }
         };
+        if proposed.is_stored && !job_names.is_empty() {
+            // The search for the author of the answer has waited for its entry.
+            Box::pin(self.check_were_submitted(&session_id, job_names)).await?;
+        }
         if is_sealed(&session_id) {
             self.last_sealed_write
                 .fetch_max(proposed.index, Ordering::Relaxed);

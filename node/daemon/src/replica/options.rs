@@ -1,15 +1,18 @@
 //! What a caller says about its request besides the message. Headers have the same names in all protocols.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::HeaderMap;
-use snakepit_machine::{ID_BYTES_MAX, Principal, UserRow, glob};
+use snakepit_machine::{
+    ID_BYTES_MAX, Principal, RowsError, RowsExt as _, SessionConfig, UserRow, glob,
+};
 use snakepit_pool::CallContext;
 use snakepit_proto::headers;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
+use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, check_length};
 use crate::gate::roles_keep_to_own_jobs;
@@ -32,6 +35,23 @@ const ARRAYS: [(&str, Arrays); 2] = [("json", Arrays::Json), ("raw", Arrays::Raw
 /// The ids of the sessions for jobs without one begin with this.
 pub(crate) const JOBS_PREFIX: &str = "jobs:";
 
+/// The mark of the sessions that nodes create for jobs. Clients can create sessions with the same ids, and these are
+/// ordinary ones. But in all releases, clients give this time in whole seconds, and nobody can change it later.
+pub(super) const JOBS_CONFIG: SessionConfig = SessionConfig {
+    enable_caching: false,
+    cache_ttl_ms: 1,
+    enable_telemetry: false,
+};
+
+/// Whether a session has [`JOBS_CONFIG`]. `None` if it does not exist.
+pub(super) fn has_jobs_mark(
+    store: &StateStore,
+    session_id: &str,
+) -> Result<Option<bool>, RowsError> {
+    let session = store.rows().session(session_id)?;
+    Ok(session.map(|session| session.config == JOBS_CONFIG))
+}
+
 /// The session that keeps the jobs which a user has submitted without one. Callers without a token have no name.
 pub(super) fn jobs_session(user: &str) -> String {
     match user {
@@ -44,7 +64,7 @@ pub(super) fn jobs_session(user: &str) -> String {
 
 /// A user whom this node has verified, for example by a token. The check of a connection adds it to the extensions of
 /// each request.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct VerifiedUser {
     /// The name of the user.
     pub name: String,
@@ -52,11 +72,16 @@ pub struct VerifiedUser {
     pub roles: Vec<String>,
     /// Patterns of the sessions that the user may use; empty: all sessions.
     pub sessions: Vec<String>,
-    /// The users whose sessions for jobs are closed to this one. `None` if it may use those of all.
-    pub others: Option<Arc<BTreeMap<String, UserRow>>>,
+    /// Tells which sessions keep the jobs of users. `None` if this user may use those of all.
+    pub store: Option<Arc<StateStore>>,
 }
 
-/// Leaves out `others`: a node compares all its users many times a second, and each one would compare all rows.
+impl fmt::Debug for VerifiedUser {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {:?} {:?}", self.name, self.roles, self.sessions)
+    }
+}
+
 impl PartialEq for VerifiedUser {
     fn eq(&self, other: &Self) -> bool {
         (&self.name, &self.roles, &self.sessions) == (&other.name, &other.roles, &other.sessions)
@@ -67,51 +92,59 @@ impl VerifiedUser {
     /// The name of callers with the node key. No row has it.
     pub(crate) const NODE_KEY: &str = "node-key";
 
-    /// The user with this name, if there is one.
-    pub(crate) fn named(name: &str, users: &Arc<BTreeMap<String, UserRow>>) -> Option<Self> {
-        let row = users.get(name)?;
-        Some(Self {
+    pub(crate) fn of_row(name: &str, row: &UserRow) -> Self {
+        Self {
             name: name.to_owned(),
             roles: row.roles.clone(),
             sessions: row.sessions.clone(),
-            others: roles_keep_to_own_jobs(&row.roles).then(|| users.clone()),
-        })
-    }
-
-    /// Whether the user may use a session. Data that belongs to no session is allowed, and so is the session of its
-    /// own jobs.
-    pub(crate) fn may_use(&self, session_id: &str) -> bool {
-        if self.is_of_other_user(session_id) {
-            // Earlier releases have allowed this id for any session, so an administrator can open it by its exact name.
-            return self.sessions.iter().any(|pattern| pattern == session_id);
+            store: None,
         }
-        let matches = |pattern: &String| glob::matches(pattern, session_id);
-        session_id.is_empty()
-            || self.sessions.is_empty()
-            || self.sessions.iter().any(matches)
-            || session_id == jobs_session(&self.name)
     }
 
-    /// Whether a session keeps the jobs of somebody else, and is closed to this user. Other ids that begin in the same
-    /// way, such as `jobs:42`, are ordinary ones.
+    /// The same user, kept out of the sessions for the jobs of others if its roles demand this.
+    pub(crate) fn in_store(self, store: &Arc<StateStore>) -> Self {
+        Self {
+            store: roles_keep_to_own_jobs(&self.roles).then(|| store.clone()),
+            ..self
+        }
+    }
+
+    /// Whether the user may use a session. Data that belongs to no session is allowed.
+    pub(crate) fn may_use(&self, session_id: &str) -> bool {
+        let matches = |pattern: &String| glob::matches(pattern, session_id);
+        (session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches))
+            && !self.is_of_other_user(session_id)
+    }
+
+    /// Whether the user may use the jobs of a session. Its own session is open only for this, because its id may have
+    /// been that of an ordinary session, whose past can still be read.
+    pub(crate) fn may_use_jobs(&self, session_id: &str) -> bool {
+        self.may_use(session_id)
+            || (session_id == jobs_session(&self.name) && self.keeps_jobs(session_id) == Some(true))
+    }
+
+    /// Whether a session keeps the jobs of somebody else, and is closed to this user.
     pub(super) fn is_of_other_user(&self, session_id: &str) -> bool {
-        let (Some(users), Some(owner)) = (&self.others, session_id.strip_prefix(JOBS_PREFIX))
-        else {
-            return false;
-        };
-        let has_owner = match owner {
-            "local" => true,
-            "local_" => users.contains_key("local"),
-            name => users.contains_key(name),
-        };
-        has_owner && session_id != jobs_session(&self.name)
+        session_id.starts_with(JOBS_PREFIX)
+            && session_id != jobs_session(&self.name)
+            && self.keeps_jobs(session_id) != Some(false)
+    }
+
+    /// Whether a session has the mark. `None` if it cannot be read.
+    fn keeps_jobs(&self, session_id: &str) -> Option<bool> {
+        match &self.store {
+            Some(store) if session_id.len() <= ID_BYTES_MAX => {
+                Some(has_jobs_mark(store, session_id).ok()? == Some(true))
+            }
+            _ => Some(false),
+        }
     }
 
     /// The same user for the requests of a tool. Its sessions are those of the call, whoever runs the tool.
     pub(crate) fn for_tools(&self) -> Self {
         Self {
             sessions: Vec::new(),
-            others: None,
+            store: None,
             ..self.clone()
         }
     }
@@ -313,46 +346,14 @@ mod tests {
             ("shared", true),
             ("", true),
             ("b", false),
-            ("jobs:ann", true),
-            ("jobs:bob", false),
-            ("jobs:local", false),
+            ("jobs:ann", false),
         ] {
             assert_eq!(limited.may_use(session_id), allowed, "{session_id}");
         }
     }
 
     #[test]
-    fn the_session_for_the_jobs_of_a_user_is_closed_to_other_clients() {
-        let row = |role: &str, sessions: &[&str]| UserRow {
-            roles: vec![role.into()],
-            sessions: sessions.iter().map(|&pattern| pattern.into()).collect(),
-            tokens: Vec::new(),
-        };
-        let sessions = ["jobs:ann", "jobs:local", "jobs:local_", "jobs:42"];
-        let cases = [
-            ("ann", row("client", &["a"]), [true, false, false, false]),
-            ("bob", row("client", &[]), [false, false, false, true]),
-            (
-                "cid",
-                row("client", &["jobs:*"]),
-                [false, false, false, true],
-            ),
-            (
-                "dan",
-                row("client", &["*", "jobs:ann"]),
-                [true, false, false, true],
-            ),
-            ("local", row("client", &[]), [false, false, true, true]),
-            ("eve", row("auditor", &[]), [true; 4]),
-            ("root", row("admin", &[]), [true; 4]),
-        ];
-        let users = cases
-            .iter()
-            .map(|(name, row, _)| ((*name).to_owned(), row.clone()));
-        let users = Arc::new(users.collect());
-        for (name, _, expected) in cases {
-            let user = VerifiedUser::named(name, &users).unwrap();
-            assert_eq!(sessions.map(|id| user.may_use(id)), expected, "{name}");
-        }
+    fn no_user_has_the_jobs_of_callers_without_a_token() {
+        assert_ne!(jobs_session("local"), jobs_session(""));
     }
 }

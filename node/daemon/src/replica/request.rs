@@ -1,6 +1,6 @@
 //! The context of a request: who sent it, how fresh the data must be, and how long it may take.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use snakepit_machine::{Origin, Principal};
@@ -51,6 +51,8 @@ pub struct RequestContext {
     pub call: Option<CallContext>,
     /// The token that names this call until it ends; may be empty.
     pub(crate) call_token: String,
+    /// The caller's session for jobs without one, once this request about jobs may use it.
+    pub(super) own_jobs: OnceLock<String>,
     /// Whether a read extends the life of its session.
     pub(crate) is_use: bool,
     /// The variables in the response, if a tool call sent the request and its journal lists them.
@@ -131,6 +133,7 @@ impl Replica {
             shown: options.call.as_ref().and_then(ShownVariables::to),
             call: options.call,
             call_token: options.call_token,
+            own_jobs: OnceLock::new(),
             is_use: !options.is_no_use,
             message_bytes_max: self.settings.limits.message_bytes_max,
             decryptor: self.decryptor(),
@@ -170,6 +173,9 @@ impl RequestContext {
     /// Fails if the user may not use a session, or if a tool uses a session other than that of its call. Data that
     /// belongs to no session is allowed.
     pub(crate) fn check_session(&self, session_id: &str) -> Result<(), Failure> {
+        if self.own_jobs.get().is_some_and(|own| own == session_id) {
+            return Ok(());
+        }
         if let Some(user) = &self.user
             && !user.may_use(session_id)
         {

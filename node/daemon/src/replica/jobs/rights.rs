@@ -4,7 +4,7 @@ use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _,
 
 use crate::failure::{Failure, check_length};
 use crate::gate::{roles_may_audit, roles_may_call};
-use crate::replica::options::{VerifiedUser, jobs_session};
+use crate::replica::options::{JOBS_PREFIX, VerifiedUser, has_jobs_mark, jobs_session};
 use crate::replica::{Replica, RequestContext};
 
 impl Replica {
@@ -33,39 +33,44 @@ impl Replica {
         Ok(if is_user { name } else { "" }.to_owned())
     }
 
-    /// The session of the jobs that a request means: the one that it names, or else the caller's own.
-    pub(super) fn session_of_jobs(
+    /// The session of the jobs that a request means: the one that it names, or else the caller's own. Fails if the caller
+    /// may not use it. A tool without a session may use that of its caller. So it can submit the next step, and read the
+    /// results of earlier ones.
+    pub(crate) async fn enter_jobs(
         &self,
         context: &RequestContext,
         requested: &str,
     ) -> Result<String, Failure> {
-        match requested {
-            "" => Ok(jobs_session(&self.user_of(context)?)),
-            named => Ok(named.to_owned()),
-        }
-    }
-
-    /// Like [`Self::session_of_jobs`], and checks that the caller may use it. For this request, a tool without a session
-    /// gets the session of its caller's jobs. So it can submit the next step, and read the results of earlier ones.
-    pub(crate) fn enter_jobs(
-        &self,
-        context: &mut RequestContext,
-        requested: &str,
-    ) -> Result<String, Failure> {
         check_length("session_id", requested, ID_BYTES_MAX)?;
-        if context
-            .call
-            .as_ref()
-            .is_some_and(|call| call.session_id.is_empty())
-        {
-            let own = self.session_of_jobs(context, "")?;
-            if let Some(call) = &mut context.call {
-                call.session_id = own;
+        let mut session_id = requested.to_owned();
+        if requested.is_empty() || requested.starts_with(JOBS_PREFIX) {
+            let own = jobs_session(&self.user_of(context)?);
+            if requested.is_empty() {
+                session_id.clone_from(&own);
+            }
+            if has_jobs_mark(&self.state, &session_id)? != Some(true) {
+                // Another node may have created or deleted it a moment ago.
+                self.barrier(context).await?;
+            }
+            let is_free = self.is_free_for_jobs(&session_id)?;
+            if requested.is_empty() && !is_free {
+                return Err(id_is_taken(&own));
+            }
+            let has_session = context
+                .call
+                .as_ref()
+                .is_some_and(|call| !call.session_id.is_empty());
+            if is_free && session_id == own && !has_session {
+                context.own_jobs.get_or_init(|| own);
             }
         }
-        let session_id = self.session_of_jobs(context, requested)?;
         context.check_session(&session_id)?;
         Ok(session_id)
+    }
+
+    /// Whether no ordinary session has this id.
+    pub(super) fn is_free_for_jobs(&self, session_id: &str) -> Result<bool, Failure> {
+        Ok(has_jobs_mark(&self.state, session_id)? != Some(false))
     }
 
     /// Fails if the caller may not see the arguments, the progress and the result of a job. Its tool may have read
@@ -98,16 +103,23 @@ impl Replica {
             return Ok(None);
         }
         let users = self.state.rows().users()?;
-        let problem = match VerifiedUser::named(name, &users) {
+        let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
+        let problem = match user.map(|user| user.in_store(&self.state)) {
             None => "was removed",
             Some(user) if !roles_may_call(&user.roles) => "may no longer call tools",
-            Some(user) if !user.may_use(session_id) => "may no longer use its session",
+            Some(user) if !user.may_use_jobs(session_id) => "may no longer use its session",
             Some(_) => return Ok(None),
         };
         Ok(Some(format!(
             "its user {name} {problem}; hint: an administrator can retry the job"
         )))
     }
+}
+
+pub(super) fn id_is_taken(session_id: &str) -> Failure {
+    Failure::Refused(format!(
+        "jobs without a session would be kept in {session_id}, but an ordinary session has this id; hint: give the job a session, or delete that one"
+    ))
 }
 
 impl RequestContext {

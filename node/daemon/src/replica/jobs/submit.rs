@@ -5,17 +5,19 @@ use std::mem::take;
 
 use prost::Message as _;
 use snakepit_machine::{
-    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, JobOptions, JobRow,
-    JobRows as _, JobState, Origin, Rejection, Replace, RowsExt as _, SessionConfig, SubmitJob,
-    check_job_name,
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession, JOBS_SINCE,
+    JobOptions, JobRow, JobRows as _, JobState, Origin, Rejection, Replace, RowsExt as _,
+    SubmitJob, TouchSession, check_job_name,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
-use snakepit_raft::Consistency;
+use snakepit_raft::{Consistency, ProposeError};
 
 use super::cron;
 use super::read::submitted_at;
+use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
+use crate::replica::options::JOBS_CONFIG;
 use crate::replica::{Replica, RequestContext};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -65,7 +67,10 @@ impl Replica {
         submits: Vec<MarkedSubmit>,
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
-        let keeper = self.session_of_jobs(context, session_id)?;
+        let keeper = self.enter_jobs(context, session_id).await?;
+        if session_id.is_empty() && self.state.rows().session(&keeper)?.is_none() {
+            self.create_jobs_session(context, &keeper).await?;
+        }
         let body = CommitJobs {
             commit: Commit {
                 session_id: keeper.clone(),
@@ -96,12 +101,13 @@ impl Replica {
         context: &RequestContext,
         session_id: &str,
     ) -> Result<(), Failure> {
+        self.check_knows_jobs(context).await?;
         let limits = &self.settings.limits;
         let body = Body::CreateSession(CreateSession {
             session_id: session_id.to_owned(),
             metadata: BTreeMap::new(),
             ttl_ms: JOBS_SESSION_TTL_MS.clamp(limits.ttl_min_ms, limits.ttl_max_ms),
-            config: SessionConfig::default(),
+            config: JOBS_CONFIG,
             subject: String::new(),
         });
         // The caller's id belongs to the submit. With an id of its own, the node can send the command again.
@@ -110,8 +116,60 @@ impl Replica {
             is_repeat: false,
             ..(*context.origin).clone()
         };
-        let created = self.propose_with_origin(context, origin, body).await;
-        created.map(drop)
+        let (index, _) = self.propose_with_origin(context, origin, body).await?;
+        self.wait_until_applied(context, index).await?;
+        match self.is_free_for_jobs(session_id)? {
+            true => Ok(()),
+            false => Err(id_is_taken(session_id)),
+        }
+    }
+
+    /// Fails if the stored answer to a submit cannot be its own. It would report jobs that do not exist.
+    pub(in crate::replica) async fn check_were_submitted(
+        &self,
+        session_id: &str,
+        names: Vec<String>,
+    ) -> Result<(), Failure> {
+        let id = session_id.to_owned();
+        let read = self.read_blocking(move |state| {
+            Ok(state.with_view(|rows| {
+                for name in &names {
+                    if rows.job(&id, name)?.is_none() && rows.session(&id)?.is_some() {
+                        return Err(Failure::Invalid(format!(
+                            "the request id was already used for a request without job {name}; hint: use a new id for each request, and the same job_name when you repeat one"
+                        )));
+                    }
+                }
+                Ok(())
+            }))
+        });
+        read.await?
+    }
+
+    /// Fails while a member knows no jobs. If it is the leader, it could not even read their commands.
+    pub(in crate::replica) async fn check_knows_jobs(
+        &self,
+        context: &RequestContext,
+    ) -> Result<(), Failure> {
+        if self.machine_version() >= JOBS_SINCE {
+            return Ok(());
+        }
+        // The version rises only with an entry of the log. All releases know this command, and refuse it.
+        let command = Command {
+            origin: Origin::default(),
+            body: Body::TouchSession(TouchSession {
+                session_id: String::new(),
+            }),
+        };
+        let proposed = self.group.propose(command, context.deadline).await?;
+        self.wait_until_applied(context, proposed.index).await?;
+        match self.machine_version() {
+            JOBS_SINCE.. => Ok(()),
+            version => Err(ProposeError::Unsupported(format!(
+                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
+            ))
+            .into()),
+        }
     }
 
     /// The parts of a command for these submits. If the id of the session is empty, their tools get none.
@@ -133,7 +191,7 @@ impl Replica {
         }
         let common = self.common_fields(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
-        let new_job = |marked| self.new_job(marked, common.clone(), now_ms);
+        let new_job = |marked| self.new_job(context, marked, common.clone(), now_ms);
         submits.into_iter().map(new_job).collect()
     }
 
@@ -191,6 +249,7 @@ impl Replica {
     /// Check a submit, and add it to the common fields.
     fn new_job(
         &self,
+        context: &RequestContext,
         MarkedSubmit { mut submit, serial }: MarkedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
@@ -225,7 +284,10 @@ impl Replica {
         }
         let (name, replace) = (take(&mut submit.name), take(&mut submit.replace));
         let mut arguments = arguments.encode_to_vec();
-        let digest = digest(&arguments, &submit);
+        let mut digest = digest(&arguments, &submit);
+        if !submit.cron.is_empty() {
+            digest = digest_for(&digest, &job.user, &context.origin.principal.name);
+        }
         // Two encoded messages in a row are read as one.
         arguments.extend(optional.encode_to_vec());
         Ok(SubmitJob {
@@ -281,6 +343,11 @@ impl Replica {
         // The new job is the caller's, who can then see its arguments.
         self.check_sees_values(context, &job)?;
         check_can_retry(&job)?;
+        let (common, principal) = (
+            self.common_fields(context, session_id).await?,
+            &context.origin.principal.name,
+        );
+        let is_same_caller = common.user == job.user && *principal == job.principal.name;
         let again = SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
@@ -288,7 +355,10 @@ impl Replica {
             pool: submitted.pool,
             key: submitted.key,
             arguments: submitted.arguments,
-            digest: submitted.digest,
+            digest: match job.cron.is_empty() || is_same_caller {
+                true => submitted.digest,
+                false => digest_for(&submitted.digest, &common.user, principal),
+            },
             options: job.options,
             serial: job.serial,
             without_session: job.without_session,
@@ -297,7 +367,7 @@ impl Replica {
                 text => cron::next_ms(text, self.now_ms(context).await?)?,
             },
             cron: submitted.cron,
-            ..self.common_fields(context, session_id).await?
+            ..common
         };
         let body = CommitJobs {
             commit: Commit {
@@ -354,6 +424,16 @@ fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
     hasher.finalize().as_bytes().to_vec()
 }
 
+/// Cron jobs are equal only if they act for the same caller. Otherwise, the submit of a service with a new user would leave
+/// the job of its old user, which ends with that user.
+fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(digest);
+    // No name of a user has a slash.
+    hasher.update(format!("{user}/{principal}").as_bytes());
+    hasher.finalize().as_bytes().to_vec()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -368,6 +448,8 @@ mod tests {
         };
         let expected = blake3::hash(b"\x07\x12\x01t\x40\x05\x68\x00arguments");
         assert_eq!(digest(b"arguments", &options), expected.as_bytes());
+        let expected = blake3::hash(b"digestann/ann/web");
+        assert_eq!(digest_for(b"digest", "ann", "ann/web"), expected.as_bytes());
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Router {
             .replica
             .read_blocking(|state| state.rows().users().map_err(invalid_data));
         let users = users.await.ok()?;
-        let user = VerifiedUser::named(name, &users);
+        let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
         Some(user.is_some_and(|user| may_call_tools(&user) && user.may_use(session_id)))
     }
 }

@@ -4,14 +4,14 @@ use crate::services::{Reply, Scope};
 use crate::telemetry::trace;
 
 pub(crate) async fn handle(
-    scope: Scope,
+    mut scope: Scope,
     mut request: ExecuteToolRequest,
 ) -> Reply<ExecuteToolResponse> {
     // The log records whether a call returns a stream.
     request.stream = false;
     let router = &scope.node.router;
     let call = router.accept(&scope.context, request).await?;
-    let response = router.execute(call, &scope.context).await?;
+    let response = router.execute(call, &mut scope.context).await?;
     let response = router.convert_arrays(response, scope.context.arrays).await;
     trace::set(trace::keys::CALL_ID, || response.call_id.clone());
     Ok((0, response))

@@ -2,9 +2,11 @@ use snakepit_proto::session::{CancelJobsRequest, CancelJobsResponse};
 
 use crate::services::{Reply, Scope};
 
-pub(crate) async fn handle(mut scope: Scope, request: CancelJobsRequest) -> Reply<CancelJobsResponse> {
-    let (replica, context) = (&scope.node.replica, &mut scope.context);
-    let session_id = replica.enter_jobs(context, &request.session_id)?;
-    let (index, cancelled) = replica.cancel_jobs(context, &session_id, request.names).await?;
+pub(crate) async fn handle(scope: Scope, request: CancelJobsRequest) -> Reply<CancelJobsResponse> {
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    let session_id = replica.enter_jobs(context, &request.session_id).await?;
+    let (index, cancelled) = replica
+        .cancel_jobs(context, &session_id, request.names)
+        .await?;
     Ok((index, CancelJobsResponse { cancelled }))
 }

@@ -8,9 +8,9 @@ use crate::messages::requests;
 use crate::services::sessions::commit::respond;
 use crate::services::{Reply, Scope};
 
-pub(crate) async fn handle(mut scope: Scope, mut request: CommitRequest) -> Reply<CommitJobsResponse> {
-    let (replica, context) = (&scope.node.replica, &mut scope.context);
-    let session_id = replica.enter_jobs(context, &request.session_id)?;
+pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<CommitJobsResponse> {
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    let session_id = replica.enter_jobs(context, &request.session_id).await?;
     let submits = std::mem::take(&mut request.submits);
     let commit = requests::commit(request)?;
     let has_session = !commit.session_id.is_empty();
@@ -29,7 +29,9 @@ pub(crate) async fn handle(mut scope: Scope, mut request: CommitRequest) -> Repl
         return Ok((index, response));
     }
     let body = CommitJobs {
-        submit: replica.new_jobs(context, &commit.session_id, submits).await?,
+        submit: replica
+            .new_jobs(context, &commit.session_id, submits)
+            .await?,
         commit,
         end: None,
     };

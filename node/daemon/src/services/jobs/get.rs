@@ -9,7 +9,10 @@ use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(mut scope: Scope, mut request: GetJobRequest) -> Reply<Job> {
     let (node, context) = (&scope.node, &mut scope.context);
-    request.session_id = node.replica.enter_jobs(context, &request.session_id)?;
+    request.session_id = node
+        .replica
+        .enter_jobs(context, &request.session_id)
+        .await?;
     let (index, mut job) = node.replica.get_job(context, &request).await?;
     reasons::add(node, std::slice::from_mut(&mut job)).await?;
     if let Some(result) = job.result.take() {

@@ -26,10 +26,12 @@ const TOOLS_MAX: usize = 1_000;
 /// Maximum size of the jobs on a page, in bytes.
 const PAGE_BYTES: usize = 2 << 20;
 
-pub(super) async fn handle(mut scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
-    let (node, context) = (&scope.node, &mut scope.context);
+pub(super) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
+    let (node, context) = (&scope.node, &scope.context);
     if !request.session_id.is_empty() {
-        node.replica.enter_jobs(context, &request.session_id)?;
+        node.replica
+            .enter_jobs(context, &request.session_id)
+            .await?;
     } else if context.call.is_some() {
         return Err(Failure::denied(
             "a tool cannot list the jobs of all sessions; hint: name its session".into(),
@@ -189,7 +191,7 @@ impl Search {
             if self
                 .user
                 .as_ref()
-                .is_some_and(|user| !user.may_use(&row.session_id))
+                .is_some_and(|user| !user.may_use_jobs(&row.session_id))
             {
                 // No page ends here, because its token would name a session of others.
                 found = self.find(
@@ -257,7 +259,7 @@ impl Search {
                 && self
                     .user
                     .as_ref()
-                    .is_none_or(|user| user.may_use(&session_id))
+                    .is_none_or(|user| user.may_use_jobs(&session_id))
                 && (&session_id, &name) > (&after.session_id, &after.name)
             {
                 jobs.extend(rows.open_job(&session_id, &name)?);

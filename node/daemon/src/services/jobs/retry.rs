@@ -2,9 +2,11 @@ use snakepit_proto::session::{RetryJobRequest, RetryJobResponse};
 
 use crate::services::{Reply, Scope};
 
-pub(super) async fn handle(mut scope: Scope, request: RetryJobRequest) -> Reply<RetryJobResponse> {
-    let (replica, context) = (&scope.node.replica, &mut scope.context);
-    let session_id = replica.enter_jobs(context, &request.session_id)?;
-    let index = replica.retry_job(context, &session_id, &request.name).await?;
+pub(super) async fn handle(scope: Scope, request: RetryJobRequest) -> Reply<RetryJobResponse> {
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    let session_id = replica.enter_jobs(context, &request.session_id).await?;
+    let index = replica
+        .retry_job(context, &session_id, &request.name)
+        .await?;
     Ok((index, RetryJobResponse {}))
 }

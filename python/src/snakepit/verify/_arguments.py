@@ -96,7 +96,8 @@ def _key_text(key_or_path: str) -> str:
         return _text(path, "the key")
     if "+" not in key_or_path:
         raise Unusable(
-            f"{key_or_path} is neither a key nor a file", "give the text of the key, or a file that contains it"
+            f"{key_or_path} is neither a key nor a file",
+            "give the text of the key, or a file that contains it",
         )
     return key_or_path
 

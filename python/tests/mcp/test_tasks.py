@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import base64
 import re
+import sys
 from collections.abc import Iterator
 from datetime import datetime
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
 from snakepit import LocalCluster
 from tests.mcp.clients import packages, programs, switch
-from tests.support.mcp_node import CAPABILITIES, LEGACY, MODERN, Json, Mcp, Reply, snakepit
+from tests.support.mcp_node import CAPABILITIES, LEGACY, MODERN, Json, Mcp, Reply, reply, snakepit
 from tests.support.real_nodes import PATIENT, needs_nodes
-from tests.support.waiting import Gate, wait_until
+from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
 TASKS = "io.modelcontextprotocol/tasks"
@@ -144,6 +146,24 @@ def test_wait_for_job(nodes: list[Mcp], mcp_cluster: LocalCluster, gate: Gate) -
     gate.open()
     assert nodes[1].value("wait_for_job", job_id=job_id) == {"result": "done"}
     assert "no job" in nodes[1].failure("wait_for_job", job_id="nonsense")
+
+
+def test_a_pool_that_starts_keeps_its_own_wait_for_job(mcp_cluster: LocalCluster, gate: Gate) -> None:
+    folder = str(Path(__file__).parents[2])
+    definition = {"adapter": "tests.mcp.own_waiter", "size": 1, "python": sys.executable, "cwd": folder}
+    settings = {"env": {"START_GATE": gate.path}, "queue_timeout_ms": int(WAIT_S * 1000)}
+    mcp = Mcp(mcp_cluster.mcp_urls[0])
+    message = mcp.message("tools/call", {"name": "wait_for_job", "arguments": {"job_id": "42"}})
+    with mcp_cluster.connect() as client:
+        client.put_pool("own", definition | settings)
+        try:
+            wait_until(lambda: any(worker.pool == "own" for worker in client.workers()))
+            with mcp.begin(message) as connection:
+                gate.open()
+                assert reply(connection).result["structuredContent"] == {"result": "own 42"}
+        finally:
+            client.remove_pool("own")
+            wait_until(lambda: all(tool.name != "wait_for_job" for tool in client.tools()))
 
 
 def test_each_request_needs_the_rights_for_the_job(cluster: LocalCluster, gate: Gate) -> None:

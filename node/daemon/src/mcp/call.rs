@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
 use snakepit_machine::wording::{MissingObject, without_hint};
-use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
+use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::headers;
 use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use tokio::sync::mpsc;
@@ -67,16 +67,14 @@ pub(super) async fn start(
     cancellation: Cancellation,
 ) -> Result<Answer, Fault> {
     let name = params.name.unwrap_or_default();
-    let waiter = tools::find_waiter(&endpoint.node, &name);
     let method = match name.as_str() {
         CREATE_SESSION => sessions::CREATE,
         END_SESSION => sessions::END,
-        _ if waiter.is_some() => tasks::GET,
         _ => EXECUTE,
     };
     let Admission { user, mut end } = client.admit(method).await?;
     let prepared = tokio::select! {
-        prepared = prepare(endpoint, (&name, waiter), params.arguments, mirrors) => prepared?,
+        prepared = prepare(endpoint, &name, params.arguments, mirrors) => prepared?,
         status = &mut end => return Err(status.into()),
     };
     let prepared = match prepared {
@@ -124,15 +122,16 @@ pub(super) async fn start(
 
 async fn prepare(
     endpoint: &Endpoint,
-    (name, waiter): (&str, Option<ToolSpec>),
+    name: &str,
     arguments: Bytes,
     mirrors: Mirrors,
 ) -> Result<Prepared, Fault> {
-    let is_waiter = waiter.is_some();
-    let found = match waiter {
-        None => tools::find(&endpoint.node, name).await,
-        waiter => Ok(waiter),
-    };
+    let mut found = tools::find(&endpoint.node, name).await;
+    // A pool that is starting may have a tool with this name, so the tool of the node comes last.
+    let is_waiter = name == tasks::WAIT_FOR_JOB && matches!(found, Ok(None));
+    if is_waiter {
+        found = Ok(tasks::wait_spec(&endpoint.node));
+    }
     let spec = match found {
         Ok(Some(spec)) => spec,
         Ok(None) => {

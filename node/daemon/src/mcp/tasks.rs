@@ -22,7 +22,7 @@ use crate::services::serve::Method;
 use crate::services::{Node, jobs};
 
 pub(super) const WAIT_FOR_JOB: &str = "wait_for_job";
-pub(super) const GET: Method = jobs_method("GetJob");
+const GET: Method = jobs_method("GetJob");
 const COMMIT: Method = jobs_method("CommitJobs");
 const CANCEL: Method = jobs_method("CancelJobs");
 /// Many clients give up a call after a minute.

@@ -12,7 +12,7 @@ use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
 use super::client::McpClient;
-use super::tasks::{self, WAIT_FOR_JOB};
+use super::tasks;
 use super::text::Text;
 use super::{ANNOTATIONS, Endpoint, sessions};
 use crate::locks::Locked as _;
@@ -87,11 +87,6 @@ fn report(endpoint: &Endpoint, tool: String, problem: &str) {
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
         tracing::warn!(tool, "MCP clients do not get this tool: {problem}");
     }
-}
-
-/// The description of the tool that waits for jobs, if this is its name.
-pub(super) fn find_waiter(node: &Node, name: &str) -> Option<ToolSpec> {
-    (name == WAIT_FOR_JOB).then(|| tasks::wait_spec(node))?
 }
 
 /// The description of a tool that MCP clients can call. It waits for pools that start.

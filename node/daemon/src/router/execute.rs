@@ -18,19 +18,19 @@ impl Router {
     pub(crate) async fn execute(
         self: &Arc<Self>,
         mut call: ToolCall,
-        context: &RequestContext,
+        context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         self.wait_for_pool_of(&call).await?;
         let (journal, is_durable) = self.treatment_of(&call);
-        if is_durable == Some(true) {
+        if self.is_job(&call, is_durable == Some(true)).await? {
             return Box::pin(self.call_durable(call, context)).await;
         }
         note_reads(&mut call, journal);
         call.atomic = self.can_commit(&call).await?;
         if !call.idempotency_key.is_empty() {
             return match is_durable {
-                Some(_) => Box::pin(self.run_once(call, journal, context)).await,
-                None => Box::pin(self.run_once_or_submit(call, journal, context)).await,
+                Some(false) => Box::pin(self.run_once(call, journal, context)).await,
+                _ => Box::pin(self.run_once_or_submit(call, journal, context)).await,
             };
         }
         match journal {

@@ -12,7 +12,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_machine::{Answer, Body, HoldCallKey, Payload, RowsExt as _, stored};
+use snakepit_machine::{
+    Answer, Body, HoldCallKey, JobRows as _, Payload, RowsExt as _, attempt_of, stored,
+};
 use snakepit_pool::{CallError, Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::Code;
@@ -265,6 +267,10 @@ impl Router {
         };
         let result = match result {
             Some(result) if matches!(call_end, CallEnd::Written) => return result.map(Some),
+            // Its error may only say that it could no longer write. The next attempt of the job must not get this answer.
+            Some(Ok(response)) if !response.success && self.has_outlived_attempt(call).await => {
+                Err(lost(&call.call_id, LoggedOutcome::Lost.as_str()))
+            }
             Some(result) => result,
             None => Err(cancelled()),
         };
@@ -286,6 +292,16 @@ impl Router {
         let response = result?;
         let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if outcome == LoggedOutcome::Lost.as_str());
         Ok((!counts_as_lost || !self.is_idempotent(call)).then_some(response))
+    }
+
+    /// Whether an attempt of a job has made a call, and has ended.
+    async fn has_outlived_attempt(&self, call: &ToolCall) -> bool {
+        let Some(attempt) = attempt_of(&call.call_id) else {
+            return false;
+        };
+        // The leader may have refused a write before this node has applied the end.
+        self.new_read_index(call).await;
+        matches!(self.replica.state.rows().attempt(attempt), Ok(None))
     }
 
     /// Keeps the start of a running call in the log's memory of requests, which forgets old ones.

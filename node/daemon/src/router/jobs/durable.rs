@@ -2,93 +2,148 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use snakepit_machine::{JobRows as _, RejectionKind};
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::session::Submit;
 
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::event_at;
-use crate::replica::{RequestContext, submit_of};
+use crate::replica::{JOBS_PREFIX, RequestContext, submit_of};
 use crate::router::Router;
 use crate::router::idempotency::key_reused;
 use crate::router::journal::start_id;
+use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
+use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 impl Router {
+    /// Whether a call is a job. An idempotency key stays with its first call, even if the tool has become durable since, or
+    /// is no longer durable.
+    pub(in crate::router) async fn is_job(
+        &self,
+        call: &ToolCall,
+        is_durable: bool,
+    ) -> Result<bool, Failure> {
+        if call.idempotency_key.is_empty() {
+            return Ok(is_durable);
+        }
+        if self.has_job_for_key(call)? {
+            return Ok(true);
+        }
+        Ok(is_durable && !Box::pin(self.has_started(call)).await?)
+    }
+
+    /// It has no barrier, which would slow down all calls with a key. New code takes longer to arrive than a row.
+    fn has_job_for_key(&self, call: &ToolCall) -> Result<bool, Failure> {
+        let (rows, name) = (self.replica.state.rows(), name_for_key(call));
+        if !call.session_id().is_empty() {
+            return Ok(rows.job(call.session_id(), &name)?.is_some());
+        }
+        // These sessions can keep the jobs of this principal.
+        let user = call.principal.name.split('/').next().unwrap_or_default();
+        for keeper in ["local", if user == "local" { "local_" } else { user }] {
+            let job = rows.job(&format!("{JOBS_PREFIX}{keeper}"), &name)?;
+            if job.is_some_and(|job| job.without_session && job.principal == call.principal) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Runs a call as a job. If the caller goes away or its time ends, the job continues.
     pub(in crate::router) async fn call_durable(
         &self,
-        call: ToolCall,
-        context: &RequestContext,
+        mut call: ToolCall,
+        context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         context.check_may_wait()?;
-        if !call.idempotency_key.is_empty() {
-            return self.call_durable_once(call, context).await;
-        }
-        let deadline = call.deadline;
-        let (session_id, name) = self.submit_call(call, context).await?;
-        self.replica
-            .job_response(context, &session_id, &name, deadline)
+        let _permit = self.replica.watch_permit()?;
+        let session_id = call.session_id().to_owned();
+        let mut submit = submit_of(std::mem::take(&mut call.request), "");
+        submit.pool.clone_from(&call.pool);
+        let lasting_name = self.lasting_name(&call, &session_id, &mut submit, context);
+        let lasting_name = lasting_name.await?;
+        let may_exist = lasting_name.is_some();
+        let name = lasting_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
+        submit.name.clone_from(&name);
+        // A caller may give its id to several calls, so only the name of the job tells which of them are the same.
+        let request_id = start_id(&call.call_id);
+        request_id.clone_into(&mut Arc::make_mut(&mut context.origin).request_id);
+        // Wrong arguments fail in the tool, as in any other call.
+        let submits = self.mark_unchecked(vec![submit], !session_id.is_empty());
+        let submits = submits.await?;
+        let session_id = match self
+            .replica
+            .submit_jobs(context, &session_id, submits)
             .await
-    }
-
-    /// Like [`Self::call_durable`], with the answers that other tools give to a repeated idempotency key.
-    async fn call_durable_once(
-        &self,
-        call: ToolCall,
-        context: &RequestContext,
-    ) -> Result<ExecuteToolResponse, Failure> {
-        // By this id, the log shows which of the calls with the key has submitted the job.
-        let (request_id, deadline) = (start_id(&call.call_id), call.deadline);
-        let mut own = self.replica.internal_context(&call.principal)?;
-        request_id.clone_into(&mut Arc::make_mut(&mut own.origin).request_id);
-        (own.deadline, own.trace) = (context.deadline, context.trace.clone());
-        let (session_id, name) = match self.submit_call(call, &own).await {
-            Err(Failure::Rejected(rejection)) if rejection.kind == RejectionKind::AlreadyExists => {
+        {
+            Err(Failure::Rejected(rejection))
+                if rejection.kind == RejectionKind::AlreadyExists
+                    && !call.idempotency_key.is_empty() =>
+            {
                 return Err(key_reused());
             }
-            submitted => submitted?,
+            submitted => submitted?.1,
         };
+        // Waiting calls must not use up the permits of the requests that would let their jobs end.
+        context.permit = None;
         let response = self
             .replica
-            .job_response(context, &session_id, &name, deadline);
+            .job_response(context, &session_id, &name, call.deadline);
         let mut response = response.await?;
-        let is_own = self.replica.read_blocking(move |state| {
-            let job = state.rows().job(&session_id, &name).map_err(invalid_data)?;
-            let submit = job.map(|job| event_at(state, job.submitted)).transpose()?;
-            Ok(submit.is_none_or(|event| event.cause.request_id == request_id))
-        });
-        // The tool has run, so its caller must get the response in any case.
-        response.recorded = matches!(is_own.await, Ok(false));
+        if may_exist {
+            let is_own = self.replica.read_blocking(move |state| {
+                let job = state.rows().job(&session_id, &name).map_err(invalid_data)?;
+                let submit = job.map(|job| event_at(state, job.submitted)).transpose()?;
+                Ok(submit.is_none_or(|event| event.cause.request_id == request_id))
+            });
+            // The tool has run, so its caller must get the response in any case.
+            response.recorded = matches!(is_own.await, Ok(false));
+        }
         Ok(response)
     }
 
-    /// Returns the session and the name of the job.
-    async fn submit_call(
+    /// The name that a call gets again if it is repeated. `None` if nothing identifies the call.
+    async fn lasting_name(
         &self,
-        call: ToolCall,
+        call: &ToolCall,
+        session_id: &str,
+        submit: &mut Submit,
         context: &RequestContext,
-    ) -> Result<(String, String), Failure> {
-        let (name, session_id) = (job_name(&call), call.session_id().to_owned());
-        let mut submit = submit_of(call.request, name.clone());
-        submit.pool = call.pool;
-        let submits = self
-            .mark_submits(vec![submit], !session_id.is_empty())
-            .await?;
-        let submitted = self.replica.submit_jobs(context, &session_id, submits);
-        Ok((submitted.await?.1, name))
+    ) -> Result<Option<String>, Failure> {
+        if !call.idempotency_key.is_empty() {
+            return Ok(Some(name_for_key(call)));
+        }
+        if call.request_id.is_empty() {
+            return Ok(None);
+        }
+        let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE];
+        let ids = ids.map(|key| submit.metadata.remove_entry(key));
+        let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
+        submit.metadata.extend(ids.into_iter().flatten());
+        // Names are never sealed, and must not let others test guesses about arguments.
+        let digest = self.replica.logged_digest(context, session_id, digest);
+        let (principal, id) = (&call.principal.name, &call.request_id);
+        let digest = digest.await?;
+        let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
+        Ok(Some(name_of(&parts)))
     }
 
-    /// Runs a call with an idempotency key whose tool is not known yet. It does not wait for the tool first, because the log
-    /// may have its response. If the tool turns out to be durable, its pool refuses the call, and it becomes a job.
+    /// Runs a call with an idempotency key whose tool may be durable. It does not wait for the tool first, because the log
+    /// may have its response. If the key is free and the tool is durable, its pool refuses the call, and it becomes a job.
     pub(in crate::router) async fn run_once_or_submit(
         self: &Arc<Self>,
         call: ToolCall,
         journal: Journal,
-        context: &RequestContext,
+        context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         match self.run_once(call.clone(), journal, context).await {
             Err(failure) if !failure.maybe_done() && self.treatment_of(&call).1 == Some(true) => {
-                self.call_durable(call, context).await
+                match self.has_started(&call).await? {
+                    true => Err(failure),
+                    false => self.call_durable(call, context).await,
+                }
             }
             result => result,
         }
@@ -106,16 +161,20 @@ impl Router {
     }
 }
 
-/// A repeated call gets the same name, and so the same job. The calls of different principals never do.
-fn job_name(call: &ToolCall) -> String {
-    let (kind, id) = match (&call.idempotency_key, &call.request_id) {
-        (key, _) if !key.is_empty() => ("key", key),
-        (_, id) if !id.is_empty() => ("request", id),
-        _ => return uuid::Uuid::now_v7().simple().to_string(),
-    };
-    let principal = &call.principal.name;
-    let hash = blake3::hash(format!("{kind} {} {principal}{id}", principal.len()).as_bytes());
-    hash.to_hex()[..32].to_owned()
+/// The name of the job for an idempotency key. The calls of different principals never share one.
+fn name_for_key(call: &ToolCall) -> String {
+    let (principal, key) = (&call.principal.name, &call.idempotency_key);
+    name_of(&[b"key", principal.as_bytes(), key.as_bytes()])
+}
+
+/// The log keeps these names, so they must stay the same in all releases.
+fn name_of(parts: &[&[u8]]) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_le_bytes());
+        hasher.update(part);
+    }
+    hasher.finalize().to_hex()[..32].to_owned()
 }
 
 #[cfg(test)]
@@ -123,21 +182,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_repeated_call_gets_the_same_name() {
-        let name = |principal: &str, key: &str, request_id: &str| {
+    fn a_key_has_one_name_for_each_principal() {
+        let name = |principal: &str, key: &str| {
             let mut call = ToolCall {
                 idempotency_key: key.into(),
-                request_id: request_id.into(),
                 ..ToolCall::default()
             };
             call.principal.name = principal.into();
-            job_name(&call)
+            name_for_key(&call)
         };
-        assert_eq!(name("ann", "k", "1"), name("ann", "k", "2"));
-        assert_eq!(name("ann", "", "1"), name("ann", "", "1"));
-        assert_ne!(name("ann", "", ""), name("ann", "", ""));
-        assert_ne!(name("ann", "k", ""), name("bob", "k", ""));
-        assert_ne!(name("ann", "k", ""), name("ann", "", "k"));
-        assert_ne!(name("an", "nk", ""), name("ann", "k", ""));
+        let bytes = b"\x03\0\0\0\0\0\0\0key\x03\0\0\0\0\0\0\0ann\x01\0\0\0\0\0\0\0k";
+        assert_eq!(name("ann", "k"), blake3::hash(bytes).to_hex()[..32]);
+        assert_ne!(name("ann", "k"), name("bob", "k"));
+        assert_ne!(name("an", "nk"), name("ann", "k"));
     }
 }

@@ -42,9 +42,8 @@ def test_a_call_with_a_key_acts_for_its_user(node: LocalCluster, client: Client)
         for session in (ann.create_session("of-ann"), None):
             results = [ann.call("echo", session, options=options, text="a") for _ in range(2)]
             assert [(it.value, it.recorded) for it in results] == [("a", False), ("a", True)]
-        assert (
-            results[0].metadata["job_id"] == ann.job(results[0].metadata["job_id"].split("@")[0]).status().id
-        )
+    kept = {job.session_id for job in client.jobs() if job.principal.startswith("ann")}
+    assert kept == {"of-ann", "jobs:ann"}
 
 
 def test_a_request_id_joins_only_equal_calls(client: Client) -> None:

@@ -12,7 +12,7 @@ use snakepit_client::{ClientError, JobRequest};
 use snakepit_cluster_tests::callers::Callers;
 use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::history::Outcome;
-use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, not_done, run_tool};
+use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
 
 /// Number of writes that must be acknowledged in each step.
@@ -246,17 +246,20 @@ fn job_on(id: u64) -> JobRequest {
     }
 }
 
-/// Old nodes could not apply the commands of jobs, so no node may accept one. The `new` nodes say why.
+/// Old nodes could not apply the commands of jobs, so no node may accept one. Old nodes do not know the request,
+/// and the `new` ones refuse it.
 async fn jobs_are_refused(cluster: &Cluster, new: &[u64]) {
     for id in cluster.ids() {
         let client = cluster.client_of(id);
         let submitted = client.submit_job(job_on(id)).await.map(drop);
         for result in [submitted, client.pause_jobs(0).await.map(drop)] {
             let error = result.expect_err("an old node is a member");
-            assert!(not_done(&error), "node {id}: {error:?}");
-            let explains =
-                matches!(error, ClientError::Refused(_)) && error.to_string().contains("upgrade");
-            assert!(explains || !new.contains(&id), "node {id}: {error:?}");
+            assert!(
+                error.to_string().contains("upgrade"),
+                "node {id}: {error:?}"
+            );
+            let is_refused = matches!(error, ClientError::Refused(_));
+            assert!(is_refused || !new.contains(&id), "node {id}: {error:?}");
         }
     }
 }

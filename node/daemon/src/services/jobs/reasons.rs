@@ -23,9 +23,6 @@ pub(super) async fn add(node: &Node, jobs: &mut [Job]) -> Result<(), Failure> {
 }
 
 async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> {
-    if let Some(reason) = node.router.why_no_pool(pool).await? {
-        return Ok(reason);
-    }
     let name = tool.to_owned();
     let read = node.replica.read_blocking(move |state| {
         let rows = state.rows();
@@ -33,6 +30,9 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
         Ok((jobs.running, rows.pauses().map_err(invalid_data)?))
     });
     let (running, pauses) = read.await?;
+    if let Some(reason) = node.router.why_no_pool(pool).await? {
+        return Ok(with_pauses(&pauses, reason));
+    }
     let durable = node
         .router
         .tool_spec(tool, pool)

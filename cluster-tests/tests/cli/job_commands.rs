@@ -23,6 +23,7 @@ def train(session: Transaction, rate: float, label: str = '') -> list:
 
 @tool
 def needs(name: str) -> str:
+    print('looking for', name)
     if not os.path.exists(os.path.join(os.path.dirname(__file__), name)):
         raise ValueError('no \\x1b[31m' + name)
     return name
@@ -187,15 +188,22 @@ fn waiting_jobs_are_replaced_and_cancelled(node: &Node) {
     node.0
         .succeed(&[&nightly[..], &["30 2 * * * Europe/Berlin"]].concat());
     let waiting = node.column("job ls --state waiting,ready", "name");
-    assert_eq!(waiting, json!(["later", "nightly", "then", "timed"]));
+    assert_eq!(waiting, json!(["nightly", "timed", "then", "later"]));
     let (table, note) = node.say("job ls --state waiting --limit 3");
     assert_eq!(table.lines().count(), 4, "{table}");
     assert_has(&note, &["there are more"]);
 
     assert_has(
-        &node.fail("job wait later@demo --for 1ms"),
+        &fail(
+            node.0.command(&words("job wait later -s demo --for 1ms")),
+            3,
+        ),
         &["is still waiting"],
     );
+    assert_has(&node.fail("job show later"), &["NAME@SESSION"]);
+    for line in ["job wait nightly@demo", "job retry nightly@demo"] {
+        assert_has(&node.fail(line), &["is a cron job", "job show"]);
+    }
     assert_eq!(node.json("job cancel later@demo")["cancelled"], true);
     assert_eq!(node.json("job cancel later@demo")["cancelled"], false);
     assert_has(
@@ -222,6 +230,11 @@ fn a_failed_job_is_retried(node: &Node) {
     node.open("data");
     node.json("job retry load");
     assert_eq!(node.json("job wait load"), "data");
+    let (shown, _) = node.say("job show load");
+    assert_has(&shown, &["looking for data"]);
+    let (_, command) = shown.split_once("earlier attempts: snakepit ").unwrap();
+    let (log, _) = node.say(command.lines().next().unwrap().trim_end());
+    assert_eq!(log.matches("JobStarted").count(), 2, "{log}");
 }
 
 fn a_pause_waits_for_running_jobs(node: &Node) {
@@ -246,6 +259,7 @@ fn a_pause_waits_for_running_jobs(node: &Node) {
     }
     assert_eq!(node.column("cluster status", "jobs_paused"), json!([true]));
     assert_has(&node.fail("job pause --node 9"), &["node 9"]);
+    assert_has(&node.fail("job resume --node 9"), &["node 9"]);
 
     node.json("job pause");
     assert_has(&node.fail("job resume --node 1"), &["paused on all nodes"]);

@@ -7,6 +7,7 @@ mod status;
 
 use std::time::Duration;
 
+use snakepit_machine::Payload;
 use snakepit_machine::wording::{join_hint, without_hint};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use self::request::millis;
 use crate::call::rpc;
 use crate::error::Result;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, EventQuery};
 
 pub use self::id::JobId;
 pub use self::pauses::Pauses;
@@ -97,6 +98,25 @@ impl Client {
             ..get_request(id)
         };
         self.get_job(request).await
+    }
+
+    /// If a retry has submitted a job, the position of the event that has ended the job before it.
+    ///
+    /// # Errors
+    ///
+    /// `Denied` if the caller may not read the log.
+    pub async fn retried_position(&self, job: &Job) -> Result<Option<u64>> {
+        let query = EventQuery {
+            to: job.position,
+            limit: 1,
+            ..EventQuery::default()
+        };
+        let stored = self.newest_events(query).await?.0.pop();
+        let event = stored.and_then(|stored| snakepit_proto::events::decode(&stored.event).ok());
+        Ok(match event.map(|event| event.payload) {
+            Some(Payload::JobSubmitted(submit)) if submit.retried > 0 => Some(submit.retried),
+            _ => None,
+        })
     }
 
     /// Wait for the end of a job. After `limit`, this returns the open job. If a node dies or freezes, the client goes on

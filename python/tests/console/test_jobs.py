@@ -52,6 +52,7 @@ def test_a_failed_job_shows_its_attempts_and_is_retried_once(page, session):
     page.get_by_role("button", name="Retry the job").click()
     expect(page.locator("#values")).to_contain_text("It returned:\n7")
     expect(page.locator("#facts")).to_contain_text(f"Acts for{getpass.getuser()}")
+    expect(page.get_by_role("link", name="its earlier attempts")).to_be_visible()
     second.get_by_role("button", name="Retry the job").click()
     expect(second.locator("#problem")).to_contain_text("was submitted again meanwhile")
 
@@ -96,7 +97,7 @@ def test_names_and_arguments_of_jobs_stay_text(page, client):
     column(page, "Action").get_by_role("link").click()
     page.get_by_role("button", name="Cancel the job").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(evil)
-    expect(page.locator("pre")).to_contain_text("<script>alert(1)</script>")
+    expect(page.locator("pre")).to_contain_text(["<script>alert(1)</script>"] * 2)
     assert page.locator("script").count() == 1
     assert job.status().state == "cancelled"
 

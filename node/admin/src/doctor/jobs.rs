@@ -8,8 +8,10 @@ use snakepit_local::check::Checks;
 use snakepit_machine::wording::split_hint;
 use tokio::time::sleep;
 
-/// Maximum number of tools whose jobs are looked at.
+/// Maximum number of stuck tools, and of failed cron jobs, that are named.
 const TOOLS_MAX: usize = 10;
+/// Maximum number of waiting jobs among which cron jobs are searched.
+const WAITING_MAX: u32 = 1_000;
 /// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -18,19 +20,49 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
         let remedy = "see `snakepit job ls --state ready`, and then run `snakepit job resume`";
         checks.warn("jobs", pauses.to_string(), remedy);
     }
+    let count = checks.checks.len();
+    failing_cron_jobs(checks, client).await;
     if pauses.all {
         return;
     }
+    let is_well = !pauses.any() && checks.checks.len() == count;
     match stuck(client).await {
-        Ok(stuck) if stuck.is_empty() && !pauses.any() => {
-            checks.ok("jobs", "none is paused or stuck")
-        }
+        Ok(stuck) if stuck.is_empty() && is_well => checks.ok("jobs", "none is paused or stuck"),
         Ok(stuck) => stuck
             .iter()
             .for_each(|(ready, job)| warn(checks, *ready, job)),
         // The node runs a release without jobs.
         Err(ClientError::Other(_)) => {}
         Err(error) => checks.warn("jobs", error.reason(), error.hint().unwrap_or_default()),
+    }
+}
+
+/// A cron job never ends as `failed`, so nothing else shows that its runs do.
+async fn failing_cron_jobs(checks: &mut Checks, client: &Client) {
+    let query = JobQuery {
+        states: vec!["waiting".into()],
+        ..JobQuery::default()
+    };
+    // The search for stuck jobs reports errors.
+    let Ok(page) = client.find_jobs(&query, WAITING_MAX, "").await else {
+        return;
+    };
+    let has_failed =
+        |job: &&Job| !job.cron.is_empty() && !["", "ok"].contains(&job.outcome.as_str());
+    for job in page.jobs.iter().filter(has_failed).take(TOOLS_MAX) {
+        let found = format!(
+            "the last run of cron job {} has failed ({})",
+            job.id(),
+            job.outcome
+        );
+        checks.warn("jobs", found, "`snakepit job show` has the errors of a job");
+    }
+    if !page.next.is_empty() {
+        let found = format!(
+            "only {} waiting jobs were searched for failed cron jobs",
+            page.jobs.len()
+        );
+        checks.ok("cron jobs", found);
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let checks = doctor.checks(context, &layout, client, &known).await?;
     context.table_of(&LISTED, COLUMNS, &checks)?;
     let problems = checks.iter().filter(|check| !check.remedy.is_empty());
+    let mut printed = std::collections::BTreeSet::new();
+    let problems = problems.filter(|&check| printed.insert((&check.name, &check.remedy)));
     for Check { name, remedy, .. } in problems.filter(|_| !context.is_json()) {
         line("")?;
         line(&format!("{name}: {remedy}"))?;
@@ -44,8 +46,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let (failed, warnings) = (count(Verdict::Fail), count(Verdict::Warn));
     if !context.is_json() {
         note!(
-            "{} checks: {failed} failed, {warnings} warnings",
-            checks.len()
+            "{} checks: {failed} failed, {}",
+            checks.len(),
+            snakepit_evidence::format::counted(warnings as u64, "warning")
         );
     }
     match failed {

@@ -95,6 +95,17 @@ impl Job {
         arguments.collect::<Result<_>>().map(Some)
     }
 
+    /// Options of its submit that the tool also gets as arguments, if it has parameters with their names.
+    pub fn arguments_if_declared(&self) -> Result<Map<String, Json>> {
+        let arguments = self
+            .submit
+            .iter()
+            .flat_map(|submit| &submit.parameters_if_declared);
+        arguments
+            .map(|(name, any)| Ok((name.clone(), any_to_json(Some(any), &[])?)))
+            .collect()
+    }
+
     /// The value or the exception with which the job has ended.
     ///
     /// # Errors

@@ -16,6 +16,9 @@ pub(crate) async fn page(request: Request) -> Result {
     let id = id(&request)?;
     let live = live::start(&request, Subject::Jobs(&id.session)).await?;
     let job = request.client.job_details(&id).await?;
+    // Only auditors can follow the links.
+    let retried = request.client.retried_position(&job).await.ok().flatten();
+    let retried = retried.map(|position| earlier_job(&job, position));
     let steps = Block::Steps(action(&job).into_iter().collect());
     let summary = reason(&job).into_iter().chain([facts(&job), steps]);
     Ok(Page::new(&job.name)
@@ -27,7 +30,11 @@ pub(crate) async fn page(request: Request) -> Result {
             "Arguments and result",
             arguments_and_result(&job)?,
         )
-        .part("attempts", "Attempts", attempts(&job)))
+        .part(
+            "attempts",
+            "Attempts",
+            attempts(&job).into_iter().chain(retried),
+        ))
 }
 
 /// The job that the address or the form names.
@@ -146,6 +153,11 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
         true => Block::Text(Text::dim("It has no arguments.")),
         false => values::block(&arguments.into()),
     }];
+    let options = job.arguments_if_declared()?;
+    if !options.is_empty() {
+        let text = Text::plain("The tool also gets these, if it has such parameters:");
+        blocks.extend([Block::Text(text), values::block(&options.into())]);
+    }
     if let Some(progress) = job.progress()? {
         blocks.extend([
             Block::Text(Text::plain("Its progress:")),
@@ -154,8 +166,26 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
     }
     if let Some(answer) = job.answer()? {
         blocks.extend(call::outcome(&answer.outcome));
+        for (stream, text) in [("output", &answer.stdout), ("error", &answer.stderr)] {
+            if !text.is_empty() {
+                let title = Text::plain(format!("The end of its standard {stream}:"));
+                blocks.extend([Block::Text(title), values::lines(text.trim_end())]);
+            }
+        }
     }
     Ok(blocks)
+}
+
+/// Leads to the job that a retry has repeated. `position` is that of its end.
+fn earlier_job(job: &Job, position: u64) -> Block {
+    let to = position.to_string();
+    let fields = [
+        ("tool", &*job.tool),
+        ("session", &*job.session_id),
+        ("to", &*to),
+    ];
+    let link = Text::link("its earlier attempts", url("/log", &fields));
+    Block::Text(Text::plain("This is a retry. The log has ") + link + ".")
 }
 
 /// The attempts, the newest one first.

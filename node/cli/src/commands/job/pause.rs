@@ -39,6 +39,18 @@ pub(super) async fn pause(context: &Context, client: &Client, args: &PauseArgs) 
 }
 
 pub(super) async fn resume(context: &Context, client: &Client, args: &ResumeArgs) -> Result {
+    if let Some(node) = args.node {
+        let status = client.status().await?;
+        // A node that was removed can still have a pause.
+        let members = status.members.iter().map(|member| member.node_id);
+        if members
+            .chain(status.jobs_paused_nodes.iter().copied())
+            .all(|known| known != node)
+        {
+            return Err(failed!("node {node} is not a member of the cluster")
+                .hint("`snakepit cluster status` lists the members"));
+        }
+    }
     let pauses = client.resume_jobs(args.node.unwrap_or(0)).await?;
     print(context, &pauses)
 }

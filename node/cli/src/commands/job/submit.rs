@@ -61,6 +61,11 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Result {
+    if context.globals.is_timeout_given && args.deadline.is_none() {
+        note!(
+            "--timeout limits only the requests of this command; the time limit of a job is --deadline"
+        );
+    }
     let tool = client.find_tool(&args.tool).await?;
     let job = JobRequest {
         parameters: args.parameters.read(tool.as_ref())?,

@@ -26,6 +26,7 @@ const COLUMNS: &[Column<Job>] = &[
     ("duration", "duration_ms", |j| {
         j.duration_ms().map_or_else(Cell::none, Cell::duration)
     }),
+    ("time", "", |j| Cell::time(time_ms(j))),
     ("who", "principal", |j| {
         Cell::who(&j.principal, j.principal_verified)
     }),
@@ -55,7 +56,9 @@ const COLUMNS: &[Column<Job>] = &[
 ];
 
 /// Titles of the columns that `ls` shows without `--wide`.
-const LISTED: [&str; 6] = ["job", "tool", "state", "attempt", "duration", "reason"];
+const LISTED: [&str; 7] = [
+    "job", "tool", "state", "attempt", "duration", "time", "reason",
+];
 
 /// What a submit has set. The tool decides about the others.
 const OPTIONS: &[Column<Submit>] = &[
@@ -99,18 +102,36 @@ const ATTEMPTS: &[Column<JobAttempt>] = &[
     ("", "reason", |a| Cell::text(without_hint(&a.reason))),
     ("error", "", |a| match a.error_message.as_str() {
         "" => Cell::toned(without_hint(&a.reason), Tone::Long),
-        message => Cell::toned(message, Tone::Long),
+        message => Cell::toned(format!("{}: {message}", a.error_type), Tone::Long),
     }),
 ];
 
 /// Titles of the columns of attempts without `--wide`.
 const ATTEMPTS_LISTED: [&str; 6] = ["attempt", "node", "started", "duration", "outcome", "error"];
 
+/// The time of its end, or of its submit if it is open.
+pub(super) fn time_ms(job: &Job) -> u64 {
+    if job.is_open() {
+        job.submitted_ms
+    } else {
+        job.ended_ms
+    }
+}
+
 pub(super) fn list(context: &Context, jobs: &[Job]) -> Result {
     context.table_of(&LISTED, COLUMNS, jobs)
 }
 
-pub(super) fn show(context: &Context, job: &Job) -> Result {
+/// `retried` is the position of the end of the job that this one repeats.
+pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result {
+    let if_declared = Some(job.arguments_if_declared()?)
+        .filter(|all| !all.is_empty())
+        .map(Json::from);
+    let output = job
+        .result
+        .as_ref()
+        .map(|result| (result.stdout.as_str(), result.stderr.as_str()));
+    let (stdout, stderr) = output.unwrap_or_default();
     let submit = job.submit.clone().unwrap_or_default();
     let (arguments, progress) = (job.arguments()?.map(Json::from), job.progress()?);
     let (result, error) = match job.answer()? {
@@ -121,6 +142,10 @@ pub(super) fn show(context: &Context, job: &Job) -> Result {
         let mut json = object(COLUMNS, job);
         json["options"] = object(OPTIONS, &submit);
         json["arguments"] = arguments.into();
+        json["arguments_if_declared"] = if_declared.into();
+        json["stdout"] = stdout.into();
+        json["stderr"] = stderr.into();
+        json["retried_position"] = retried.into();
         json["progress"] = progress.into();
         json["result"] = result.into();
         json["error"] = error
@@ -132,18 +157,27 @@ pub(super) fn show(context: &Context, job: &Job) -> Result {
     }
     let value = |value: Option<Json>| value.as_ref().map_or_else(Cell::none, Cell::value);
     let error = error.map(|error| format!("{}: {}", error.r#type, error.message));
+    let retried = retried.map(|position| {
+        let (session, tool) = (&job.session_id, &job.tool);
+        format!("earlier attempts: snakepit log replay -s {session} --tool {tool} --to {position}")
+    });
     let more = [
         (
             "hint",
             Cell::text(split_hint(&job.reason).1.unwrap_or_default()),
         ),
         ("arguments", value(arguments)),
+        ("also, if declared", value(if_declared)),
         ("progress", value(progress)),
         ("result", value(result)),
         ("error", Cell::text(error.unwrap_or_default())),
+        ("stdout", Cell::toned(stdout.trim_end(), Tone::Long)),
+        ("stderr", Cell::toned(stderr.trim_end(), Tone::Long)),
+        ("retry", Cell::text(retried.unwrap_or_default())),
         ("values hidden", Cell::text(without_hint(&job.refusal))),
     ];
     let fields = titled(COLUMNS, job)
+        .filter(|(title, _)| *title != "time")
         .chain(more)
         .chain(titled(OPTIONS, &submit));
     context.fields(fields.filter(|(_, cell)| cell.tone != Tone::Dim))?;
@@ -151,5 +185,5 @@ pub(super) fn show(context: &Context, job: &Job) -> Result {
         return Ok(());
     }
     line("")?;
-    context.table_of(&ATTEMPTS_LISTED, ATTEMPTS, &job.history)
+    context.table_of(&ATTEMPTS_LISTED, ATTEMPTS, job.history.iter().rev())
 }

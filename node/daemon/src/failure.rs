@@ -226,7 +226,9 @@ fn rejection_class(kind: RejectionKind) -> (ErrorKind, Code) {
         RejectionKind::AlreadyExists => (ErrorKind::AlreadyExists, Code::AlreadyExists),
         RejectionKind::Conflict => (ErrorKind::Conflict, Code::Aborted),
         RejectionKind::Outdated => (ErrorKind::Outdated, Code::Aborted),
-        RejectionKind::Refused | RejectionKind::Fenced => (ErrorKind::Refused, Code::FailedPrecondition),
+        RejectionKind::Refused | RejectionKind::Fenced => {
+            (ErrorKind::Refused, Code::FailedPrecondition)
+        }
         RejectionKind::Exhausted => (ErrorKind::Exhausted, Code::ResourceExhausted),
         RejectionKind::Denied => (ErrorKind::Denied, Code::PermissionDenied),
         RejectionKind::Lost => (ErrorKind::Lost, Code::Unknown),

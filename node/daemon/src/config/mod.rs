@@ -32,8 +32,8 @@ pub use members::Member;
 pub use paths::expand_home;
 pub(crate) use paths::expand_home_in_pool;
 pub use sections::{
-    AdvertiseSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings, LogFormat, LogSettings,
-    NodeSettings, RaftSettings, SessionSettings, TelemetrySettings,
+    AdvertiseSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings, LogFormat,
+    LogSettings, NodeSettings, RaftSettings, SessionSettings, TelemetrySettings,
 };
 pub use sources::{Flags, environment};
 pub(crate) use validate::is_address;

@@ -4,8 +4,8 @@ use snakepit_machine::access::Action;
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection, RejectionKind, RowsExt as _,
-    SeenVariable, TouchSession,
+    Answer, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection, RejectionKind,
+    RowsExt as _, SeenVariable, TouchSession,
 };
 use snakepit_storage::StateStore;
 
@@ -29,9 +29,19 @@ impl Replica {
     pub(crate) async fn commit_jobs(
         &self,
         context: &RequestContext,
-        CommitJobs { commit, submit, end }: CommitJobs,
+        CommitJobs {
+            commit,
+            submit,
+            end,
+        }: CommitJobs,
     ) -> Result<(u64, Answer), Failure> {
-        let with_jobs = |commit| Body::CommitJobs(CommitJobs { commit, submit, end });
+        let with_jobs = |commit| {
+            Body::CommitJobs(CommitJobs {
+                commit,
+                submit,
+                end,
+            })
+        };
         self.commit_as(context, commit, with_jobs).await
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use snakepit_machine::{
-    Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace, RowsExt as _,
-    SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
+    Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace,
+    RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
 };
 use snakepit_proto::events;
 use snakepit_raft::Consistency;

@@ -32,13 +32,16 @@ impl Replica {
         }
         names.iter().try_for_each(|name| check_job_name(name))?;
         // The state machine skips unknown jobs, but a wrong name must not look like a job that has ended.
-        let barrier = self.group.barrier(Consistency::Linearizable, context.deadline);
+        let barrier = self
+            .group
+            .barrier(Consistency::Linearizable, context.deadline);
         let (id, now_ms) = (session_id.to_owned(), barrier.await?.time_ms);
         let known = self.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
                 for name in &names {
                     check_has_session(rows, &id, name, now_ms)?;
-                    rows.job(&id, name)?.ok_or_else(|| Rejection::no_job(&id, name))?;
+                    rows.job(&id, name)?
+                        .ok_or_else(|| Rejection::no_job(&id, name))?;
                 }
                 Ok::<_, Failure>(names)
             }))
@@ -62,7 +65,10 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         let mut has_cancelled = false;
         let failure = loop {
-            match self.propose(context, Body::DeleteSession(body.clone())).await {
+            match self
+                .propose(context, Body::DeleteSession(body.clone()))
+                .await
+            {
                 Err(Failure::Rejected(rejection)) if rejection.kind == RejectionKind::Conflict => {}
                 Err(failure) if has_cancelled => break failure,
                 result => return result,
@@ -83,7 +89,9 @@ impl Replica {
 
     /// Cancel the open jobs of a session, a batch at a time. The deadline of the request limits this.
     async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
-        let barrier = self.group.barrier(Consistency::Linearizable, context.deadline);
+        let barrier = self
+            .group
+            .barrier(Consistency::Linearizable, context.deadline);
         barrier.await?;
         // The caller's id belongs to the deletion.
         let origin = Origin {
@@ -100,7 +108,8 @@ impl Replica {
                     break;
                 };
                 let body = cancellation(session_id, names, "its session was deleted".into());
-                self.propose_with_origin(context, origin.clone(), body).await?;
+                self.propose_with_origin(context, origin.clone(), body)
+                    .await?;
                 after = last;
             }
         }
@@ -120,7 +129,9 @@ impl Replica {
                 let mut names = Vec::new();
                 for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {
                     let job = job?;
-                    if !only_dependents || matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line) {
+                    if !only_dependents
+                        || matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line)
+                    {
                         names.push(job.name.clone());
                     }
                     if names.len() == JOBS_STOPPED_MAX {

@@ -44,11 +44,19 @@ pub(super) struct Waiter {
 
 impl JobEnds {
     /// Notice all ends of a job that this node applies from now on. Read its row afterwards, for the earlier ones.
-    pub(super) fn waiter(self: &Arc<Self>, state: &Arc<StateStore>, group: &Group, key: JobKey) -> Waiter {
+    pub(super) fn waiter(
+        self: &Arc<Self>,
+        state: &Arc<StateStore>,
+        group: &Group,
+        key: JobKey,
+    ) -> Waiter {
         let mut inner = self.inner.locked();
         if !std::mem::replace(&mut inner.is_running, true) {
             let position = state.head().position;
-            tokio::spawn(self.clone().follow(state.clone(), group.applied_index(), position));
+            tokio::spawn(
+                self.clone()
+                    .follow(state.clone(), group.applied_index(), position),
+            );
         }
         let receiver = inner.jobs.entry(key.clone()).or_default().subscribe();
         Waiter {
@@ -64,16 +72,26 @@ impl JobEnds {
     }
 
     /// Read the events after a position, until no request waits.
-    async fn follow(self: Arc<Self>, state: Arc<StateStore>, mut applied: AppliedIndex, mut position: u64) {
+    async fn follow(
+        self: Arc<Self>,
+        state: Arc<StateStore>,
+        mut applied: AppliedIndex,
+        mut position: u64,
+    ) {
         let _demand = applied.follow();
         loop {
             let end = state.head().position;
             if position < end {
                 let (ends, state) = (self.clone(), state.clone());
-                let read = tokio::task::spawn_blocking(move || ends.announce(&state, position + 1, end));
+                let read =
+                    tokio::task::spawn_blocking(move || ends.announce(&state, position + 1, end));
                 if !matches!(read.await, Ok(Ok(()))) {
                     // Each request reads its own row instead, and reports what is wrong with it.
-                    self.inner.locked().jobs.values().for_each(|sender| sender.send_replace(()));
+                    self.inner
+                        .locked()
+                        .jobs
+                        .values()
+                        .for_each(|sender| sender.send_replace(()));
                 }
                 position = end;
             }
@@ -97,7 +115,11 @@ impl JobEnds {
             for event in stored {
                 let event = events::decode(&event.bytes).map_err(invalid_data)?;
                 if let Payload::JobEnded(ended) = event.payload
-                    && let Some(sender) = self.inner.locked().jobs.get(&(event.session_id, ended.name))
+                    && let Some(sender) = self
+                        .inner
+                        .locked()
+                        .jobs
+                        .get(&(event.session_id, ended.name))
                 {
                     sender.send_replace(());
                 }
@@ -110,7 +132,10 @@ impl JobEnds {
 impl Waiter {
     /// Wait until the job may have ended.
     pub(super) async fn ended(&mut self) -> Result<(), Failure> {
-        let changed = self.ends.stopping.run_until_cancelled(self.receiver.changed());
+        let changed = self
+            .ends
+            .stopping
+            .run_until_cancelled(self.receiver.changed());
         let stops = || Failure::Unavailable("this node stops; hint: use another node".into());
         changed.await.map(drop).ok_or_else(stops)
     }
@@ -121,7 +146,11 @@ impl Drop for Waiter {
         let mut inner = self.ends.inner.locked();
         // With the lock, so that the last of several waiters sees that it is the last.
         self.receiver = watch::channel(()).1;
-        if inner.jobs.get(&self.key).is_some_and(watch::Sender::is_closed) {
+        if inner
+            .jobs
+            .get(&self.key)
+            .is_some_and(watch::Sender::is_closed)
+        {
             inner.jobs.remove(&self.key);
         }
     }

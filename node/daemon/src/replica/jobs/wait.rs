@@ -34,7 +34,9 @@ impl Replica {
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);
-            read = self.await_end(context, request, barrier.time_ms, until).await?;
+            read = self
+                .await_end(context, request, barrier.time_ms, until)
+                .await?;
         }
         let index = barrier.index.max(self.group.applied_index().get());
         Ok((index, self.add_values(context, request, read).await?))
@@ -78,7 +80,9 @@ impl Replica {
                 let latest = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(latest, |deadline| deadline.min(latest));
                 let barrier = self.group.barrier(Consistency::Linearizable, until).await?;
-                let read = self.await_end(context, &request, barrier.time_ms, until).await?;
+                let read = self
+                    .await_end(context, &request, barrier.time_ms, until)
+                    .await?;
                 if !read.0.state().is_open() || until < latest {
                     return self.add_values(context, &request, read).await;
                 }
@@ -122,9 +126,11 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
                 job.state
             ),
         ),
-        _ if state == Some(JobState::Cancelled) => {
-            (Code::Cancelled, ErrorKind::Cancelled, ended("has no result"))
-        }
+        _ if state == Some(JobState::Cancelled) => (
+            Code::Cancelled,
+            ErrorKind::Cancelled,
+            ended("has no result"),
+        ),
         Some(mut response) => {
             response.metadata.insert("job_id".into(), id);
             return Ok(response);
@@ -132,11 +138,21 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
         None if job.refusal_kind == RejectionKind::Denied.name() => {
             (Code::PermissionDenied, ErrorKind::Denied, job.refusal)
         }
-        None if !job.refusal.is_empty() => (Code::FailedPrecondition, ErrorKind::Refused, job.refusal),
+        None if !job.refusal.is_empty() => {
+            (Code::FailedPrecondition, ErrorKind::Refused, job.refusal)
+        }
         None => match job.outcome.as_str() {
             "lost" => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
-            "deadline" => (Code::DeadlineExceeded, ErrorKind::Deadline, ended("has failed")),
-            _ => (Code::FailedPrecondition, ErrorKind::Refused, ended("has no result")),
+            "deadline" => (
+                Code::DeadlineExceeded,
+                ErrorKind::Deadline,
+                ended("has failed"),
+            ),
+            _ => (
+                Code::FailedPrecondition,
+                ErrorKind::Refused,
+                ended("has no result"),
+            ),
         },
     };
     let status = marked_status(code, kind, is_open || job.attempt > 0, message);

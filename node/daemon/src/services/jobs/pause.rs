@@ -27,7 +27,9 @@ pub(super) async fn handle(scope: Scope, request: PauseJobsRequest) -> Reply<Pau
         let read = replica.read_blocking(|state| state.rows().pauses().map_err(invalid_data));
         read.await
     };
-    let pauses = read.await.map_err(|failure| failure.partly_done(str::to_owned))?;
+    let pauses = read
+        .await
+        .map_err(|failure| failure.partly_done(str::to_owned))?;
     let response = PauseJobsResponse {
         all_paused: pauses.all,
         paused_nodes: pauses.nodes.into_iter().collect(),

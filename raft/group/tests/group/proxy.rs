@@ -78,12 +78,17 @@ impl Proxy {
         let _ = (stream.set_nodelay(true), outgoing.set_nodelay(true));
         let (mut from_peer, mut to_peer) = stream.into_split();
         let (mut from_node, mut to_node) = outgoing.into_split();
+        // The task may notice a change of the target late. What arrives after the change must not pass.
+        let current = target.clone();
+        let is_cut = || current.has_changed().unwrap_or(true);
         tokio::select! {
+            biased;
+            _ = target.changed() => {}
             _ = async {
                 let mut buffer = vec![0; 64 << 10];
                 let mut bytes = 0;
                 while let Ok(read) = from_peer.read(&mut buffer).await {
-                    if read == 0 || to_node.write_all(&buffer[..read]).await.is_err() {
+                    if read == 0 || is_cut() || to_node.write_all(&buffer[..read]).await.is_err() {
                         break;
                     }
                     bytes += read as u64;
@@ -96,7 +101,6 @@ impl Proxy {
                 }
             } => {}
             _ = copy(&mut from_node, &mut to_peer) => {}
-            _ = target.changed() => {}
         }
     }
 }

@@ -336,6 +336,7 @@ impl Node {
             session: spec.session,
             atomic: spec.atomic,
             durable: spec.durable,
+            exact_arguments: spec.exact_arguments,
         };
         let tools = self.router.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()

@@ -32,7 +32,7 @@ _SIMILARITY_MIN: Final = 0.7
 def check_arguments(submit: Submit, spec: ToolSpec) -> None:
     """Raise Invalid for an unknown or missing argument, unless the tool may take other arguments."""
     schema = json.loads(spec.input_schema_json or "{}")
-    if "decorated" in spec.metadata or schema.get("additionalProperties") is not False:
+    if not spec.exact_arguments or schema.get("additionalProperties") is not False:
         return
     names, given = sorted(schema["properties"]), {*submit.parameters, *submit.binary_parameters}
     missing = [name for name in schema["required"] if name not in {*given, *submit.parameters_if_declared}]

@@ -53,6 +53,7 @@ def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> pb.ToolSpec
         session=_session_use(function, marked, session_name),
         atomic=is_atomic(function),
         durable=_durable(marked) if isinstance(marked, DurableMetadata) else None,
+        exact_arguments=not is_decorated(function),
     )
 
 
@@ -73,8 +74,6 @@ def _metadata(function: Callable[..., Any], marked: ToolMetadata, *, has_paramet
         "idempotent": marked.idempotent or is_atomic(function),
         "uses_session": has_parameter or _reads_own_session(function),
         "returns_stream": is_stream(function),
-        # Nodes then do not check the arguments of its jobs.
-        "decorated": is_decorated(function),
     }
     return {**marked.metadata, **{flag: "true" for flag, is_set in flags.items() if is_set}}
 

@@ -9,8 +9,6 @@ use snakepit_proto::session::Submit;
 
 use crate::failure::Failure;
 
-/// The mark of a tool whose decorator may supply or take arguments, whatever its parameters say.
-const DECORATED: &str = "decorated";
 /// Maximum number of names in a message.
 const NAMES_MAX: usize = 20;
 /// Maximum length of a name in a message, in characters.
@@ -44,7 +42,7 @@ impl Parameters {
     /// `None` if the tool may take other arguments, or does not say.
     pub(super) fn of(spec: &ToolSpec) -> Option<Self> {
         let schema: Json = serde_json::from_str(&spec.input_schema_json).ok()?;
-        if spec.metadata.contains_key(DECORATED)
+        if !spec.exact_arguments
             || schema["additionalProperties"] != false
             || !schema["patternProperties"].is_null()
         {

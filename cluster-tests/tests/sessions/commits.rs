@@ -1,14 +1,14 @@
 //! Several changes in one step, and conflicts.
 
 use serde_json::{Value as Json, json};
-use snakepit_client::{Client, ClientError, Commit, ListChange, NewSession, Rollback, any_to_json};
+use snakepit_client::{Client, ClientError, Commit, ListChange, NewSession, Rollback};
 use snakepit_cluster_tests::calls::{commit, create, get, register, set_access};
 use snakepit_cluster_tests::raw::{assert_refused, integer, with_metadata};
 use snakepit_cluster_tests::{Cluster, Spec};
 use snakepit_machine::Payload;
 use snakepit_proto::bridge::{BatchGetVariablesRequest, InitializeSessionRequest, SessionState};
 use snakepit_proto::headers::PRINCIPAL;
-use snakepit_proto::session::{Change, CommitRequest, ReadListRequest, Seen, change};
+use snakepit_proto::session::{Change, CommitRequest, Seen, change};
 use tonic::Code;
 
 const CALLERS: u64 = 12;
@@ -225,12 +225,12 @@ async fn the_end_of_a_list_is_changed_and_read_in_parts() {
             ..NewSession::default()
         };
         client.open_session(session, new).await.unwrap();
-        check_list(&cluster, &client, session).await;
+        check_list(&client, session).await;
     }
     cluster.verify().await;
 }
 
-async fn check_list(cluster: &Cluster, client: &Client, session: &str) {
+async fn check_list(client: &Client, session: &str) {
     let change = async |change: ListChange| {
         let commit = Commit::default().change_list("chat", change);
         let changed = client.commit(session, commit).await?;
@@ -274,23 +274,16 @@ async fn check_list(cluster: &Cluster, client: &Client, session: &str) {
     assert_eq!(chat.value.value, whole);
     let listed = client.list_variables(session, "", 0, "").await.unwrap();
     assert_eq!(listed.items[0].value, whole);
-    let read = async |from, limit, newest_first| {
-        let request = ReadListRequest {
-            session_id: session.into(),
-            variable_identifier: "chat".into(),
-            from,
-            limit,
-            newest_first,
-            ..ReadListRequest::default()
-        };
-        let part = cluster.calls(1).sessions.read_list(request).await;
-        let part = part.unwrap().into_inner();
-        let items = part.items.iter();
-        let items = items.map(|item| any_to_json(Some(item), &[]).unwrap());
-        (items.collect::<Vec<_>>(), part.length)
-    };
-    assert_eq!(read(1, 2, false).await, (vec![json!(1), item.clone()], 4));
-    assert_eq!(read(0, 1, true).await.0, [item]);
+    let part = client
+        .read_list(session, "chat", 1, 2, false)
+        .await
+        .unwrap();
+    assert_eq!(
+        (&part.items[..], part.length),
+        (&[json!(1), item.clone()][..], 4)
+    );
+    let part = client.read_list(session, "chat", 0, 1, true).await.unwrap();
+    assert_eq!(part.items, [item]);
 
     // Earlier versions can be restored, as long as they are values.
     let rollback = |target_version| Rollback {

@@ -7,7 +7,7 @@ use snakepit_proto::bridge::{self, SessionState};
 use snakepit_proto::session::change::Change as Action;
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::sessions_client::SessionsClient as Sessions;
-use snakepit_proto::session::{self, Change, CommitRequest, Seen};
+use snakepit_proto::session::{self, Change, CommitRequest, ReadListRequest, Seen};
 use snakepit_proto::values::from_item_text;
 
 use crate::call::rpc;
@@ -52,6 +52,17 @@ pub struct ListChange {
     pub expected_length: Option<u64>,
     /// Finally drop the oldest items, so that at most this many stay.
     pub keep_last: Option<u64>,
+}
+
+/// A part of a list.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ListPart {
+    /// Its items.
+    pub items: Vec<Json>,
+    /// Number of items in the whole list.
+    pub length: u64,
+    /// The version of the list.
+    pub version: u64,
 }
 
 impl Commit {
@@ -210,6 +221,35 @@ impl Client {
                 Ok((name, committed))
             });
             changed.collect()
+        })
+    }
+
+    /// Read at most `limit` items of a list, after leaving out `from`. With `newest_first`, both count from the end.
+    pub async fn read_list(
+        &self,
+        session: &str,
+        name: &str,
+        from: u64,
+        limit: u64,
+        newest_first: bool,
+    ) -> Result<Indexed<ListPart>> {
+        let request = ReadListRequest {
+            session_id: session.to_owned(),
+            variable_identifier: name.to_owned(),
+            from,
+            limit,
+            newest_first,
+            ..Default::default()
+        };
+        let answer = self.read(request, rpc!(Sessions::read_list)).await?;
+        answer.try_map(|answer| {
+            let items = answer.items.iter();
+            let items = items.map(|item| any_to_json(Some(item), &[]));
+            Ok(ListPart {
+                items: items.collect::<Result<_>>()?,
+                length: answer.length,
+                version: version(answer.version),
+            })
         })
     }
 }

@@ -58,7 +58,7 @@ pub use audit::{
 pub use call_list::{CallCursor, CallQuery, EndedCalls, ListedCall, OpenCalls};
 pub use client::Client;
 pub use cluster::{Page, Tool, is_member};
-pub use commit::{Commit, Committed, ListChange};
+pub use commit::{Commit, Committed, ListChange, ListPart};
 pub use connection_string::ConnectionString;
 pub use document::{export_from_json, export_to_json};
 pub use endpoint::{Endpoint, parse_endpoints};

@@ -114,11 +114,6 @@ impl Payload {
         }
     }
 
-    /// Whether the event changes a job, or where jobs may start.
-    pub fn is_about_jobs(&self) -> bool {
-        self.job().is_some() || matches!(self, Self::JobsPaused(_))
-    }
-
     /// Whether the event has its value, if it must have one.
     pub fn has_required_value(&self) -> bool {
         self.subjects().value.is_none_or(Option::is_some)

@@ -167,7 +167,7 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
             Cell::text(split_hint(&job.reason).1.unwrap_or_default()),
         ),
         ("arguments", value(arguments)),
-        ("also, if declared", value(if_declared)),
+        ("given options", value(if_declared)),
         ("progress", value(progress)),
         ("result", value(result)),
         ("error", Cell::text(error.unwrap_or_default())),

@@ -365,3 +365,29 @@ async fn jobs_and_their_changes_are_refused_while_a_member_does_not_know_them() 
         assert_refused(variable, Code::NotFound, "n");
     }
 }
+
+#[tokio::test]
+async fn a_position_protects_a_later_job_with_the_same_name() {
+    use snakepit_client::{JobId, JobRequest};
+
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let (client, id) = (cluster.client(), JobId::new("one", ""));
+    let submit = async || {
+        let job = JobRequest {
+            tool: "later".into(),
+            pool: "later".into(),
+            name: "one".into(),
+            replace: true,
+            ..JobRequest::default()
+        };
+        client.submit_job(job).await.unwrap();
+        client.job_status(&id).await.unwrap().position
+    };
+    let (old, new) = (submit().await, submit().await);
+    assert!(!client.cancel_job_at(&id, old).await.unwrap());
+    assert!(client.cancel_job_at(&id, new).await.unwrap());
+    let error = client.retry_job_at(&id, old).await.unwrap_err();
+    assert!(error.to_string().contains("submitted again"), "{error}");
+    client.retry_job_at(&id, new).await.unwrap();
+    assert!(client.job_status(&id).await.unwrap().is_open());
+}

@@ -103,6 +103,7 @@ impl Caller {
 
     pub async fn retry(&self, session: &str, name: &str) -> Result<(), Status> {
         let request = self.request(RetryJobRequest {
+            position: 0,
             session_id: session.into(),
             name: name.into(),
         });
@@ -111,6 +112,7 @@ impl Caller {
 
     pub async fn cancel(&self, session: &str, names: &[&str]) -> Result<Vec<String>, Status> {
         let request = self.request(CancelJobsRequest {
+            position: 0,
             session_id: session.into(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         });

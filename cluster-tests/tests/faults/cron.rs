@@ -4,6 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 use snakepit_client::{JobId, JobRequest};
+use snakepit_cluster_tests::command::printed;
 use snakepit_cluster_tests::tools::{Lines, WORKERS};
 use snakepit_cluster_tests::{Cluster, Spec, within};
 
@@ -80,4 +81,28 @@ async fn an_outage_gives_one_run_and_no_change_of_the_clocks_doubles_or_drops_on
         }
     }
     cluster.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_names_a_cron_job_whose_run_has_failed() {
+    let mut cluster = Cluster::start(Spec::nodes(1).faulty().workers(1).adapter("busy")).await;
+    let client = cluster.client();
+    let job = JobRequest {
+        tool: "hold".into(),
+        name: "nightly".into(),
+        cron: "30 2 * * *".into(),
+        parameters: [("ms".into(), json!("no number"))].into(),
+        ..JobRequest::default()
+    };
+    client.submit_job(job).await.unwrap();
+    cluster.node(1).kill();
+    cluster.node(1).faults().clock_ahead_s(2 * 86_400);
+    cluster.restart(&[1]).await;
+    within(WORKERS, "the doctor warns", || async {
+        let text = printed(&cluster.run(&["doctor"]).0);
+        let warns =
+            text.contains("the last run of cron job nightly@jobs:local has failed (raised)");
+        warns.then_some(()).ok_or(text)
+    })
+    .await;
 }

@@ -144,7 +144,13 @@ impl Client {
 
     /// End a job. When this returns, its attempt can no longer write. Returns false if it had ended already.
     pub async fn cancel_job(&self, id: &JobId) -> Result<bool> {
+        self.cancel_job_at(id, 0).await
+    }
+
+    /// Like [`Self::cancel_job`], for the job with this `position`. A later one with the same name is left alone.
+    pub async fn cancel_job_at(&self, id: &JobId, position: u64) -> Result<bool> {
         let request = CancelJobsRequest {
+            position,
             session_id: id.session.clone(),
             names: vec![id.name.clone()],
         };
@@ -158,7 +164,13 @@ impl Client {
     ///
     /// `Refused` if the job is open or has succeeded.
     pub async fn retry_job(&self, id: &JobId) -> Result<()> {
+        self.retry_job_at(id, 0).await
+    }
+
+    /// Like [`Self::retry_job`], for the job with this `position`. A later one with the same name is a conflict.
+    pub async fn retry_job_at(&self, id: &JobId, position: u64) -> Result<()> {
         let request = RetryJobRequest {
+            position,
             session_id: id.session.clone(),
             name: id.name.clone(),
         };

@@ -20,7 +20,11 @@ pub(crate) async fn cancel_form(request: Request) -> Result {
 
 pub(crate) async fn cancel(request: Request) -> Result<Redirect> {
     let job = confirmed(&request).await?;
-    match request.client.cancel_job(&job.id()).await? {
+    match request
+        .client
+        .cancel_job_at(&job.id(), job.position)
+        .await?
+    {
         true => Ok(links::redirect(&links::job(&job.session_id, &job.name))),
         false => Err(has_ended(&job)),
     }
@@ -41,7 +45,7 @@ pub(crate) async fn retry_form(request: Request) -> Result {
 
 pub(crate) async fn retry(request: Request) -> Result<Redirect> {
     let job = confirmed(&request).await?;
-    request.client.retry_job(&job.id()).await?;
+    request.client.retry_job_at(&job.id(), job.position).await?;
     Ok(links::redirect(&links::job(&job.session_id, &job.name)))
 }
 

@@ -231,6 +231,7 @@ impl<'a> Task<'a> {
         let request = CancelJobsRequest {
             session_id: self.session_id.clone(),
             names: vec![self.name.clone()],
+            position: 0,
         };
         let cancel = jobs::cancel::handle;
         let response = self

@@ -17,12 +17,13 @@ use crate::replica::{Replica, RequestContext};
 const NAMES_MAX: usize = 100;
 
 impl Replica {
-    /// Cancel jobs. Returns the names of those that were open.
+    /// Cancel jobs; unless `submitted` is 0, only the one of this event. Returns the names of those that were open.
     pub(crate) async fn cancel_jobs(
         &self,
         context: &RequestContext,
         session_id: &str,
         names: Vec<String>,
+        submitted: u64,
     ) -> Result<(u64, Vec<String>), Failure> {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             return Err(Failure::Invalid(format!(
@@ -50,7 +51,7 @@ impl Replica {
             "" => "it was cancelled".to_owned(),
             name => format!("it was cancelled by {name}"),
         };
-        let body = cancellation(session_id, known.await??, reason);
+        let body = cancellation(session_id, known.await??, submitted, reason);
         match self.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => Ok((index, names)),
             _ => Err(request_id_reused()),
@@ -107,7 +108,7 @@ impl Replica {
                 let Some(last) = names.last().cloned() else {
                     break;
                 };
-                let body = cancellation(session_id, names, "its session was deleted".into());
+                let body = cancellation(session_id, names, 0, "its session was deleted".into());
                 self.propose_with_origin(context, origin.clone(), body)
                     .await?;
                 after = last;
@@ -145,9 +146,10 @@ impl Replica {
     }
 }
 
-fn cancellation(session_id: &str, names: Vec<String>, reason: String) -> Body {
+fn cancellation(session_id: &str, names: Vec<String>, submitted: u64, reason: String) -> Body {
     let job = |name| StoppedJob {
         name,
+        submitted,
         ..StoppedJob::default()
     };
     Body::StopJobs(StopJobs {

@@ -320,12 +320,13 @@ impl Replica {
         })
     }
 
-    /// Submit a failed or cancelled job again, for the caller.
+    /// Submit a failed or cancelled job again, for the caller. Unless `position` is 0, it must be the job of this event.
     pub(crate) async fn retry_job(
         &self,
         context: &RequestContext,
         session_id: &str,
         name: &str,
+        position: u64,
     ) -> Result<u64, Failure> {
         check_job_name(name)?;
         // An earlier attempt of the request has opened the job, which would refuse this one.
@@ -342,6 +343,13 @@ impl Replica {
         let (_, (submitted, job)) = read.await?;
         // The new job is the caller's, who can then see its arguments.
         self.check_sees_values(context, &job)?;
+        if ![0, job.submitted].contains(&position) {
+            return Err(Rejection::conflict(format!(
+                "job {} was submitted again meanwhile, so nothing was changed; hint: look at it again",
+                job.id()
+            ))
+            .into());
+        }
         check_can_retry(&job)?;
         let (common, principal) = (
             self.common_fields(context, session_id).await?,

@@ -6,7 +6,7 @@ pub(crate) async fn handle(scope: Scope, request: CancelJobsRequest) -> Reply<Ca
     let (replica, context) = (&scope.node.replica, &scope.context);
     let session_id = replica.enter_jobs(context, &request.session_id).await?;
     let (index, cancelled) = replica
-        .cancel_jobs(context, &session_id, request.names)
+        .cancel_jobs(context, &session_id, request.names, request.position)
         .await?;
     Ok((index, CancelJobsResponse { cancelled }))
 }

@@ -6,7 +6,7 @@ pub(super) async fn handle(scope: Scope, request: RetryJobRequest) -> Reply<Retr
     let (replica, context) = (&scope.node.replica, &scope.context);
     let session_id = replica.enter_jobs(context, &request.session_id).await?;
     let index = replica
-        .retry_job(context, &session_id, &request.name)
+        .retry_job(context, &session_id, &request.name, request.position)
         .await?;
     Ok((index, RetryJobResponse {}))
 }

@@ -55,6 +55,7 @@ nav:
       - Testing: docs/testing.md
       - A web service: docs/web-service.md
       - Frameworks for agents: docs/frameworks.md
+      - HTTP API: docs/http.md
       - MCP: docs/mcp.md
       - An example agent: python/examples/agent/README.md
       - Tools of other processes: docs/offers.md

@@ -1,10 +1,12 @@
 //! The daemon of a node: its settings, its services, and how it starts and stops.
 
+mod api;
 pub mod config;
 mod failure;
 mod gate;
 mod health;
 mod http;
+mod json;
 pub mod listen;
 mod locks;
 mod mcp;
@@ -21,5 +23,6 @@ pub mod subject_keys;
 mod system;
 mod telemetry;
 pub mod web;
+mod web_client;
 
 pub use system::user;

@@ -1,7 +1,8 @@
-//! The servers for MCP clients and browsers: that of a node, and that of `snakepit console`.
+//! The servers for the HTTP API, MCP and the console: that of a node, and that of `snakepit console`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -16,14 +17,15 @@ use zeroize::Zeroizing;
 use crate::config::{NodeSettings, Settings};
 use crate::failure::plain_page;
 use crate::gate::{Users, WebGate, is_wrong_form};
+use crate::json::checkers::Checkers;
+pub use crate::json::schema::unchecked_parts;
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
 use crate::locks::Locked as _;
-use crate::mcp;
-pub use crate::mcp::unchecked_parts;
 use crate::services::Node;
 use crate::system::user;
+use crate::{api, mcp};
 
-/// Serve the MCP clients and browsers of a node until `stop`. `client_address` is that of its other clients.
+/// Serve the web port of a node until `stop`. `client_address` is that of its other clients.
 pub(crate) async fn serve(
     node: Arc<Node>,
     client_address: SocketAddr,
@@ -35,8 +37,16 @@ pub(crate) async fn serve(
     let gate = WebGate::new(settings, Some(users));
     let client = OwnClient::new(settings.node.clone(), client_address)?;
     let console = console(move || client.get(), Host::Node, gate.clone());
-    let endpoint = mcp::Endpoint::new(node, gate);
-    let router = mcp::add_routes(console, endpoint);
+    let time_limit = Duration::from_millis(settings.limits.request_timeout_ms);
+    let checkers = Arc::new(Checkers::new(time_limit));
+    let endpoint = mcp::Endpoint::new(node.clone(), gate.clone(), checkers.clone());
+    let api = api::Api {
+        node,
+        gate,
+        checkers,
+        stop: stop.clone(),
+    };
+    let router = api.add_routes(mcp::add_routes(console, endpoint));
     Ok(serve_http(listener, router, stop, REQUESTS_GRACE).await?)
 }
 

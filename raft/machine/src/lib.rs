@@ -74,7 +74,7 @@ pub use row::{
     RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
     VariableRow,
 };
-pub use rows::{Rows, RowsError, RowsExt, RowsMut};
+pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{CHAINS_SINCE, COMMITS_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};

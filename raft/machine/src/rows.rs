@@ -248,6 +248,16 @@ impl<R: Rows + ?Sized> Rows for &R {
     }
 }
 
+/// The id of the variable that the event at this position creates.
+pub fn variable_id(name: &str, position: u64) -> String {
+    format!("var_{name}_{position}")
+}
+
+/// The position within the result of [`variable_id`].
+pub fn variable_number(id: &str) -> Option<u64> {
+    id.rsplit_once('_')?.1.parse().ok()
+}
+
 /// The name within `var_<name>_<n>`.
 fn name_in_id(identifier: &str) -> Option<&str> {
     let (name, number) = identifier.strip_prefix("var_")?.rsplit_once('_')?;

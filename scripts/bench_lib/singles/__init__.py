@@ -14,7 +14,7 @@ MODULES = {
     "flood": "a client beside a flood of requests",
     "operations": "changes of members, a new node with data, backups and restores",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
-    "web": "a call over MCP, and the pages of the console",
+    "web": "calls over HTTP and MCP, and the pages of the console",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")
 # Examples of the Rust crates: the options of Cargo, the arguments, and the subject.

@@ -1,4 +1,4 @@
-"""Compare a tool call over MCP with one over gRPC, and measure the pages of the console for much data.
+"""Compare tool calls over gRPC, HTTP and MCP, and measure the pages of the console for much data.
 
 Three nodes run on this machine. The clients use the first one. The last measurement needs Chromium.
 """
@@ -46,7 +46,7 @@ def step(session: Transaction) -> None:
 
 
 def compare_calls(cluster: LocalCluster, web: http.client.HTTPConnection) -> None:
-    """Call the same tool through the same node with both protocols."""
+    """Call the same tool through the same node with each protocol."""
     params = {"name": "echo", "arguments": {"text": "x"}}
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}).encode()
 
@@ -55,8 +55,15 @@ def compare_calls(cluster: LocalCluster, web: http.client.HTTPConnection) -> Non
         if json.load(web.getresponse())["result"]["isError"]:
             sys.exit("the call over MCP has failed")
 
+    def over_http(_: int) -> None:
+        web.request("POST", "/v1/call/echo", json.dumps({"text": "x"}).encode())
+        if json.load(web.getresponse())["result"] != "x":
+            sys.exit("the call over HTTP has failed")
+
     with connect(cluster.endpoints[:1]) as client:
-        compare({"call over gRPC": lambda _: client.call("echo", text="x"), "call over MCP": over_mcp})
+        # Two sides at a time, so that each follows itself as often as the other.
+        for name, other in {"call over HTTP": over_http, "call over MCP": over_mcp}.items():
+            compare({"call over gRPC": lambda _: client.call("echo", text="x"), name: other})
 
 
 async def fill(cluster: LocalCluster) -> str:
@@ -112,11 +119,14 @@ def measure_changes(cluster: LocalCluster, paths: list[str]) -> None:
 def main(parser: argparse.ArgumentParser) -> None:
     """Run all measurements."""
     add_binary(parser)
-    binary = parser.parse_args().binary
-    with LocalCluster(3, binary=binary, adapter=__name__, workers=1) as cluster:
+    parser.add_argument("--only-calls", action="store_true", help="leave out the console")
+    options = parser.parse_args()
+    with LocalCluster(3, binary=options.binary, adapter=__name__, workers=1) as cluster:
         web = http.client.HTTPConnection(urlsplit(cluster.mcp_urls[0]).netloc)
         compare_calls(cluster, web)
         web.close()
+        if options.only_calls:
+            return
         call_id = asyncio.run(fill(cluster))
         middle = SESSIONS + EVENTS // 2
         for path in [

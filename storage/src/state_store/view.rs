@@ -137,6 +137,22 @@ impl<'a> StateView<'a> {
         }))
     }
 
+    /// The ids that begin with `prefix`, of the requests on a session whose answers are stored.
+    pub fn answered_ids(&self, session: &SessionRow, prefix: &str) -> io::Result<Vec<String>> {
+        let (mut ids, current) = (Vec::new(), session.answers.epoch);
+        for epoch in current.saturating_sub(1)..=current {
+            let first = RowKey::Request(session.id.clone(), epoch, prefix.to_owned());
+            let (column, first) = keys::row_key(&first)?;
+            for item in self.iterate(column, first.clone(), &first)? {
+                let (key, _) = item.map_err(rocksdb_error("read answers"))?;
+                if let RowKey::Request(_, _, id) = keys::decode_row_key(column, &key)? {
+                    ids.push(id);
+                }
+            }
+        }
+        Ok(ids)
+    }
+
     /// Tools of a session in the order of their names.
     pub fn list_tools(&self, session_id: &str) -> io::Result<Vec<ToolRow>> {
         let prefix = keys::row_prefix(&RowPrefix::Tools(session_id.into()))?;

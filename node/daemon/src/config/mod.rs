@@ -5,6 +5,7 @@
 
 mod dependent;
 mod members;
+mod origins;
 mod paths;
 mod sections;
 mod sources;
@@ -29,6 +30,7 @@ use snakepit_pool::PoolSettings;
 use snakepit_storage::NodeAddress;
 
 pub use members::Member;
+pub(crate) use origins::origins;
 pub use paths::expand_home;
 pub(crate) use paths::expand_home_in_pool;
 pub use sections::{

@@ -55,8 +55,10 @@ settings_struct! {
         peer: SocketAddr = local(7101);
         /// Address for health checks and metrics (HTTP).
         http: SocketAddr = local(7201);
-        /// Address for MCP clients and the console (HTTP); empty for none. Range: IP:port.
+        /// Address for the HTTP API, MCP clients and the console; empty for none. Range: IP:port.
         web: String = String::new();
+        /// Origins whose web pages may use the HTTP API, separated by commas. See docs/http.md#web-pages.
+        web_origins: String = String::new();
         /// File with a certificate of your own, for clients that do not know the node key. See
         /// docs/remote.md#your-own-certificate.
         certificate: PathBuf = PathBuf::new();
@@ -76,7 +78,7 @@ settings_struct! {
         peer: String = String::new();
         /// Address for HTTP. Range: host:port.
         http: String = String::new();
-        /// Address for MCP clients and browsers. Range: host:port.
+        /// Address for the HTTP API, MCP clients and browsers. Range: host:port.
         web: String = String::new();
     }
 }
@@ -198,7 +200,7 @@ settings_struct! {
         received_bytes_max: usize = 1 << 30, 64 << 20..=64 << 30;
         /// Maximum number of connections to the HTTP listener. A further connection closes the oldest one.
         http_connections_max: usize = 256, 1..=65_536;
-        /// Maximum number of connections of MCP clients and browsers. Each running call needs one.
+        /// Maximum number of connections to `listen.web`. Each running call or stream needs one.
         web_connections_max: usize = 1_024, 16..=1_000_000;
         /// Free space on the disk of `node.data_dir` below which the node counts as full; 0 for no check.
         disk_reserve_bytes: u64 = GIB, 0..=1 << 50;

@@ -7,7 +7,7 @@ use snakepit_pool::labels::label_problems;
 use snakepit_storage::identity::CLUSTER_ID_BYTES_MAX;
 use tracing_subscriber::EnvFilter;
 
-use super::{LimitSettings, RaftSettings, Settings};
+use super::{LimitSettings, RaftSettings, Settings, origins};
 
 /// Maximum length of `telemetry.service_name`, in bytes.
 const SERVICE_NAME_BYTES_MAX: usize = 255;
@@ -83,6 +83,11 @@ impl Settings {
             problems.push(format!(
                 "listen.web is {:?}, it must be IP:port or empty; hint: write an address like 127.0.0.1:7301",
                 listen.web
+            ));
+        }
+        for origin in origins(&listen.web_origins).filter_map(Result::err) {
+            problems.push(format!(
+                "listen.web_origins has {origin:?}, it must have origins without paths or patterns; hint: write them like https://app.example.com"
             ));
         }
         let web = listen.web().map(|web| ("web", web, &advertise.web));

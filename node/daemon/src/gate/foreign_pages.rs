@@ -22,26 +22,34 @@ fn name_of(host: &str) -> Option<String> {
     Some(host.parse::<Authority>().ok()?.host().to_ascii_lowercase())
 }
 
+fn text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
+    Some(request.headers.get(header)?.to_str().unwrap_or("?"))
+}
+
+/// Whether a browser says that a page of another origin sends the request.
+pub(super) fn has_other_origin(request: &Parts) -> bool {
+    let text = |header| text(request, header);
+    // A page can link to the node. It cannot read what the link opens, and this changes nothing.
+    let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
+    match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
+        (Some(site), _) if !matches!(site, "same-origin" | "none") => !is_link,
+        (_, Some(origin)) => origin
+            .split_once("://")
+            .is_none_or(|(_, origin)| Some(origin) != text("host")),
+        (_, None) => false,
+    }
+}
+
 /// Why a request may come from a foreign page, if it may. `own_address` is the address at which others reach the node.
 pub(super) fn sign(request: &Parts, own_address: &str) -> Option<&'static str> {
-    let text = |name| Some(request.headers.get(name)?.to_str().unwrap_or("?"));
-    let host = text(header::HOST.as_str());
+    let host = text(request, "host");
     let is_own = |host| name_of(host).is_some_and(|name| Some(name) == name_of(own_address));
     if host.is_some_and(|host| !is_local_host(host) && !is_own(host)) {
         return Some(
             "without a token, this address accepts only requests for localhost, IP addresses and the name in advertise.web; hint: use one of them in the URL, or send a token",
         );
     }
-    // A page can link to the node. It cannot read what the link opens, and this changes nothing.
-    let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
-    let is_foreign = match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
-        (Some(site), _) if !matches!(site, "same-origin" | "none") => !is_link,
-        (_, Some(origin)) => origin
-            .split_once("://")
-            .is_none_or(|(_, origin)| Some(origin) != host),
-        (_, None) => false,
-    };
-    is_foreign.then_some(
+    has_other_origin(request).then_some(
         "this request comes from a web page of another origin; hint: such pages cannot use a node; a proxy must pass the header Host on, in nginx with `proxy_set_header Host $http_host;`",
     )
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::{BoxFuture, Either};
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderMap, HeaderValue};
 use snakepit_proto::headers;
 use snakepit_proto::history::HistoryRank;
 use snakepit_storage::{StateStorage as _, StateStore};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
@@ -21,19 +22,38 @@ use crate::failure::unavailable;
 #[derive(Clone)]
 pub(crate) struct HistoryGate(pub(crate) Arc<StateStore>);
 
+impl HistoryGate {
+    /// Fails if the client has used a later history. Returns the header for the response, if the cluster was restored.
+    pub(crate) fn check(&self, sent: &HeaderMap) -> Result<Option<HeaderValue>, Status> {
+        if let Some(seen) = sent
+            .get(headers::HISTORY)
+            .and_then(|value| value.to_str().ok())
+            && let Some(own) = self.0.history_rank()
+            && HistoryRank::list(seen).any(|seen| seen.replaces(&own))
+        {
+            let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
+                 hint: stop the old nodes; if the restore was a mistake, restart the client";
+            return Err(unavailable(reason));
+        }
+        let history = self.0.history().ok().flatten();
+        let restored = history.filter(|history| history.rank > 0);
+        Ok(restored.and_then(|own| HeaderValue::try_from(own.ranked().to_string()).ok()))
+    }
+}
+
 impl<S> Layer<S> for HistoryGate {
     type Service = HistoryGated<S>;
 
     fn layer(&self, inner: S) -> HistoryGated<S> {
-        let state = self.0.clone();
-        HistoryGated { state, inner }
+        let gate = self.clone();
+        HistoryGated { gate, inner }
     }
 }
 
 /// A service behind a [`HistoryGate`].
 #[derive(Clone)]
 pub(crate) struct HistoryGated<S> {
-    state: Arc<StateStore>,
+    gate: HistoryGate,
     inner: S,
 }
 
@@ -53,19 +73,10 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let seen = request.headers().get(headers::HISTORY);
-        if let Some(seen) = seen.and_then(|value| value.to_str().ok())
-            && let Some(own) = self.state.history_rank()
-            && HistoryRank::list(seen).any(|seen| seen.replaces(&own))
-        {
-            let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
-                 hint: stop the old nodes; if the restore was a mistake, restart the client";
-            let status = unavailable(reason);
-            return Either::Right(Either::Left(ready(Ok(status.into_http()))));
-        }
-        let history = self.state.history().ok().flatten();
-        let restored = history.filter(|history| history.rank > 0);
-        let value = restored.and_then(|own| HeaderValue::try_from(own.ranked().to_string()).ok());
+        let value = match self.gate.check(request.headers()) {
+            Ok(value) => value,
+            Err(status) => return Either::Right(Either::Left(ready(Ok(status.into_http())))),
+        };
         let response = self.inner.call(request);
         let Some(value) = value else {
             return Either::Left(response);

@@ -16,6 +16,7 @@ mod token;
 mod token_end;
 mod users;
 mod web;
+mod web_body;
 
 use std::future::{Ready, ready};
 use std::pin::Pin;
@@ -43,6 +44,7 @@ use self::receive_limit::ReceiveLimit;
 use self::refusals::Refusals;
 pub(crate) use self::token::is_wrong_form;
 use self::token::take_token;
+pub(crate) use self::token_end::TokenEnd;
 use self::token_end::until_end;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;

@@ -1,8 +1,9 @@
-//! Decides what MCP clients and browsers may do. They have the same rights as over gRPC, but foreign web pages have none.
+//! Decides what callers of the web port may do. They have the same rights as over gRPC, but foreign web pages have none.
 
 use std::future::pending;
 use std::sync::Arc;
 
+use hyper::header::{HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -13,7 +14,7 @@ use super::refusals::Refusals;
 use super::token_end::TokenEnd;
 use super::users::{TokenHash, Users};
 use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token};
-use crate::config::Settings;
+use crate::config::{Settings, origins};
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
 
@@ -27,6 +28,8 @@ pub(crate) struct WebGate {
     users: Option<Arc<Users>>,
     /// The address at which others reach the server.
     address: Arc<str>,
+    /// The origins whose pages may use the HTTP API.
+    origins: Arc<[String]>,
     receive_limit: Arc<ReceiveLimit>,
     refusals: Arc<Refusals>,
 }
@@ -55,6 +58,7 @@ impl WebGate {
         Self {
             users,
             address: settings.web_address().into(),
+            origins: origins(&settings.listen.web_origins).flatten().collect(),
             receive_limit: ReceiveLimit::new(settings.limits.received_bytes_max),
             refusals: Arc::default(),
         }
@@ -68,6 +72,27 @@ impl WebGate {
     pub(crate) async fn check(&self, request: &mut Parts) -> Result<Visitor, Status> {
         let result = self.decide(request).await;
         result.inspect_err(|status| self.refusals.report(PLACE, status))
+    }
+
+    /// For the HTTP API, before [`Self::check`]: refuse foreign pages also if they have a token, but accept those in
+    /// `listen.web_origins`. Returns the origin of such a page.
+    pub(crate) fn check_origin(&self, request: &mut Parts) -> Result<Option<HeaderValue>, Status> {
+        let origin = request
+            .headers
+            .get(ORIGIN)
+            .and_then(|origin| origin.to_str().ok());
+        if origin.is_some_and(|origin| self.origins.iter().any(|named| named == origin)) {
+            // Without these headers, the request counts as that of a program.
+            request.headers.remove("sec-fetch-site");
+            return Ok(request.headers.remove(ORIGIN));
+        }
+        if !foreign_pages::has_other_origin(request) {
+            return Ok(None);
+        }
+        let reason = "this request comes from a web page of another origin; hint: name the origin in the setting listen.web_origins; a proxy must pass the header Host on, in nginx with `proxy_set_header Host $http_host;`";
+        let status = denied(Code::PermissionDenied, reason);
+        self.refusals.report(PLACE, &status);
+        Err(status)
     }
 
     async fn decide(&self, request: &mut Parts) -> Result<Visitor, Status> {
@@ -99,7 +124,7 @@ impl WebGate {
     }
 
     /// Count a body as being received, until it is dropped.
-    pub(crate) fn count(&self, body: axum::body::Body) -> axum::body::Body {
+    pub(super) fn count(&self, body: axum::body::Body) -> axum::body::Body {
         axum::body::Body::new(self.receive_limit.count(Body::new(body)))
     }
 }

@@ -1,27 +1,17 @@
-//! Checks the arguments of a call against the schema of its tool, and makes the request for the node.
-//!
-//! The arguments stay one text, which is replaced if something changes. So they are in memory at most three times.
+//! Checks the arguments of a model against the schema of its tool, corrects its habits, and finds its session.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use jsonschema::JsonType;
-use prost_types::Any;
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
 use snakepit_proto::tools::{CREATE_SESSION, SESSION_ID};
-use snakepit_proto::values::TYPE_URL_PREFIX;
 use tonic::Status;
 
-use super::checkers::Checkers;
-use super::markers;
 use super::mirrors::Mirrors;
 use super::response::Fault;
-use super::schema::{Checker, Tidy, tidy};
-use super::text::{Edits, Text};
+use crate::json::arguments::Arguments;
+use crate::json::checkers::Checkers;
+use crate::json::schema::Checker;
 use crate::replica::is_sealed;
 
-/// Maximum number of arguments of a call. Each needs about 200 bytes, however short it is.
-const ARGUMENTS_MAX: usize = 10_000;
 /// How often habits of models are corrected. One can hide another, such as a null in a map that is sent as text.
 const ROUNDS_MAX: usize = 4;
 
@@ -61,50 +51,12 @@ impl From<String> for Refusal {
     }
 }
 
-struct Arguments(Bytes);
-
-impl Arguments {
-    fn text(&self) -> Text<'_> {
-        Text::trusted(std::str::from_utf8(&self.0).unwrap_or("{}"))
-    }
-
-    fn update(&mut self, changed: Option<String>) {
-        if let Some(text) = changed {
-            self.0 = text.into();
-        }
-    }
-
-    /// See [`tidy`]. Returns whether a key looks like a marker.
-    fn tidy(&mut self) -> Result<bool, String> {
-        let Tidy {
-            changed,
-            has_markers,
-        } = tidy(self.text())?;
-        self.update(changed);
-        Ok(has_markers)
-    }
-
-    fn remove(&mut self, name: &str) {
-        let mut edits = Edits::new(self.text());
-        let mut members = self.text().members().enumerate();
-        if let Some((index, (key, value))) = members.find(|(_, (key, _))| key.name() == name) {
-            edits.remove(key, value, index == 0);
-        }
-        self.update(edits.finish());
-    }
-}
-
 fn convert(
     checker: &Checker,
     session: SessionUse,
     mut arguments: Arguments,
     mirrors: &Mirrors,
 ) -> Result<ExecuteToolRequest, Refusal> {
-    if arguments.text().members().nth(ARGUMENTS_MAX).is_some() {
-        let problem =
-            format!("the call has more than {ARGUMENTS_MAX} arguments; hint: put them into a map");
-        return Err(problem.into());
-    }
     let mut has_markers = arguments.tidy()?;
     let mut problems = Vec::new();
     let session_id = take_session(checker, session, &mut arguments).unwrap_or_else(|| {
@@ -133,19 +85,10 @@ fn convert(
     }
     let mirrored = mirrors.check(&checker.mirrored, arguments.text());
     mirrored.map_err(Refusal::Header)?;
-    arguments.update(checker.mark(arguments.text(), has_markers)?);
-    let mut request = ExecuteToolRequest {
+    Ok(ExecuteToolRequest {
         session_id,
-        ..ExecuteToolRequest::default()
-    };
-    for (key, value) in arguments.text().members() {
-        let (name, (any, payload)) = (key.name().into_owned(), parameter(value));
-        if !payload.is_empty() {
-            request.binary_parameters.insert(name.clone(), payload);
-        }
-        request.parameters.insert(name, any);
-    }
-    Ok(request)
+        ..arguments.into_request(checker, has_markers)?
+    })
 }
 
 /// The session of the call; empty if it has none. Returns `None` if its id is no text.
@@ -170,32 +113,12 @@ fn take_session(
     id
 }
 
-/// A value keeps its text, so that maps keep their order. Bytes are a payload.
-fn parameter(value: Text<'_>) -> (Any, Bytes) {
-    let any = |name: &str, text: &str| Any {
-        type_url: format!("{TYPE_URL_PREFIX}{name}"),
-        value: text.into(),
-    };
-    let digits = value.get(markers::BYTES).and_then(Text::string);
-    if let Some(bytes) = digits.and_then(|digits| BASE64.decode(&*digits).ok()) {
-        return (any("bytes", ""), bytes.into());
-    }
-    let name = match value.kind() {
-        JsonType::Number if value.as_str().contains(['.', 'e', 'E']) => "float",
-        JsonType::Number => "integer",
-        JsonType::Array => "list",
-        JsonType::Object => "map",
-        other => other.as_str(),
-    };
-    (any(name, value.as_str()), Bytes::new())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::mcp::schema::budget::Budget;
+    use crate::json::schema::budget::Budget;
 
     const SCHEMA: &str = r#"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
         "n":{"type":"integer","minimum":1},"s":{"type":"string","maxLength":3},"map":{"type":"object"},

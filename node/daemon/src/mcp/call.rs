@@ -18,7 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::cancellation::Cancellation;
-use super::client::{McpClient, bridge_method};
 use super::content::{Chunks, Content};
 use super::message::Params;
 use super::mirrors::Mirrors;
@@ -29,6 +28,7 @@ use crate::gate::Admission;
 use crate::replica::VerifiedUser;
 use crate::services::bridge::{execute_streaming_tool, execute_tool};
 use crate::services::serve::Method;
+use crate::web_client::{WebClient, bridge_method};
 
 const EXECUTE: Method = bridge_method("ExecuteTool");
 const STREAM: Method = bridge_method("ExecuteStreamingTool");
@@ -37,7 +37,7 @@ const UPDATES_MAX: usize = 16;
 
 /// One admitted call.
 struct Call {
-    client: McpClient,
+    client: WebClient,
     user: Option<Arc<VerifiedUser>>,
     /// `None` if the client wants no progress.
     progress_token: Option<String>,
@@ -61,7 +61,7 @@ type Prepared = Result<(ExecuteToolRequest, Way), Status>;
 /// Check that a call is allowed, and check its arguments.
 pub(super) async fn start(
     endpoint: &Endpoint,
-    client: McpClient,
+    client: WebClient,
     (params, mirrors): (Params, Mirrors),
     envelope: Envelope,
     cancellation: Cancellation,

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use jsonschema::JsonType;
-use serde_json::json;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
-use snakepit_proto::values::{any_to_json, bytes_to_json};
 use tonic::Status;
 
-use super::blocks::{self, Plain, SdkResult, block_of, blocks_of, text_block};
-use super::text::Text;
+use crate::json::blocks::{self, Plain, SdkResult, block_of, blocks_of, text_block};
+use crate::json::results::{chunk_text, value_text};
+use crate::json::text::Text;
 
 /// Maximum number of items of a list that become blocks of their own.
 const PARTS_MAX: usize = 1_000;
@@ -163,14 +162,8 @@ impl Content {
                 },
             });
         }
-        let (result, payload) = (response.result.as_ref(), &response.binary_result);
-        let is_ours = |type_url: &str| !type_url.contains("google.protobuf") && payload.is_empty();
-        let own_text = result.filter(|any| is_ours(&any.type_url));
-        if let Some(text) = own_text.and_then(|any| Text::parse(&any.value).ok()) {
-            return Self::of_json(text.as_str());
-        }
-        match any_to_json(result, payload) {
-            Ok(value) => Self::of_json(&value.to_string()),
+        match value_text(response.result.as_ref(), &response.binary_result) {
+            Ok(text) => Self::of_json(&text),
             Err(error) => Self::error(&format!(
                 "the tool has run, but its result cannot be read: {error}"
             )),
@@ -205,24 +198,8 @@ pub(super) struct Chunks {
 impl Chunks {
     /// Add a chunk, and return a short text about it. Returns `None` if it only marks the end.
     pub(super) fn push(&mut self, chunk: &ToolChunk) -> Option<String> {
-        let data = &chunk.data;
-        if data.is_empty() && chunk.is_final {
-            return None;
-        }
-        let is_bytes = chunk
-            .metadata
-            .get("content_type")
-            .is_some_and(|name| name == "application/octet-stream");
-        let (bytes, value) = match (Text::parse(data), std::str::from_utf8(data)) {
-            (Ok(text), _) if !is_bytes => (text.as_str().len(), Value::of(text)),
-            (_, text) => {
-                let text = text.ok().filter(|_| !is_bytes);
-                let text = text
-                    .map_or_else(|| bytes_to_json(data), |text| json!(text))
-                    .to_string();
-                (text.len(), Value::of(Text::trusted(&text)))
-            }
-        };
+        let text = chunk_text(chunk)?;
+        let (bytes, value) = (text.len(), Value::of(Text::trusted(&text)));
         let message = value.summary();
         self.count += 1;
         self.bytes += bytes;

@@ -10,7 +10,7 @@ use jsonschema::JsonType;
 use serde_json::{Value as Json, json};
 
 use super::response::Fault;
-use super::text::Text;
+use crate::json::text::Text;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 const MODERN_VERSION: &str = "2026-07-28";

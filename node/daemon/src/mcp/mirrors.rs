@@ -6,43 +6,10 @@ use jsonschema::JsonType;
 use serde_json::Value as Json;
 
 use super::message::header_text;
-use super::schema::equals;
-use super::text::Text;
+use crate::json::schema::{Mirrored, equals};
+use crate::json::text::Text;
 
 const PREFIX: &str = "mcp-param-";
-/// Maximum number of such arguments in a schema. A request cannot have more headers.
-const MIRRORED_MAX: usize = 100;
-
-/// An argument that has a header.
-#[derive(Debug)]
-pub(super) struct Mirrored {
-    header: String,
-    /// The keys that lead to it.
-    path: Vec<String>,
-}
-
-/// The arguments of a schema that have a header.
-pub(super) fn mirrored(schema: &Json) -> Vec<Mirrored> {
-    let mut found = Vec::new();
-    collect(schema, &mut Vec::new(), &mut found);
-    found
-}
-
-fn collect<'a>(schema: &'a Json, path: &mut Vec<&'a str>, found: &mut Vec<Mirrored>) {
-    for (name, property) in schema["properties"].as_object().into_iter().flatten() {
-        path.push(name);
-        if let Some(header) = property["x-mcp-header"].as_str()
-            && found.len() < MIRRORED_MAX
-        {
-            found.push(Mirrored {
-                header: format!("Mcp-Param-{header:.100}"),
-                path: path.iter().map(|name| (*name).to_owned()).collect(),
-            });
-        }
-        collect(property, path, found);
-        path.pop();
-    }
-}
 
 /// The headers of a request that repeat arguments.
 #[derive(Clone, Debug, Default)]

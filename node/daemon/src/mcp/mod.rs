@@ -5,28 +5,18 @@
 
 mod addresses;
 mod arguments;
-mod blocks;
 mod call;
 mod cancellation;
-mod checkers;
-mod client;
 mod content;
-mod digits;
-mod markers;
 mod message;
 mod mirrors;
-#[cfg(test)]
-mod random_tests;
 mod response;
-mod schema;
 mod sessions;
 mod tasks;
-mod text;
 mod tools;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -34,14 +24,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use serde_json::json;
 
 pub(crate) use self::addresses::add_routes;
 use self::cancellation::Cancellations;
-use self::checkers::Checkers;
-use self::client::McpClient;
 use self::message::{
     LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, TASKS_EXTENSION, supported_versions,
 };
@@ -49,9 +36,10 @@ use self::mirrors::Mirrors;
 use self::response::{
     Accepted, Envelope, Fault, JSON_WAIT_MAX, Running, json_response, late_json, server_info,
 };
-pub use self::schema::unchecked_parts;
 use crate::gate::{Visitor, WebGate};
+use crate::json::checkers::Checkers;
 use crate::services::Node;
+use crate::web_client::WebClient;
 
 /// What models should know about all tools.
 const INSTRUCTIONS: &str = "Tools with the argument session_id keep their state in a session. Call create_session once, and pass its session_id to all of them.";
@@ -66,7 +54,7 @@ pub(crate) struct Endpoint {
     node: Arc<Node>,
     gate: WebGate,
     cancellations: Cancellations,
-    checkers: Checkers,
+    checkers: Arc<Checkers>,
     /// The tools that were reported as unusable.
     reported: Mutex<BTreeSet<String>>,
 }
@@ -81,10 +69,9 @@ enum Answer {
 }
 
 impl Endpoint {
-    pub(crate) fn new(node: Arc<Node>, gate: WebGate) -> Arc<Self> {
-        let time_limit = Duration::from_millis(node.replica.settings.limits.request_timeout_ms);
+    pub(crate) fn new(node: Arc<Node>, gate: WebGate, checkers: Arc<Checkers>) -> Arc<Self> {
         Arc::new(Self {
-            checkers: Checkers::new(time_limit),
+            checkers,
             node,
             gate,
             cancellations: Cancellations::default(),
@@ -103,23 +90,11 @@ impl Endpoint {
             return Err(Fault::request(StatusCode::FORBIDDEN, reason));
         }
         let limits = &self.node.replica.settings.limits;
-        let bytes_max = limits.message_bytes_max;
-        let too_large = || {
-            let reason = format!(
-                "the request has more than {bytes_max} bytes (limits.message_bytes_max), or the node receives too much at once; hint: send less"
-            );
-            Fault::request(StatusCode::PAYLOAD_TOO_LARGE, reason)
-        };
-        if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
-            return Err(too_large());
-        }
-        let body = read(self.gate.count(body), bytes_max);
-        let time_limit = Duration::from_millis(limits.request_timeout_ms);
-        let body = tokio::time::timeout(time_limit, body).await.map_err(|_| {
-            let reason = "the body has not arrived in time; hint: retry";
-            Fault::request(StatusCode::REQUEST_TIMEOUT, reason)
-        })?;
-        Ok((visitor, body.ok_or_else(too_large)?))
+        let body = self.gate.read_body(body, limits).await;
+        Ok((
+            visitor,
+            body.map_err(|(status, reason)| Fault::request(status, reason))?,
+        ))
     }
 
     async fn answer(
@@ -151,7 +126,10 @@ impl Endpoint {
     ) -> Result<Answer, Fault> {
         let is_modern = message.check_revision(headers)?;
         let envelope = Envelope { id, is_modern };
-        let client = McpClient::new(self.node.clone(), visitor, headers, &message.params.meta);
+        let mut client = WebClient::new(self.node.clone(), visitor, headers);
+        let meta = &message.params.meta;
+        // The trace of the message is closer to the call than that of its HTTP request.
+        client.set_trace(meta.traceparent.as_deref(), meta.tracestate.as_deref());
         Ok(match (message.method.as_str(), is_modern) {
             ("server/discover", true) => Answer::Message(envelope.message(&json!({
                 "supportedVersions": supported_versions(),
@@ -248,21 +226,6 @@ impl Endpoint {
             Err(fault) => Some(fault.message()),
         }
     }
-}
-
-/// Read a body into one piece of memory, without keeping its parts. Returns `None` if it is too large or breaks.
-async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
-    let expected = http_body::Body::size_hint(&body).lower() as usize;
-    let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
-    // The system provides this memory only when data arrives. Growing would leave copies behind.
-    whole.try_reserve_exact(expected.min(bytes_max)).ok()?;
-    while let Some(part) = parts.next().await {
-        let part = part
-            .ok()
-            .filter(|part| whole.len() + part.len() <= bytes_max)?;
-        whole.extend_from_slice(&part);
-    }
-    Some(whole.into())
 }
 
 /// Serve one request.

@@ -11,13 +11,13 @@ use snakepit_proto::tools::{CREATE_SESSION, END_SESSION};
 use snakepit_proto::values::any_to_json;
 use tonic::Status;
 
-use super::client::{McpClient, bridge_method};
 use super::content::Content;
 use super::{ANNOTATIONS, random_id};
 use crate::replica::{VerifiedUser, is_sealed};
 use crate::services::Node;
 use crate::services::bridge::{cleanup_session, initialize_session};
 use crate::services::serve::Method;
+use crate::web_client::{WebClient, bridge_method};
 
 pub(super) const CREATE: Method = bridge_method("InitializeSession");
 pub(super) const END: Method = bridge_method("CleanupSession");
@@ -72,7 +72,7 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
 }
 
 pub(super) async fn create(
-    client: &McpClient,
+    client: &WebClient,
     user: Option<&Arc<VerifiedUser>>,
     call: &ExecuteToolRequest,
 ) -> Result<Content, Status> {
@@ -119,7 +119,7 @@ fn new_id(patterns: &[String], unique: &str) -> Option<String> {
 }
 
 pub(super) async fn end(
-    client: &McpClient,
+    client: &WebClient,
     user: Option<&Arc<VerifiedUser>>,
     call: &ExecuteToolRequest,
 ) -> Result<Content, Status> {

@@ -7,12 +7,11 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
-use snakepit_proto::session::{CancelJobsRequest, CommitRequest, GetJobRequest, Job, jobs_server};
+use snakepit_proto::session::{CancelJobsRequest, CommitRequest, GetJobRequest, Job};
 use snakepit_proto::values::any_to_json;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::client::McpClient;
 use super::content::Content;
 use super::message::{Params, TASKS_EXTENSION};
 use super::response::{Envelope, Fault, JSON_WAIT_MAX};
@@ -20,6 +19,7 @@ use super::{ANNOTATIONS, random_id};
 use crate::replica::{VerifiedUser, response_of, submit_of};
 use crate::services::serve::Method;
 use crate::services::{Node, jobs};
+use crate::web_client::{WebClient, jobs_method};
 
 pub(super) const WAIT_FOR_JOB: &str = "wait_for_job";
 const GET: Method = jobs_method("GetJob");
@@ -30,14 +30,6 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(50);
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Maximum length of the progress in a message, in characters.
 const PROGRESS_CHARS_MAX: usize = 1_000;
-
-const fn jobs_method(name: &'static str) -> Method {
-    Method {
-        service: jobs_server::SERVICE_NAME,
-        name,
-        always: false,
-    }
-}
 
 /// The description of the tool that waits. `None` if a pool has a tool with its name.
 pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
@@ -69,7 +61,7 @@ pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
 
 /// The job of a call or a task, as a client with its rights sees it.
 pub(super) struct Task<'a> {
-    client: &'a McpClient,
+    client: &'a WebClient,
     user: Option<&'a Arc<VerifiedUser>>,
     session_id: String,
     name: String,
@@ -78,7 +70,7 @@ pub(super) struct Task<'a> {
 impl<'a> Task<'a> {
     /// Submits a call. Nobody can guess the name of its job.
     pub(super) async fn submit(
-        client: &'a McpClient,
+        client: &'a WebClient,
         user: Option<&'a Arc<VerifiedUser>>,
         call: ExecuteToolRequest,
     ) -> Result<Self, Status> {
@@ -98,7 +90,7 @@ impl<'a> Task<'a> {
     }
 
     fn with_id(
-        client: &'a McpClient,
+        client: &'a WebClient,
         user: Option<&'a Arc<VerifiedUser>>,
         id: &str,
     ) -> Result<Self, Status> {
@@ -117,7 +109,7 @@ impl<'a> Task<'a> {
 
     /// The job that a call of [`WAIT_FOR_JOB`] names, and how long to wait for it.
     pub(super) fn of_wait(
-        client: &'a McpClient,
+        client: &'a WebClient,
         user: Option<&'a Arc<VerifiedUser>>,
         call: &ExecuteToolRequest,
     ) -> Result<(Self, Duration), Status> {
@@ -243,7 +235,7 @@ impl<'a> Task<'a> {
 
 /// The message that answers `tasks/get`, `tasks/update` or `tasks/cancel`.
 pub(super) async fn serve(
-    client: &McpClient,
+    client: &WebClient,
     method: &str,
     params: &Params,
     envelope: &Envelope,

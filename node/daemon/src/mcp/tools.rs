@@ -1,23 +1,21 @@
 //! `tools/list`: the tools of the cluster, as MCP clients see them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use jsonschema::JsonType;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
-use snakepit_proto::cluster::cluster_server;
 use snakepit_proto::tools::{ANY_TOOL, CREATE_SESSION, END_SESSION, SESSION_ID};
 use tonic::Status;
 
-use super::client::McpClient;
 use super::tasks;
-use super::text::Text;
 use super::{ANNOTATIONS, Endpoint, sessions};
+use crate::json::text::Text;
 use crate::locks::Locked as _;
 use crate::services::Node;
 use crate::services::serve::Method;
+use crate::web_client::{WebClient, cluster_method};
 
 /// How long clients may keep the list, in milliseconds. Pools can change at any time.
 const LIST_TTL_MS: u64 = 5_000;
@@ -33,29 +31,16 @@ const ANNOTATION_TYPES: [(&str, JsonType); 5] = [
     ("idempotentHint", JsonType::Boolean),
     ("openWorldHint", JsonType::Boolean),
 ];
-const LIST_TOOLS: Method = Method {
-    service: cluster_server::SERVICE_NAME,
-    name: "ListTools",
-    always: true,
-};
+const LIST_TOOLS: Method = cluster_method("ListTools", true);
 
 /// The result of `tools/list`.
 pub(super) async fn list(
     endpoint: &Endpoint,
-    client: &McpClient,
+    client: &WebClient,
     is_modern: bool,
 ) -> Result<String, Status> {
     let user = client.admit(LIST_TOOLS).await?.user;
-    // Many clients ask only once, so they wait for all tools. But a pool that starts for minutes must not take the tools of the
-    // others away.
-    let limit = Duration::from_millis(client.node.replica.settings.limits.request_timeout_ms);
-    let starting = client.node.router.wait_for_pools(limit).await;
-    if !starting.is_empty() && client.node.router.tools(|_| ToolSpec::default()).is_empty() {
-        return Err(Status::unavailable(format!(
-            "the tools are not known yet, because these pools are starting: {}; hint: retry",
-            starting.join(", ")
-        )));
-    }
+    client.wait_for_tools().await?;
     let listed = client.request(
         user.as_ref(),
         (LIST_TOOLS, true),
@@ -96,12 +81,8 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, St
             .into_iter()
             .find(|spec| spec.name == name));
     }
-    let mut spec = node.router.tool_spec(name, "");
-    if spec.is_none() {
-        let waited = node.router.wait_for_tool(name, "", None).await;
-        waited.map_err(|failure| node.replica.status(failure))?;
-        spec = node.router.tool_spec(name, "");
-    }
+    let spec = node.router.awaited_spec(name, "", None).await;
+    let spec = spec.map_err(|failure| node.replica.status(failure))?;
     Ok(spec.filter(|spec| spec.mcp_problem().is_none() && name != ANY_TOOL))
 }
 

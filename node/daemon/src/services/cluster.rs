@@ -173,7 +173,10 @@ async fn take_snapshot(scope: Scope, _: TakeSnapshotRequest) -> Reply<TakeSnapsh
     Ok((0, TakeSnapshotResponse { index }))
 }
 
-async fn list_sessions(scope: Scope, request: ListSessionsRequest) -> Reply<ListSessionsResponse> {
+pub(crate) async fn list_sessions(
+    scope: Scope,
+    request: ListSessionsRequest,
+) -> Reply<ListSessionsResponse> {
     let size = usize::try_from(request.page_size)
         .ok()
         .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
@@ -225,7 +228,10 @@ fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64)
         && now_ms.saturating_sub(session.touched_ms) >= request.idle_ms_min
 }
 
-async fn list_tools(scope: Scope, request: ListToolsRequest) -> Reply<ListToolsResponse> {
+pub(crate) async fn list_tools(
+    scope: Scope,
+    request: ListToolsRequest,
+) -> Reply<ListToolsResponse> {
     let mut tools = scope.node.router.tools(ToolSpec::clone);
     for spec in tools.iter_mut().map(|tool| &mut tool.spec) {
         spec.input_schema_json = spec.input_schema().0.into_owned();
@@ -244,7 +250,10 @@ async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersR
     Ok((0, ListWorkersResponse { workers, left_out }))
 }
 
-async fn list_calls(scope: Scope, request: ListCallsRequest) -> Reply<ListCallsResponse> {
+pub(crate) async fn list_calls(
+    scope: Scope,
+    request: ListCallsRequest,
+) -> Reply<ListCallsResponse> {
     let mut calls = scope.node.router.pools.running_calls(&request.tool);
     if let Some(user) = &scope.context.user {
         // Calls without a session would show a limited user what others do.

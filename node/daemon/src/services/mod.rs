@@ -19,7 +19,7 @@ mod rows;
 pub(crate) mod serve;
 pub(crate) mod sessions;
 mod users;
-mod watch;
+pub(crate) mod watch;
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;

@@ -35,30 +35,30 @@ def node() -> Path:
         package = f"nodejs={_NODE_MAJOR}"
         return _install(package, lambda folder: [*command, "--prefix", folder, package]) / "bin/node"
     package = f"node-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
-    return _npm(f"{package}@{_NODE_MAJOR}.24.0") / "node_modules" / package / "bin/node"
+    return npm(f"{package}@{_NODE_MAJOR}.24.0") / "node_modules" / package / "bin/node"
 
 
 def javascript() -> Path:
     """The folder whose `node_modules` has the conformance suite and the TypeScript client."""
-    return _npm(*_JAVASCRIPT)
+    return npm(*_JAVASCRIPT)
 
 
 def mcp_1() -> Path:
     """The folder with release 1 of the Python client and its dependencies."""
-    return _pip(_MCP_1)
+    return pip(_MCP_1)
 
 
 def fastmcp_tasks() -> Path:
     """The folder with FastMCP, its extension for tasks, and their dependencies."""
-    return _pip(_FASTMCP_TASKS)
+    return pip(_FASTMCP_TASKS)
 
 
-def _pip(package: str) -> Path:
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
-    return _install(f"{package} {sys.version}", lambda folder: [*pip, "--target", folder, package])
+def pip(package: str) -> Path:
+    command = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
+    return _install(f"{package} {sys.version}", lambda folder: [*command, "--target", folder, package])
 
 
-def _npm(*packages: str) -> Path:
+def npm(*packages: str) -> Path:
     assert shutil.which("npm"), (
         "there is no program npm; install it, on Debian with: sudo apt-get install npm"
     )

@@ -197,7 +197,7 @@ fn registration(
     access::check_document(&variable.access_json).map_err(with_name)?;
     check_value_size(name, variable.value.size_bytes(), limits)?;
     Ok(Payload::VariableRegistered(stored::VariableRegistered {
-        id: format!("var_{name}_{position}"),
+        id: crate::variable_id(name, position),
         name: name.to_owned(),
         r#type: variable.type_name.clone(),
         value: Some(variable.value.clone()),

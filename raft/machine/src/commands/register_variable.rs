@@ -143,5 +143,5 @@ pub(super) fn check_new(
 
 /// The id of a new variable. The position of its first event makes it unique.
 pub(super) fn new_id(name: &str, context: Context<'_>) -> String {
-    format!("var_{name}_{}", context.position)
+    crate::variable_id(name, context.position)
 }

@@ -164,6 +164,7 @@ async fn print(
     note!("\nto connect clients: export SNAKEPIT_ENDPOINTS={endpoints}");
     if let Some(web) = nodes.iter().find_map(status::NodeStatus::web) {
         note!("in a browser:       http://{web}/");
+        note!("the HTTP API:       http://{web}/v1/openapi.json");
         let server = json!({"type": "http", "url": format!("http://{web}/mcp")});
         note!(
             "for MCP clients:    {}",

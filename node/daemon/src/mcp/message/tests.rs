@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use snakepit_machine::json;
 
 use super::*;
-use crate::mcp::text::Edits;
+use crate::json::text::Edits;
 
 const META: &str = r#""_meta":{"io.modelcontextprotocol/protocolVersion":"2026-07-28","io.modelcontextprotocol/clientCapabilities":{}}"#;
 
@@ -104,7 +104,7 @@ fn tree(text: Text<'_>) -> Json {
 }
 
 proptest! {
-    #![proptest_config(crate::mcp::random_tests::seeded(96))]
+    #![proptest_config(crate::json::random_tests::seeded(96))]
 
     #[test]
     fn the_text_has_the_values_of_a_parser(text in any_text()) {

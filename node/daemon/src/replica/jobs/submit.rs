@@ -6,8 +6,8 @@ use std::mem::take;
 use prost::Message as _;
 use snakepit_machine::{
     Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession, JOBS_SINCE,
-    JobOptions, JobRow, JobRows as _, JobState, Origin, Rejection, Replace, RowsExt as _,
-    SubmitJob, TouchSession, check_job_name,
+    JobOptions, JobRow, JobRows as _, JobState, Origin, Rejection, RejectionKind, Replace,
+    RowsExt as _, SubmitJob, TouchSession, check_job_name,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -344,7 +344,7 @@ impl Replica {
         // The new job is the caller's, who can then see its arguments.
         self.check_sees_values(context, &job)?;
         if ![0, job.submitted].contains(&position) {
-            return Err(Rejection::conflict(format!(
+            return Err(Rejection::new(RejectionKind::Conflict, format!(
                 "job {} was submitted again meanwhile, so nothing was changed; hint: look at it again",
                 job.id()
             ))

@@ -40,7 +40,7 @@ service! {
         -> ListSegmentsResponse = list_segments;
 }
 
-async fn read_events(
+pub(crate) async fn read_events(
     scope: Scope,
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {

@@ -10,8 +10,8 @@ pub(crate) async fn handle(
     request: WatchVariablesRequest,
 ) -> Reply<ResponseStream<VariableUpdate>> {
     let (call, session_id) = (scope.context.call.clone(), request.session_id.clone());
-    let (index, updates) = watch::watch(scope, request).await?;
-    let updates = ReceiverStream::new(updates).inspect(move |update| {
+    let (index, started) = watch::watch(scope, request).await?;
+    let updates = ReceiverStream::new(started.updates).inspect(move |update| {
         let variable = update
             .as_ref()
             .ok()

@@ -3,10 +3,10 @@
 pub(crate) mod cancel;
 pub(crate) mod commit;
 pub(crate) mod get;
-mod list;
+pub(crate) mod list;
 mod pause;
 mod reasons;
-mod retry;
+pub(crate) mod retry;
 
 use snakepit_proto::session::*;
 

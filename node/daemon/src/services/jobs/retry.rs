@@ -2,7 +2,7 @@ use snakepit_proto::session::{RetryJobRequest, RetryJobResponse};
 
 use crate::services::{Reply, Scope};
 
-pub(super) async fn handle(scope: Scope, request: RetryJobRequest) -> Reply<RetryJobResponse> {
+pub(crate) async fn handle(scope: Scope, request: RetryJobRequest) -> Reply<RetryJobResponse> {
     let (replica, context) = (&scope.node.replica, &scope.context);
     let session_id = replica.enter_jobs(context, &request.session_id).await?;
     let index = replica

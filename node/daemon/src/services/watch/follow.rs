@@ -33,11 +33,17 @@ const READ_BYTES: usize = 4 << 20;
 /// Time between two checks whether a leader confirms reads of this node.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Start a watch. Returns the log index at which it starts, and its updates.
-pub(crate) async fn watch(
-    scope: Scope,
-    request: WatchVariablesRequest,
-) -> Reply<mpsc::Receiver<Result<VariableUpdate, Status>>> {
+/// A watch that has started.
+pub(crate) struct Started {
+    pub(crate) updates: mpsc::Receiver<Result<VariableUpdate, Status>>,
+    /// Number of updates with initial values.
+    pub(crate) initial_count: usize,
+    /// The other updates come after this position.
+    pub(crate) position: u64,
+}
+
+/// Start a watch.
+pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply<Started> {
     if request.variable_identifiers.len() > IDENTIFIERS_MAX {
         return Err(Failure::Invalid(format!(
             "the watch names {} variables, the limit is {IDENTIFIERS_MAX}; hint: name none to watch the whole session",
@@ -73,8 +79,13 @@ pub(crate) async fn watch(
         position,
         updates,
     };
+    let started = Started {
+        updates: outgoing,
+        initial_count: initial.len(),
+        position,
+    };
     tokio::spawn(watch.run(initial, log_end, subscription));
-    Ok((index, outgoing))
+    Ok((index, started))
 }
 
 /// The position after which a resumed watch continues.

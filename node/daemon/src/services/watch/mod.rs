@@ -6,5 +6,5 @@ mod follow;
 mod hub;
 mod values;
 
-pub(super) use follow::watch;
+pub(crate) use follow::watch;
 pub(super) use hub::Hub;

@@ -9,7 +9,7 @@ use jsonschema::{Keyword, Retrieve, ValidationError, ValidationOptions};
 use super::budget;
 use super::instance::{Instance, Texts};
 use super::patterns::Pattern;
-use crate::mcp::digits;
+use crate::json::digits;
 
 /// Holds as long as the budget allows a deeper step.
 pub(super) const STEP: &str = "x-step";

@@ -3,10 +3,11 @@
 //! Callers choose the values, and each process that offers a tool chooses its schema. So the crate gets neither as it is:
 //! `parts` copies what is safe of a schema, and `instance` shows it values without a tree, within a `budget`.
 
-pub(super) mod budget;
+pub(crate) mod budget;
 mod explain;
 mod instance;
 mod keywords;
+mod mirrored;
 mod parts;
 mod patterns;
 mod rewrite;
@@ -14,11 +15,11 @@ mod rewrite;
 use jsonschema::{Draft, JsonType, PatternOptions, PatternSyntax, Validator};
 use serde_json::{Value as Json, json};
 
-pub(super) use self::instance::equals;
+pub(crate) use self::instance::equals;
 use self::instance::{Instance, Texts};
+pub(crate) use self::mirrored::Mirrored;
 use self::parts::{ANY, NOTHING, Part, PartId, Parts};
-pub(super) use self::rewrite::{Tidy, tidy};
-use super::mirrors::{self, Mirrored};
+pub(crate) use self::rewrite::{Tidy, tidy};
 use super::text::Text;
 
 /// What a node does not check of a schema, such as a pattern that it cannot compile.
@@ -28,22 +29,22 @@ pub fn unchecked_parts(schema: &Json) -> Vec<String> {
 
 /// The compiled schema of the arguments of a tool. Its methods must run within a [`budget`].
 #[derive(Debug)]
-pub(super) struct Checker {
+pub(crate) struct Checker {
     /// Checks a map whose only key is the name of a part. So one compilation serves all parts.
     validator: Validator<Texts>,
     parts: Vec<Part>,
     root: PartId,
     /// See [`unchecked_parts`].
-    pub(super) unchecked: Vec<String>,
-    pub(super) mirrored: Vec<Mirrored>,
+    pub(crate) unchecked: Vec<String>,
+    pub(crate) mirrored: Vec<Mirrored>,
     /// An estimate of its memory.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// See [`Parts::name_width`].
-    pub(super) name_width: u64,
+    pub(crate) name_width: u64,
 }
 
 impl Checker {
-    pub(super) fn new(schema: &Json) -> Result<Self, String> {
+    pub(crate) fn new(schema: &Json) -> Result<Self, String> {
         let parts = Parts::read(schema);
         let names = PatternOptions::regex()
             .syntax(PatternSyntax::Engine)
@@ -61,18 +62,18 @@ impl Checker {
             parts: parts.list,
             root: parts.root,
             unchecked: parts.unchecked,
-            mirrored: mirrors::mirrored(schema),
+            mirrored: mirrored::mirrored(schema),
             name_width: parts.name_width,
         })
     }
 
     /// Whether the arguments of a call match the schema.
-    pub(super) fn accepts(&self, arguments: Text<'_>) -> bool {
+    pub(crate) fn accepts(&self, arguments: Text<'_>) -> bool {
         self.is_valid(self.root, arguments)
     }
 
     /// Whether the schema describes an argument with this name.
-    pub(super) fn has_parameter(&self, name: &str) -> bool {
+    pub(crate) fn has_parameter(&self, name: &str) -> bool {
         self.parts[self.root].properties.contains_key(name)
     }
 

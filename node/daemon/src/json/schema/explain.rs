@@ -10,7 +10,7 @@ use jsonschema::{JsonType, ValidationError};
 use super::instance::{Instance, items, members};
 use super::parts::{NOTHING, Part, PartId};
 use super::{Checker, budget};
-use crate::mcp::text::Text;
+use crate::json::text::Text;
 
 /// Maximum number of wrong arguments that an error names.
 const PROBLEMS_MAX: usize = 5;
@@ -52,7 +52,7 @@ impl fmt::Display for Mismatch {
 
 impl Checker {
     /// What is wrong with arguments that the schema does not accept.
-    pub(in crate::mcp) fn problems(&self, arguments: Text<'_>) -> Vec<String> {
+    pub(crate) fn problems(&self, arguments: Text<'_>) -> Vec<String> {
         let root = &self.parts[self.root];
         let is_missing = |name: &&String| !members(arguments).any(|(key, _)| key.name() == **name);
         let missing = root.required.iter().filter(is_missing);

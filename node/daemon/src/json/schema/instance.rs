@@ -9,7 +9,7 @@ use jsonschema::json::{Array, Json as Representation, Node, NodeIdentity, Object
 use serde_json::{Number, Value as Json};
 
 use super::budget;
-use crate::mcp::text::{Items, Members, Text};
+use crate::json::text::{Items, Members, Text};
 
 /// The representation whose values are [`Instance`]s.
 #[derive(Debug)]
@@ -258,7 +258,7 @@ fn canonical(number: &str) -> (bool, String, i64) {
 }
 
 /// Whether two values are equal. Numbers are compared by their value.
-pub(in crate::mcp) fn equals(value: Text<'_>, expected: &Json) -> bool {
+pub(crate) fn equals(value: Text<'_>, expected: &Json) -> bool {
     let can_read = || budget::read(value.as_str().len());
     budget::spend(1)
         && match (value.kind(), expected) {

@@ -22,7 +22,7 @@ const THREADS_MAX: usize = 16;
 const SCHEMA_THREADS_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Checkers {
+pub(crate) struct Checkers {
     /// By the hash of their text.
     kept: Mutex<HashMap<blake3::Hash, Arc<Schema>>>,
     threads: Arc<Semaphore>,
@@ -48,7 +48,7 @@ impl Schema {
 }
 
 impl Checkers {
-    pub(super) fn new(time_limit: Duration) -> Self {
+    pub(crate) fn new(time_limit: Duration) -> Self {
         Self {
             kept: Mutex::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
@@ -57,7 +57,7 @@ impl Checkers {
     }
 
     /// Run a check of arguments with this size. It gets its own thread unless it is short.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         spec: &ToolSpec,
         bytes: usize,
@@ -120,7 +120,7 @@ impl Checkers {
         let own_permit = own_threads.acquire_owned().await;
         let permit = self.threads.clone().acquire_owned().await;
         let (sender, result) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("mcp-check".into());
+        let thread = std::thread::Builder::new().name("schema-check".into());
         // If no thread starts, the sender is dropped.
         let _ = thread.stack_size(4 * STACK_BYTES_MAX).spawn(move || {
             let _permits = (own_permit, permit);

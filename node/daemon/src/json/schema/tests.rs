@@ -238,7 +238,7 @@ fn valid_schema() -> impl Strategy<Value = Json> {
 }
 
 proptest! {
-    #![proptest_config(crate::mcp::random_tests::seeded(128))]
+    #![proptest_config(crate::json::random_tests::seeded(128))]
 
     #[test]
     fn the_copy_of_a_schema_decides_like_the_schema(schema in valid_schema(), values in prop::collection::vec(small_value(), 20)) {

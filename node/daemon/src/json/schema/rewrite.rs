@@ -10,8 +10,8 @@ use snakepit_machine::json::DEPTH_MAX;
 use super::instance::{are_distinct, items, members};
 use super::parts::{NOTHING, PartId};
 use super::{Checker, budget};
-use crate::mcp::text::{Edits, Text};
-use crate::mcp::{digits, markers};
+use crate::json::text::{Edits, Text};
+use crate::json::{digits, markers};
 
 /// Maximum number of members of a map that has a key twice.
 const REPEATING_MEMBERS_MAX: usize = 10_000;
@@ -20,15 +20,15 @@ const GROWTH_BYTES_MAX: usize = 1 << 20;
 
 /// The result of [`tidy`].
 #[derive(Debug, Default)]
-pub(in crate::mcp) struct Tidy {
+pub(crate) struct Tidy {
     /// The arguments with only the last value of each key; `None` if they have no key twice.
-    pub(in crate::mcp) changed: Option<String>,
+    pub(crate) changed: Option<String>,
     /// Whether a key looks like a marker.
-    pub(in crate::mcp) has_markers: bool,
+    pub(crate) has_markers: bool,
 }
 
 /// Make sure that the checker and the worker read the same values. All other functions need such arguments.
-pub(in crate::mcp) fn tidy(arguments: Text<'_>) -> Result<Tidy, String> {
+pub(crate) fn tidy(arguments: Text<'_>) -> Result<Tidy, String> {
     let (mut edits, mut tidy) = (Edits::new(arguments), Tidy::default());
     tidy.value(arguments, 0, &mut edits)?;
     tidy.changed = edits.finish();
@@ -97,7 +97,7 @@ impl Tidy {
 
 impl Checker {
     /// Correct the habits of models where the schema refuses them; `None` if there are none. The result can have more.
-    pub(in crate::mcp) fn forgive(&self, arguments: Text<'_>) -> Option<String> {
+    pub(crate) fn forgive(&self, arguments: Text<'_>) -> Option<String> {
         let mut edits = Edits::new(arguments);
         self.repair(self.root, arguments, true, &mut edits);
         edits.finish()
@@ -174,7 +174,7 @@ impl Checker {
 
     /// Mark text in Base64 as bytes where the schema says so, and escape keys that look like markers. Returns `None` if
     /// nothing changes.
-    pub(in crate::mcp) fn mark(
+    pub(crate) fn mark(
         &self,
         arguments: Text<'_>,
         has_markers: bool,

@@ -1,18 +1,17 @@
-//! Makes the requests of an MCP client to the services of the node, with the rights of this client.
+//! Makes the requests of a client of the web port to the services of the node, with the rights of this client.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use prost::Message as _;
-use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::headers;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use super::message::Meta;
-use crate::failure::{ErrorKind, error_kind, maybe_done};
+use crate::failure::{ErrorKind, after_lost_attempt, error_kind, maybe_done, unavailable};
 use crate::gate::{Admission, Visitor};
 use crate::locks::Locked as _;
 use crate::replica::VerifiedUser;
@@ -28,50 +27,67 @@ const HEADERS: [&str; 4] = [
     TRACEPARENT,
     TRACESTATE,
 ];
-/// MCP clients repeat no request. So the node does this for them, for this time: long enough for an election.
+/// Most of these clients repeat no request. So the node does this for them, for this time: long enough for an election.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// No copy of a larger call is kept for a repetition.
 const COPY_BYTES_MAX: usize = 1 << 20;
 
-/// The sender of one MCP request.
+/// The sender of one request.
 #[derive(Debug)]
-pub(super) struct McpClient {
-    pub(super) node: Arc<Node>,
+pub(crate) struct WebClient {
+    pub(crate) node: Arc<Node>,
     visitor: Visitor,
-    headers: HeaderMap,
+    /// What the services get.
+    pub(crate) headers: HeaderMap,
 }
 
-impl McpClient {
-    pub(super) fn new(node: Arc<Node>, visitor: Visitor, sent: &HeaderMap, meta: &Meta) -> Self {
+impl WebClient {
+    pub(crate) fn new(node: Arc<Node>, visitor: Visitor, sent: &HeaderMap) -> Self {
         let is_known = |name: &str| HEADERS.contains(&name.trim_end_matches("-bin"));
         let known = sent.iter().filter(|(name, _)| is_known(name.as_str()));
         let known = known.map(|(name, value)| (name.clone(), value.clone()));
-        let mut headers: HeaderMap = known.collect();
-        // The trace of the message is closer to the call than that of its HTTP request.
-        let value = |text: &Option<String>| HeaderValue::from_str(text.as_deref()?).ok();
-        if let Some(parent) = value(&meta.traceparent) {
-            headers.insert(TRACEPARENT, parent);
-            match value(&meta.tracestate) {
-                Some(state) => headers.insert(TRACESTATE, state),
-                None => headers.remove(TRACESTATE),
-            };
-        }
         Self {
             node,
             visitor,
-            headers,
+            headers: known.collect(),
+        }
+    }
+
+    /// Replace the trace of the headers, if there is another one.
+    pub(crate) fn set_trace(&mut self, parent: Option<&str>, state: Option<&str>) {
+        let value = |text: Option<&str>| HeaderValue::from_str(text?).ok();
+        if let Some(parent) = value(parent) {
+            self.headers.insert(TRACEPARENT, parent);
+            match value(state) {
+                Some(state) => self.headers.insert(TRACESTATE, state),
+                None => self.headers.remove(TRACESTATE),
+            };
         }
     }
 
     /// Check that the caller may use a method.
-    pub(super) async fn admit(&self, method: Method) -> Result<Admission, Status> {
+    pub(crate) async fn admit(&self, method: Method) -> Result<Admission, Status> {
         self.visitor.admit(method.service, method.name).await
+    }
+
+    /// Wait until the tools of all pools are known, because many clients ask only once. But a pool that starts for minutes
+    /// must not take the tools of the others away.
+    pub(crate) async fn wait_for_tools(&self) -> Result<(), Status> {
+        let limit = Duration::from_millis(self.node.replica.settings.limits.request_timeout_ms);
+        let starting = self.node.router.wait_for_pools(limit).await;
+        if !starting.is_empty() && self.node.router.tools(|_| ToolSpec::default()).is_empty() {
+            return Err(unavailable(format!(
+                "the tools are not known yet, because these pools are starting: {}; hint: retry",
+                starting.join(", ")
+            )));
+        }
+        Ok(())
     }
 
     /// Serve a request of an admitted user. It is repeated for some time if the cluster is not available, and the request
     /// has had no effect or `is_repeatable`.
-    pub(super) async fn request<M: Clone, T, F: Future<Output = Reply<T>>>(
+    pub(crate) async fn request<M: Clone, T, F: Future<Output = Reply<T>>>(
         &self,
         user: Option<&Arc<VerifiedUser>>,
         (method, is_repeatable): (Method, bool),
@@ -83,7 +99,7 @@ impl McpClient {
     }
 
     /// Like [`Self::request`], for the call of a tool. A large call is repeated only until its session is found.
-    pub(super) async fn call<T, F: Future<Output = Reply<T>>>(
+    pub(crate) async fn call<T, F: Future<Output = Reply<T>>>(
         &self,
         user: Option<&Arc<VerifiedUser>>,
         method: Method,
@@ -116,12 +132,16 @@ impl McpClient {
         is_safe: impl Fn(&Status) -> bool,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + RETRY_TIME;
+        let mut is_repeat = false;
         loop {
             let mut extensions = Extensions::new();
             if let Some(user) = user {
                 extensions.insert(user.clone());
             }
-            let metadata = MetadataMap::from_headers(self.headers.clone());
+            let mut metadata = MetadataMap::from_headers(self.headers.clone());
+            if is_repeat {
+                headers::insert_text(&mut metadata, headers::REPEAT, "yes");
+            }
             let request = Request::from_parts(metadata, extensions, message.clone());
             let status = match self.node.serve(method, request, &handle).await {
                 Ok(response) => return Ok(response.into_inner()),
@@ -132,18 +152,39 @@ impl McpClient {
                 Some(ErrorKind::Unavailable | ErrorKind::Unknown)
             );
             if !may_pass || !is_safe(&status) || Instant::now() >= deadline {
-                return Err(status);
+                return Err(match is_repeat && maybe_done(&status) != Some(true) {
+                    true => after_lost_attempt(&status),
+                    false => status,
+                });
             }
+            is_repeat |= maybe_done(&status) == Some(true);
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
 /// A method of the bridge service.
-pub(super) const fn bridge_method(name: &'static str) -> Method {
+pub(crate) const fn bridge_method(name: &'static str) -> Method {
     Method {
         service: snakepit_proto::bridge::bridge_service_server::SERVICE_NAME,
         name,
         always: false,
+    }
+}
+
+/// A method of the service for jobs.
+pub(crate) const fn jobs_method(name: &'static str) -> Method {
+    Method {
+        service: snakepit_proto::session::jobs_server::SERVICE_NAME,
+        ..bridge_method(name)
+    }
+}
+
+/// A method of the service for operators.
+pub(crate) const fn cluster_method(name: &'static str, always: bool) -> Method {
+    Method {
+        service: snakepit_proto::cluster::cluster_server::SERVICE_NAME,
+        name,
+        always,
     }
 }

@@ -1,23 +1,23 @@
-//! Inside the cluster, maps with special keys stand for bytes and for floats that JSON lacks (docs/values.md). MCP clients
-//! send and get plain JSON, in which these keys mean nothing.
+//! Inside the cluster, maps with special keys stand for bytes and for floats that JSON lacks (docs/values.md). Callers
+//! of tools over HTTP send and get plain JSON, in which these keys mean nothing.
 
 /// The special keys begin with this.
-pub(super) const PREFIX: &str = "__snakepit_";
+pub(crate) const PREFIX: &str = "__snakepit_";
 /// Ordinary keys that would be special begin with this instead.
 const ESCAPED: &str = "__snakepit_=";
-pub(super) const BYTES: &str = "__snakepit_bytes__";
-pub(super) const FLOAT: &str = "__snakepit_float__";
+pub(crate) const BYTES: &str = "__snakepit_bytes__";
+pub(crate) const FLOAT: &str = "__snakepit_float__";
 /// The key of a map with blocks of content, such as images.
-pub(super) const BLOCKS: &str = "__snakepit_content__";
+pub(crate) const BLOCKS: &str = "__snakepit_content__";
 
 /// The key that stands for a key of a client, if it is another one.
-pub(super) fn escaped(key: &str) -> Option<String> {
+pub(crate) fn escaped(key: &str) -> Option<String> {
     let is_special = [BYTES, FLOAT, BLOCKS].contains(&key) || key.starts_with(ESCAPED);
     is_special.then(|| key.replacen(PREFIX, ESCAPED, 1))
 }
 
 /// The reverse of [`escaped`].
-pub(super) fn unescaped(key: &str) -> Option<String> {
+pub(crate) fn unescaped(key: &str) -> Option<String> {
     let rest = key.strip_prefix(ESCAPED)?;
     Some(format!("{PREFIX}{rest}"))
 }

@@ -7,24 +7,24 @@ use serde_json::value::RawValue;
 
 /// The text of one JSON value, without white space around it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Text<'a>(&'a str);
+pub(crate) struct Text<'a>(&'a str);
 
 impl<'a> Text<'a> {
-    pub(super) fn parse(bytes: &'a [u8]) -> serde_json::Result<Self> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> serde_json::Result<Self> {
         serde_json::from_slice::<&RawValue>(bytes).map(|raw| Self(raw.get()))
     }
 
     /// `text` must be the result of [`Self::as_str`] or of [`Edits`], or JSON that this node has written.
-    pub(super) fn trusted(text: &'a str) -> Self {
+    pub(crate) fn trusted(text: &'a str) -> Self {
         Self(text)
     }
 
-    pub(super) fn as_str(self) -> &'a str {
+    pub(crate) fn as_str(self) -> &'a str {
         self.0
     }
 
     /// Never `Integer`.
-    pub(super) fn kind(self) -> JsonType {
+    pub(crate) fn kind(self) -> JsonType {
         match self.0.as_bytes() {
             [b'{', ..] => JsonType::Object,
             [b'[', ..] => JsonType::Array,
@@ -35,28 +35,28 @@ impl<'a> Text<'a> {
         }
     }
 
-    pub(super) fn is_null(self) -> bool {
+    pub(crate) fn is_null(self) -> bool {
         self.kind() == JsonType::Null
     }
 
     /// The items of a list; none for other values.
-    pub(super) fn items(self) -> Items<'a> {
+    pub(crate) fn items(self) -> Items<'a> {
         Items(self.0.strip_prefix('[').unwrap_or_default())
     }
 
     /// The keys and values of a map; none for other values.
-    pub(super) fn members(self) -> Members<'a> {
+    pub(crate) fn members(self) -> Members<'a> {
         Members(Items(self.0.strip_prefix('{').unwrap_or_default()))
     }
 
     /// The value of a key in a map.
-    pub(super) fn get(self, name: &str) -> Option<Self> {
+    pub(crate) fn get(self, name: &str) -> Option<Self> {
         let member = self.members().find(|(key, _)| key.name() == name);
         member.map(|(_, value)| value)
     }
 
     /// The content of a string. Returns `None` for other values, and if it has half of a surrogate pair.
-    pub(super) fn string(self) -> Option<Cow<'a, str>> {
+    pub(crate) fn string(self) -> Option<Cow<'a, str>> {
         let mut rest = self.0.strip_prefix('"')?.strip_suffix('"')?;
         if !rest.contains('\\') {
             return Some(rest.into());
@@ -73,7 +73,7 @@ impl<'a> Text<'a> {
     }
 
     /// The content of a key.
-    pub(super) fn name(self) -> Cow<'a, str> {
+    pub(crate) fn name(self) -> Cow<'a, str> {
         self.string().unwrap_or_default()
     }
 }
@@ -102,10 +102,10 @@ fn unescape(escaped: &str) -> Option<(char, usize)> {
 
 /// The values up to the end of a list or map.
 #[derive(Clone, Debug)]
-pub(super) struct Items<'a>(&'a str);
+pub(crate) struct Items<'a>(&'a str);
 
 impl Items<'_> {
-    pub(super) fn bytes_left(&self) -> usize {
+    pub(crate) fn bytes_left(&self) -> usize {
         self.0.len()
     }
 }
@@ -152,10 +152,10 @@ fn closing_quote(text: &str, mut quote: usize) -> usize {
 
 /// The keys and values of a map.
 #[derive(Clone, Debug)]
-pub(super) struct Members<'a>(Items<'a>);
+pub(crate) struct Members<'a>(Items<'a>);
 
 impl Members<'_> {
-    pub(super) fn bytes_left(&self) -> usize {
+    pub(crate) fn bytes_left(&self) -> usize {
         self.0.bytes_left()
     }
 }
@@ -170,7 +170,7 @@ impl<'a> Iterator for Members<'a> {
 
 /// Changes of parts of a text, from its start to its end. All other parts keep their form and their order.
 #[derive(Debug)]
-pub(super) struct Edits<'a> {
+pub(crate) struct Edits<'a> {
     source: &'a str,
     /// The length of the part of the source that `output` stands for.
     done: usize,
@@ -179,7 +179,7 @@ pub(super) struct Edits<'a> {
 }
 
 impl<'a> Edits<'a> {
-    pub(super) fn new(source: Text<'a>) -> Self {
+    pub(crate) fn new(source: Text<'a>) -> Self {
         Self {
             source: source.0,
             done: 0,
@@ -189,24 +189,24 @@ impl<'a> Edits<'a> {
     }
 
     /// Number of changes so far.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// Number of bytes that the changes have added so far.
-    pub(super) fn growth(&self) -> usize {
+    pub(crate) fn growth(&self) -> usize {
         self.output.len().saturating_sub(self.done)
     }
 
     /// Leave out a value or a key. The caller appends the new one to the result.
-    pub(super) fn replace(&mut self, part: Text<'a>) -> &mut String {
+    pub(crate) fn replace(&mut self, part: Text<'a>) -> &mut String {
         let (start, end) = self.range(part);
         self.cut(start, end);
         &mut self.output
     }
 
     /// Remove a member of a map. It `is_first` if no member before it stays.
-    pub(super) fn remove(&mut self, key: Text<'a>, value: Text<'a>, is_first: bool) {
+    pub(crate) fn remove(&mut self, key: Text<'a>, value: Text<'a>, is_first: bool) {
         let (mut start, mut end) = (self.range(key).0, self.range(value).1);
         if !is_first {
             start = self.source[..start].trim_end().len() - 1;
@@ -217,7 +217,7 @@ impl<'a> Edits<'a> {
     }
 
     /// Change parts of a value, and undo this unless `accept` likes the new value. Returns whether changes stay.
-    pub(super) fn attempt(
+    pub(crate) fn attempt(
         &mut self,
         value: Text<'a>,
         change: impl FnOnce(&mut Self),
@@ -239,7 +239,7 @@ impl<'a> Edits<'a> {
     }
 
     /// The new text; `None` if nothing has changed.
-    pub(super) fn finish(mut self) -> Option<String> {
+    pub(crate) fn finish(mut self) -> Option<String> {
         (self.count > 0).then(|| {
             self.copy_until(self.source.len());
             self.output

@@ -1,7 +1,7 @@
 //! Base64 as clients write it: with either alphabet, with or without padding, and with white space.
 
 /// Whether the text stands for bytes.
-pub(super) fn is_base64(text: &str) -> bool {
+pub(crate) fn is_base64(text: &str) -> bool {
     let (mut count, mut last) = (0_usize, 0_u8);
     for byte in text.as_bytes() {
         last = match byte {
@@ -25,7 +25,7 @@ pub(super) fn is_base64(text: &str) -> bool {
 }
 
 /// Append the standard form of a text for which [`is_base64`] holds.
-pub(super) fn push_standard(text: &str, output: &mut String) {
+pub(crate) fn push_standard(text: &str, output: &mut String) {
     let start = output.len();
     let (bytes, mut done) = (text.as_bytes(), 0);
     for (index, byte) in bytes.iter().enumerate() {

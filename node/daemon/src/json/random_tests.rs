@@ -1,7 +1,7 @@
 //! What the property tests of MCP share.
 
 /// The settings of a property test. `SNAKEPIT_SEED` repeats a run, and `SNAKEPIT_ROUNDS` multiplies its cases.
-pub(super) fn seeded(cases: u32) -> proptest::test_runner::Config {
+pub(crate) fn seeded(cases: u32) -> proptest::test_runner::Config {
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
     let seed = number("SNAKEPIT_SEED").unwrap_or_else(rand::random);
     println!("SNAKEPIT_SEED={seed}");

@@ -38,16 +38,16 @@ const RESULT_FIELDS: [&str; 7] = [
 ];
 
 /// Whether a value may have markers or blocks. Most have neither.
-pub(super) fn may_be_special(value: &str) -> bool {
+pub(crate) fn may_be_special(value: &str) -> bool {
     value.contains(markers::PREFIX) || value.contains("\"meta\":")
 }
 
-pub(super) fn text_block(text: &str) -> String {
+pub(crate) fn text_block(text: &str) -> String {
     quoted_block(&json!(text).to_string())
 }
 
 /// The block with the content of a string, or with the JSON of any other value.
-pub(super) fn block_of(value: Text<'_>) -> String {
+pub(crate) fn block_of(value: Text<'_>) -> String {
     match value.kind() {
         JsonType::String => quoted_block(value.as_str()),
         _ => text_block(value.as_str()),
@@ -59,14 +59,14 @@ fn quoted_block(string: &str) -> String {
 }
 
 /// A whole result of the SDK or of FastMCP.
-pub(super) struct SdkResult<'a> {
-    pub(super) blocks: Text<'a>,
-    pub(super) structured: Option<Text<'a>>,
-    pub(super) is_error: bool,
+pub(crate) struct SdkResult<'a> {
+    pub(crate) blocks: Text<'a>,
+    pub(crate) structured: Option<Text<'a>>,
+    pub(crate) is_error: bool,
 }
 
 impl<'a> SdkResult<'a> {
-    pub(super) fn of(value: Text<'a>) -> Option<Self> {
+    pub(crate) fn of(value: Text<'a>) -> Option<Self> {
         has_fields(value, &RESULT_FIELDS, &["meta"]).then_some(())?;
         let either = |one, other| value.get(one).or_else(|| value.get(other));
         let structured = either("structured_content", "structuredContent")?;
@@ -88,7 +88,7 @@ fn has_fields(map: Text<'_>, allowed: &[&str], required: &[&str]) -> bool {
 }
 
 /// The blocks that a value itself stands for, if it does. The error says why one is not valid.
-pub(super) fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
+pub(crate) fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
     if let Some(list) = value
         .get(markers::BLOCKS)
         .filter(|list| list.kind() == JsonType::Array)
@@ -114,7 +114,7 @@ pub(super) fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> 
 }
 
 /// A block with the names of MCP and without nulls.
-pub(super) fn block(value: Text<'_>) -> Result<String, String> {
+pub(crate) fn block(value: Text<'_>) -> Result<String, String> {
     let block = with_fields_of_mcp(value, true);
     let text = Text::trusted(&block);
     let kind = text.get("type").map(Text::name).unwrap_or_default();
@@ -171,20 +171,20 @@ fn with_fields_of_mcp(map: Text<'_>, is_block: bool) -> String {
 }
 
 /// The value in plain JSON. Blocks in it stay as they are.
-pub(super) fn without_markers(value: Text<'_>) -> String {
+pub(crate) fn without_markers(value: Text<'_>) -> String {
     let plain = Plain::of(value, None).ok().flatten();
     plain.unwrap_or_else(|| value.as_str().to_owned())
 }
 
 /// Replaces bytes by their text in Base64, floats that JSON lacks by null, and escaped keys by the original ones.
-pub(super) struct Plain<'a> {
+pub(crate) struct Plain<'a> {
     edits: Edits<'a>,
     blocks: Option<&'a mut Vec<String>>,
 }
 
 impl<'a> Plain<'a> {
     /// The new text, if there is one. With `blocks`, these move there, and a text with their numbers takes their place.
-    pub(super) fn of(
+    pub(crate) fn of(
         value: Text<'a>,
         blocks: Option<&'a mut Vec<String>>,
     ) -> Result<Option<String>, String> {

@@ -13,7 +13,7 @@ const QUICK_STACK_BYTES_MAX: usize = 128 << 10;
 const STEPS: u64 = 1_000_000;
 const STEPS_PER_BYTE: u64 = 64;
 /// The stack that such a check may use. Its thread needs some more.
-pub(in crate::mcp) const STACK_BYTES_MAX: usize = 2 << 20;
+pub(crate) const STACK_BYTES_MAX: usize = 2 << 20;
 /// Reading this number of bytes is a step.
 const STEP_BYTES: u64 = 32;
 /// Maximum of the length of a text times the width of its pattern. A match cannot be interrupted either.
@@ -25,7 +25,7 @@ const LOOK_STEPS: u64 = 1 << 10;
 
 /// How much a check may do.
 #[derive(Debug)]
-pub(in crate::mcp) enum Budget {
+pub(crate) enum Budget {
     Quick,
     /// For arguments of this size, as long as the caller lives.
     Full {
@@ -58,7 +58,7 @@ thread_local! {
 
 impl Budget {
     /// Run a check. Returns `None` if it needs more. `name_width` is that of its schema.
-    pub(in crate::mcp) fn run<T>(self, name_width: u64, check: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn run<T>(self, name_width: u64, check: impl FnOnce() -> T) -> Option<T> {
         let (steps, caller) = match self {
             Self::Quick => (QUICK_STEPS, None),
             Self::Full { bytes, caller } => (STEPS + STEPS_PER_BYTE * bytes as u64, Some(caller)),
@@ -105,7 +105,7 @@ pub(super) fn spend(steps: u64) -> bool {
 }
 
 /// Read a text of this length.
-pub(in crate::mcp) fn read(bytes: usize) -> bool {
+pub(crate) fn read(bytes: usize) -> bool {
     spend(1 + bytes as u64 / STEP_BYTES)
 }
 

@@ -1,0 +1,236 @@
+//! One admitted request: its headers, and its way to the service that its route stands for.
+
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use snakepit_machine::{ID_BYTES_MAX, RowsExt as _};
+use snakepit_proto::headers;
+use snakepit_proto::session::Seen;
+
+use super::problem::Problem;
+use super::{Api, Result, etag};
+use crate::failure::{ErrorKind, Failure, check_length, invalid_data};
+use crate::replica::VerifiedUser;
+use crate::services::serve::Method;
+use crate::services::{Reply, Scope};
+use crate::web_client::WebClient;
+
+pub(super) const KEY: &str = "Idempotency-Key";
+pub(super) const IF_MATCH: &str = "If-Match";
+pub(super) const IF_NONE_MATCH: &str = "If-None-Match";
+pub(super) const LAST_EVENT_ID: &str = "Last-Event-ID";
+/// Headers that the services get as they are, besides those of [`WebClient`].
+const PASSED_ON: [&str; 4] = [
+    headers::CONSISTENCY,
+    headers::USE,
+    headers::OPTIMIZATION_ID,
+    headers::REPEAT,
+];
+
+pub(super) struct Caller {
+    pub(super) api: Arc<Api>,
+    pub(super) client: WebClient,
+    pub(super) user: Option<Arc<VerifiedUser>>,
+    pub(super) method: Method,
+    sent: HeaderMap,
+    key: Option<Key>,
+}
+
+/// An `Idempotency-Key`.
+struct Key {
+    text: String,
+    /// The digest of the key and of who sends it.
+    id: String,
+    /// The digest of what the request asks for.
+    request: String,
+}
+
+fn digest(parts: &[&[u8]]) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher
+            .update(&(part.len() as u64).to_le_bytes())
+            .update(part);
+    }
+    hasher.finalize().to_hex()[..32].to_owned()
+}
+
+impl Caller {
+    pub(super) fn new(
+        api: Arc<Api>,
+        mut client: WebClient,
+        user: Option<Arc<VerifiedUser>>,
+        method: Method,
+        head: Parts,
+        body: &[u8],
+    ) -> Result<Self> {
+        for name in PASSED_ON {
+            if let Some(value) = head.headers.get(name) {
+                client.headers.insert(name, value.clone());
+            }
+        }
+        let mut caller = Self {
+            api,
+            client,
+            user,
+            method,
+            sent: head.headers,
+            key: None,
+        };
+        let Some(text) = caller.header(KEY)? else {
+            return Ok(caller);
+        };
+        // The standard puts the key in quotes, and most clients do not.
+        let text = text
+            .strip_prefix('"')
+            .and_then(|text| text.strip_suffix('"'))
+            .unwrap_or(text);
+        check_length(KEY, text, ID_BYTES_MAX)?;
+        if text.is_empty() {
+            return Err(Problem::invalid(format!(
+                "{KEY} is empty; hint: send a random text"
+            )));
+        }
+        let user = caller.user.as_ref().map_or("", |user| &user.name);
+        let principal = headers::text(&caller.sent, headers::PRINCIPAL).map_err(Failure::from)?;
+        let conditions = (caller.header(IF_MATCH)?, caller.header(IF_NONE_MATCH)?);
+        let line = [
+            head.method.as_str(),
+            head.uri.path(),
+            head.uri.query().unwrap_or(""),
+            conditions.0.unwrap_or(""),
+            conditions.1.unwrap_or(""),
+        ];
+        caller.key = Some(Key {
+            text: text.to_owned(),
+            id: digest(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
+            request: digest(&[line.join("\n").as_bytes(), body]),
+        });
+        Ok(caller)
+    }
+
+    pub(super) fn header(&self, name: &str) -> Result<Option<&str>> {
+        let mut values = self.sent.get_all(name).iter();
+        match (
+            values
+                .next()
+                .map(|value| std::str::from_utf8(value.as_bytes())),
+            values.next(),
+        ) {
+            (None, _) => Ok(None),
+            (Some(Ok(text)), None) => Ok(Some(text)),
+            _ => Err(Problem::invalid(format!(
+                "the header {name} is repeated, or is not UTF-8; hint: send it once, in ASCII"
+            ))),
+        }
+    }
+
+    /// The id after which a stream continues. Browsers cannot set the header for a first request, so queries have one too.
+    pub(super) fn last_event_id(&self, in_query: Option<String>) -> Result<Option<String>> {
+        let ids = [self.header(LAST_EVENT_ID)?.map(str::to_owned), in_query];
+        Ok(ids.into_iter().flatten().find(|id| !id.is_empty()))
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        self.key.as_ref().map(|key| key.text.as_str())
+    }
+
+    /// A name that is the same for each request with this key. Without a key, it is random.
+    pub(super) fn unique_name(&self) -> String {
+        let random = || format!("{:032x}", rand::random::<u128>());
+        self.key.as_ref().map_or_else(random, |key| key.id.clone())
+    }
+
+    /// What the headers of a write demand of its variable.
+    pub(super) fn condition(&self, name: &str) -> Result<Option<Seen>> {
+        match (self.header(IF_MATCH)?, self.header(IF_NONE_MATCH)?) {
+            (None, None) => Ok(None),
+            (tag @ Some(_), None) | (tag @ None, Some("*")) => etag::seen(name, tag).map(Some),
+            _ => Err(Problem::invalid(
+                "a write takes either If-Match with one tag, or `If-None-Match: *`; hint: send one of them",
+            )),
+        }
+    }
+
+    /// Serve a request that can be repeated without harm.
+    pub(super) async fn read<M: Clone, T, F: Future<Output = Reply<T>>>(
+        &self,
+        message: M,
+        handle: impl Fn(Scope, M) -> F,
+    ) -> Result<T> {
+        let served = self
+            .client
+            .request(self.user.as_ref(), (self.method, true), message, handle);
+        Ok(served.await?)
+    }
+
+    /// Serve a change of a session. It gets a request id, so it takes effect once if the node or the caller repeats it.
+    ///
+    /// The id also names the content. Otherwise, another change with the same key would get the answer of the first one.
+    pub(super) async fn write<M: Clone, T, F: Future<Output = Reply<T>>>(
+        mut self,
+        session_id: &str,
+        message: M,
+        handle: impl Fn(Scope, M) -> F,
+    ) -> Result<T> {
+        let prefix = &format!("http:{}", self.unique_name());
+        let id = &match &self.key {
+            Some(key) => format!("{prefix}:{}", key.request),
+            None => prefix.clone(),
+        };
+        let value =
+            HeaderValue::from_str(id).map_err(|error| Problem::invalid(error.to_string()))?;
+        self.client.headers.insert(headers::REQUEST_ID, value);
+        self.client.headers.remove(headers::CONSISTENCY);
+        let (has_key, handle) = (self.key.is_some(), &handle);
+        let checked = move |scope: Scope, message| async move {
+            if has_key {
+                check_key_is_unused(&scope, session_id, prefix, id).await?;
+            }
+            handle(scope, message).await
+        };
+        let has_condition = [IF_MATCH, IF_NONE_MATCH]
+            .iter()
+            .any(|name| self.sent.contains_key(*name));
+        self.read(message, checked).await.map_err(|problem| {
+            let has_changed = problem.0.kind == ErrorKind::Conflict.as_str()
+                || problem.0.missing.as_deref() == Some("variable");
+            match has_condition && has_changed {
+                true => problem.with_status(StatusCode::PRECONDITION_FAILED),
+                false => problem,
+            }
+        })
+    }
+}
+
+/// Fails if the session remembers only other requests whose ids begin with `prefix`. The prefix belongs to the caller, so
+/// this shows nothing about others.
+async fn check_key_is_unused(
+    scope: &Scope,
+    session_id: &str,
+    prefix: &str,
+    id: &str,
+) -> Result<(), Failure> {
+    let (replica, prefix) = (&scope.node.replica, prefix.to_owned());
+    let session_id = match session_id {
+        "" => replica.enter_jobs(&scope.context, "").await?,
+        id => id.to_owned(),
+    };
+    replica.barrier(&scope.context).await?;
+    let read = replica.read_blocking(move |state| {
+        state.with_view(
+            |state| match state.session(&session_id).map_err(invalid_data)? {
+                Some(session) => state.answered_ids(&session, &prefix),
+                None => Ok(Vec::new()),
+            },
+        )
+    });
+    let ids = read.await?;
+    if ids.is_empty() || ids.iter().any(|known| known.starts_with(id)) {
+        return Ok(());
+    }
+    Err(Failure::Invalid(format!(
+        "this {KEY} was used for another request; hint: use a new key, or repeat the first request unchanged"
+    )))
+}

@@ -1,0 +1,62 @@
+//! The tag of a version. It also names the creation of its variable, because the versions of a new one begin at 1 again.
+
+use snakepit_machine::{variable_id, variable_number};
+use snakepit_proto::session::Seen;
+
+use super::Result;
+use super::problem::Problem;
+
+pub(super) fn etag(variable_id: &str, version: i32) -> String {
+    format!(
+        "\"{}.{version}\"",
+        variable_number(variable_id).unwrap_or(0)
+    )
+}
+
+/// Proxies that compress add `W/`, and shells remove quotes.
+fn bare(tag: &str) -> &str {
+    tag.trim().trim_start_matches("W/").trim_matches('"')
+}
+
+/// Whether a list of tags has this one.
+pub(super) fn is_among(etag: &str, list: &str) -> bool {
+    list == "*" || list.split(',').any(|tag| bare(tag) == bare(etag))
+}
+
+/// The condition that a variable has this tag, or without one, that it does not exist.
+pub(super) fn seen(name: &str, tag: Option<&str>) -> Result<Seen> {
+    let mut seen = Seen {
+        name: name.to_owned(),
+        ..Seen::default()
+    };
+    if let Some(tag) = tag {
+        let parts = bare(tag).split_once('.');
+        let parts =
+            parts.and_then(|(number, version)| number.parse().ok().zip(version.parse().ok()));
+        let Some((number, version @ 1..)) = parts else {
+            return Err(Problem::invalid(format!(
+                "{tag} is no ETag of a variable; hint: send the `etag` of one version, such as \"17.3\""
+            )));
+        };
+        (seen.variable_id, seen.version) = (variable_id(name, number), version);
+    }
+    Ok(seen)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(crate::json::random_tests::seeded(128))]
+
+        #[test]
+        fn a_tag_names_its_version(name in "[a_1./]{1,6}", number: u64, version in 1..=i32::MAX) {
+            let id = variable_id(&name, number);
+            let seen = seen(&name, Some(&format!("W/{}", etag(&id, version)))).unwrap();
+            prop_assert_eq!((seen.variable_id, seen.version), (id, version));
+        }
+    }
+}

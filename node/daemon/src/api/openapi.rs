@@ -1,0 +1,131 @@
+//! The description of the API in OpenAPI 3.1. `schemars` makes its schemas from the types of the routes.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Value, json};
+use snakepit_proto::bridge::{SessionUse, ToolSpec};
+use snakepit_proto::tools::ANY_TOOL;
+
+use super::caller::{IF_MATCH, IF_NONE_MATCH, KEY};
+use super::problem::{self, Problem};
+use super::route::{CALL, Route, STREAM, SUBMIT};
+use super::tool_schema;
+
+/// The characters that are encoded in a part of a URL.
+pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
+
+pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) -> Value {
+    let settings = SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = "/components/schemas".into());
+    let mut inputs = settings.clone().into_generator();
+    let mut outputs = settings.for_serialize().into_generator();
+    let mut paths = json!({});
+    for route in routes {
+        paths[route.path][route.verb.to_lowercase()] = operation(route, &mut inputs, &mut outputs);
+    }
+    let problem = json!({problem::MEDIA_TYPE: {"schema": outputs.subschema_for::<Problem>()}});
+    let mut schemas = inputs.take_definitions(true);
+    schemas.extend(outputs.take_definitions(true));
+    let mut components = json!({
+        "schemas": schemas,
+        "responses": {"Problem": {"description": "The request has failed.", "content": problem}},
+        "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+    });
+    // Clients remove the last two names from a path.
+    for tool in tools.filter(|tool| ![ANY_TOOL, ".", ".."].contains(&tool.name.as_str())) {
+        add_tool(&tool, &mut paths, &mut components);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Snakepit", "version": env!("CARGO_PKG_VERSION")},
+        "security": [{"token": []}, {}],
+        "paths": paths,
+        "components": components,
+    })
+}
+
+fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGenerator) -> Value {
+    let query = (route.query)(inputs).to_value();
+    let properties = query["properties"].as_object().into_iter().flatten();
+    let in_query = properties.map(|(name, schema)| {
+        let is_required = query["required"]
+            .as_array()
+            .is_some_and(|all| all.contains(&json!(name)));
+        parameter(name, schema.clone(), is_required)
+    });
+    let parameters: Value = in_query
+        .chain(route.headers.iter().copied().map(header))
+        .collect();
+    let mut responses = (route.responses)(outputs);
+    responses["default"] = json!({"$ref": "#/components/responses/Problem"});
+    if route.verb == "GET" && route.headers.contains(&IF_NONE_MATCH) {
+        responses["304"] = json!({"description": "The variable still has this version."});
+    }
+    let mut operation = json!({"operationId": route.name, "summary": route.summary, "parameters": parameters, "responses": responses});
+    if let Some(schema) = (route.body)(inputs) {
+        let content = json!({"application/json": {"schema": schema}});
+        operation["requestBody"] = json!({"required": route.needs_body, "content": content});
+    }
+    operation
+}
+
+fn parameter(name: &str, mut schema: Value, is_required: bool) -> Value {
+    // An optional field may also be null, but a query has no null.
+    if let Some(first) = schema["type"].get(0).cloned() {
+        schema["type"] = first;
+    }
+    if let Some(keywords) = schema.as_object_mut() {
+        keywords.retain(|_, value| !value.is_null() && value != "");
+    }
+    let mut parameter = json!({"name": name, "in": "query", "required": is_required});
+    if let Some(description) = schema
+        .as_object_mut()
+        .and_then(|map| map.remove("description"))
+    {
+        parameter["description"] = description;
+    }
+    parameter["schema"] = schema;
+    parameter
+}
+
+fn header(name: &str) -> Value {
+    let description = match name {
+        KEY => "A random text. A repeated request with it takes effect once.",
+        IF_MATCH => "Write only if the variable has this ETag.",
+        IF_NONE_MATCH => {
+            "In a read: the ETag that you have. In a write: `*`, if the variable must not exist."
+        }
+        _ => "Continue after the event with this id.",
+    };
+    json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}})
+}
+
+/// Copy the general operations that a tool can have, and give them its schema.
+fn add_tool(tool: &ToolSpec, paths: &mut Value, components: &mut Value) {
+    let name = tool_schema::identifier(&tool.name);
+    let body = tool_schema::add(&name, &tool.input_schema().1, components);
+    let is_durable = tool.durable.is_some();
+    let ways = [
+        (CALL, "call", is_durable || !tool.only_streams()),
+        (STREAM, "stream", tool.supports_streaming && !is_durable),
+        (SUBMIT, "submit", true),
+    ];
+    for (path, verb, _) in ways.into_iter().filter(|way| way.2) {
+        let mut operation = paths[path]["post"].clone();
+        operation["operationId"] = format!("{verb}_{name}").into();
+        operation["description"] = tool.description.as_str().into();
+        operation["tags"] = json!(["tools"]);
+        operation["requestBody"] = body.clone();
+        if let Some(parameters) = operation["parameters"].as_array_mut() {
+            parameters.retain(|parameter| parameter["name"] != "tool");
+            for session in parameters
+                .iter_mut()
+                .filter(|parameter| parameter["name"] == "session")
+            {
+                session["required"] = (tool.session_use() == SessionUse::Required).into();
+            }
+        }
+        paths[format!("{path}/{}", utf8_percent_encode(&tool.name, RESERVED))]["post"] = operation;
+    }
+}

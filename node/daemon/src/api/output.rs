@@ -1,0 +1,129 @@
+//! What routes return, and how OpenAPI describes it.
+
+use axum::Json;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Result;
+use super::value::some;
+use crate::gate::TokenEnd;
+
+pub(super) trait Output {
+    /// A stream must end with the token.
+    fn respond(self, end: TokenEnd) -> Response;
+    /// The responses by their status.
+    fn describe(generator: &mut SchemaGenerator) -> Value;
+}
+
+fn with_json<T: JsonSchema>(description: &str, generator: &mut SchemaGenerator) -> Value {
+    let schema = generator.subschema_for::<T>();
+    json!({"description": description, "content": {"application/json": {"schema": schema}}})
+}
+
+impl Output for () {
+    fn respond(self, _: TokenEnd) -> Response {
+        StatusCode::NO_CONTENT.into_response()
+    }
+
+    fn describe(_: &mut SchemaGenerator) -> Value {
+        json!({"204": {"description": "Done."}})
+    }
+}
+
+impl<T: Serialize + JsonSchema> Output for Json<T> {
+    fn respond(self, _: TokenEnd) -> Response {
+        self.into_response()
+    }
+
+    fn describe(generator: &mut SchemaGenerator) -> Value {
+        json!({"200": with_json::<T>("Done.", generator)})
+    }
+}
+
+/// A job that is written, and the address of its state.
+pub(super) struct Accepted<T>(pub(super) T, pub(super) String);
+
+impl<T: Serialize + JsonSchema> Output for Accepted<T> {
+    fn respond(self, _: TokenEnd) -> Response {
+        (
+            StatusCode::ACCEPTED,
+            [(header::LOCATION, self.1)],
+            Json(self.0),
+        )
+            .into_response()
+    }
+
+    fn describe(generator: &mut SchemaGenerator) -> Value {
+        json!({"202": with_json::<T>("The job is written.", generator)})
+    }
+}
+
+/// A response about one version of a variable.
+pub(super) struct Tagged<T> {
+    pub(super) etag: Option<String>,
+    /// `None` if the caller has this version.
+    pub(super) body: Option<T>,
+}
+
+impl<T: Serialize + JsonSchema> Output for Tagged<T> {
+    fn respond(self, _: TokenEnd) -> Response {
+        let body = self.body.map(Json).ok_or(StatusCode::NOT_MODIFIED);
+        (self.etag.map(|etag| [(header::ETAG, etag)]), body).into_response()
+    }
+
+    fn describe(generator: &mut SchemaGenerator) -> Value {
+        let mut response = with_json::<T>("Done.", generator);
+        response["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
+        json!({"200": response})
+    }
+}
+
+/// A part of a list.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}Page")]
+pub(super) struct Page<T> {
+    items: Vec<T>,
+    /// The parameter `page` for the next request; null after the last page. Earlier pages can be short or empty.
+    next_page: Option<String>,
+}
+
+pub(super) type Paged<T> = Result<Json<Page<T>>>;
+
+/// `next_page` is empty after the last page.
+pub(super) fn page<T>(items: impl IntoIterator<Item = Result<T>>, next_page: String) -> Paged<T> {
+    let items = items.into_iter().collect::<Result<_>>()?;
+    Ok(Json(Page {
+        items,
+        next_page: some(next_page),
+    }))
+}
+
+/// The size of a page.
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(try_from = "u16")]
+#[schemars(inline, extend("minimum" = 1, "maximum" = Self::MAX, "default" = Self::default().0))]
+pub(super) struct Limit(pub(super) u16);
+
+impl Limit {
+    const MAX: u16 = 1_000;
+}
+
+impl Default for Limit {
+    fn default() -> Self {
+        Self(100)
+    }
+}
+
+impl TryFrom<u16> for Limit {
+    type Error = String;
+
+    fn try_from(size: u16) -> Result<Self, String> {
+        match size {
+            1..=Self::MAX => Ok(Self(size)),
+            _ => Err(format!("it must be 1 to {}", Self::MAX)),
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Errors as `application/problem+json` (RFC 9457).
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
+use serde::Serialize;
+use snakepit_machine::wording::split_hint;
+use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::headers;
+use tonic::{Code, Status};
+
+use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
+
+pub(super) const MEDIA_TYPE: &str = "application/problem+json";
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(transparent)]
+pub(super) struct Problem(pub(super) Box<Fields>);
+
+/// Why a request has failed.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+pub(super) struct Fields {
+    status: u16,
+    title: &'static str,
+    /// What has happened, for programs: `invalid`, `not_found`, `conflict`, `tool`, and others.
+    pub(super) kind: &'static str,
+    /// What has happened, for people.
+    detail: String,
+    /// What to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
+    /// Whether the request may have taken effect.
+    maybe_done: bool,
+    /// What does not exist: `session`, `variable` or `job`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) missing: Option<String>,
+    /// The setting whose limit is reached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<String>,
+    /// The id of the job that the call has become.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exception: Option<Exception>,
+    #[serde(skip)]
+    retry_after_ms: Option<u64>,
+}
+
+/// What a tool has raised.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Exception {
+    /// The name of its class.
+    r#type: String,
+    message: String,
+    traceback: String,
+    details: BTreeMap<String, String>,
+    call_id: String,
+    stdout: String,
+    stderr: String,
+}
+
+impl Problem {
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Failure::Invalid(message.into()).into()
+    }
+
+    /// The exception of a tool.
+    pub(super) fn raised(mut response: ExecuteToolResponse) -> Self {
+        let error = response.error.unwrap_or_default();
+        let fields = Fields {
+            kind: ErrorKind::Tool.as_str(),
+            detail: match error.r#type.as_str() {
+                "" => response.error_message,
+                class => format!("{class}: {}", error.message),
+            },
+            hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
+            maybe_done: true,
+            job: response.metadata.remove("job_id"),
+            exception: Some(Exception {
+                r#type: error.r#type,
+                message: error.message,
+                traceback: error.traceback,
+                details: error.details,
+                call_id: response.call_id,
+                stdout: response.stdout,
+                stderr: response.stderr,
+            }),
+            ..Fields::default()
+        };
+        Self(fields.into()).with_status(StatusCode::UNPROCESSABLE_ENTITY)
+    }
+
+    pub(super) fn with_status(mut self, status: StatusCode) -> Self {
+        self.0.status = status.as_u16();
+        self.0.title = status.canonical_reason().unwrap_or_default();
+        self
+    }
+
+    /// The same problem, for a request that may have taken effect if this is true.
+    pub(super) fn maybe_done_if(mut self, is_so: bool) -> Self {
+        self.0.maybe_done |= is_so;
+        // Libraries and proxies repeat requests after these statuses, without a look at the body.
+        match self.0.maybe_done && self.asks_for_retry() {
+            true => self.with_status(StatusCode::BAD_GATEWAY),
+            false => self,
+        }
+    }
+
+    fn asks_for_retry(&self) -> bool {
+        matches!(self.0.status, 429 | 503)
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        failure.into_status().into()
+    }
+}
+
+impl From<Status> for Problem {
+    fn from(status: Status) -> Self {
+        let (code, usual_kind) = classify(status.code());
+        let kind = error_kind(&status).unwrap_or(usual_kind);
+        let text = |name| {
+            Some(
+                headers::text(status.metadata().as_ref(), name)
+                    .ok()??
+                    .into_owned(),
+            )
+        };
+        let (detail, hint) = split_hint(status.message());
+        let fields = Fields {
+            kind: kind.as_str(),
+            detail: detail.to_owned(),
+            hint: hint.map(str::to_owned),
+            missing: text(headers::MISSING),
+            limit: text(headers::LIMIT),
+            job: text(headers::JOB),
+            retry_after_ms: text(headers::RETRY_AFTER_MS).and_then(|ms| ms.parse().ok()),
+            ..Fields::default()
+        };
+        let is_unknown = kind != ErrorKind::Invalid && code != StatusCode::NOT_FOUND;
+        let problem = Self(fields.into()).with_status(match kind {
+            ErrorKind::Tool => StatusCode::UNPROCESSABLE_ENTITY,
+            _ => code,
+        });
+        problem.maybe_done_if(maybe_done(&status).unwrap_or(is_unknown))
+    }
+}
+
+/// The status in HTTP, and the kind of an error that names none.
+fn classify(code: Code) -> (StatusCode, ErrorKind) {
+    match code {
+        Code::InvalidArgument | Code::Unimplemented => {
+            (StatusCode::BAD_REQUEST, ErrorKind::Invalid)
+        }
+        Code::Unauthenticated => (StatusCode::UNAUTHORIZED, ErrorKind::Denied),
+        Code::PermissionDenied => (StatusCode::FORBIDDEN, ErrorKind::Denied),
+        Code::NotFound => (StatusCode::NOT_FOUND, ErrorKind::NotFound),
+        Code::AlreadyExists => (StatusCode::CONFLICT, ErrorKind::AlreadyExists),
+        Code::Aborted => (StatusCode::CONFLICT, ErrorKind::Conflict),
+        Code::FailedPrecondition => (StatusCode::CONFLICT, ErrorKind::Refused),
+        Code::Cancelled => (StatusCode::CONFLICT, ErrorKind::Cancelled),
+        Code::OutOfRange => (StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid),
+        Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, ErrorKind::Exhausted),
+        Code::DataLoss => (StatusCode::INTERNAL_SERVER_ERROR, ErrorKind::Data),
+        Code::Internal | Code::Ok => (StatusCode::INTERNAL_SERVER_ERROR, ErrorKind::Unknown),
+        Code::Unknown => (StatusCode::BAD_GATEWAY, ErrorKind::Unknown),
+        Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, ErrorKind::Unavailable),
+        Code::DeadlineExceeded => (StatusCode::GATEWAY_TIMEOUT, ErrorKind::Deadline),
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        let seconds = self.0.retry_after_ms.map_or(1, |ms| ms.div_ceil(1_000));
+        let retry = self
+            .asks_for_retry()
+            .then_some([(header::RETRY_AFTER, seconds)]);
+        let scheme =
+            (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        (
+            status,
+            retry,
+            scheme,
+            [(header::CONTENT_TYPE, MEDIA_TYPE)],
+            Json(self),
+        )
+            .into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::{after_lost_attempt, unavailable};
+
+    #[test]
+    fn only_a_request_without_effect_gets_a_status_that_asks_for_a_retry() {
+        let refused = unavailable("no leader");
+        for (status, expected) in [
+            (after_lost_attempt(&refused), (502, true)),
+            (Status::unavailable("the connection broke"), (502, true)),
+            (refused, (503, false)),
+        ] {
+            let Problem(fields) = status.into();
+            assert_eq!((fields.status, fields.maybe_done), expected);
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Calls of tools.
+
+use std::future::ready;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use futures_util::StreamExt as _;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolChunk};
+use snakepit_proto::cluster::ListCallsRequest;
+
+use super::tools::Target;
+use crate::api::Result;
+use crate::api::caller::Caller;
+use crate::api::input::Object;
+use crate::api::problem::Problem;
+use crate::api::sse::{Event, Events, parse_id};
+use crate::api::value::{Value, some};
+use crate::json::results::chunk_text;
+use crate::services::bridge::{execute_streaming_tool, execute_tool};
+use crate::services::cluster::list_calls;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CallQuery {
+    tool: String,
+    session: Option<String>,
+    /// Only this pool may run the call.
+    #[serde(default)]
+    pool: String,
+    timeout_ms: Option<NonZeroU32>,
+    /// The call may run again if its worker is lost.
+    #[serde(default)]
+    idempotent: bool,
+}
+
+impl CallQuery {
+    async fn request(&self, caller: &Caller, arguments: Object) -> Result<ExecuteToolRequest> {
+        let target = Target {
+            tool: &self.tool,
+            session: self.session.as_deref().unwrap_or(""),
+            pool: &self.pool,
+        };
+        let deadline = self
+            .timeout_ms
+            .map(|ms| Instant::now() + Duration::from_millis(ms.get().into()));
+        let request = target.request(caller, arguments, deadline).await?;
+        Ok(self.with_options(caller, request))
+    }
+
+    fn with_options(&self, caller: &Caller, mut request: ExecuteToolRequest) -> ExecuteToolRequest {
+        let options = [
+            ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
+            ("idempotent", self.idempotent.then(|| "true".to_owned())),
+            ("idempotency_key", caller.key().map(str::to_owned)),
+        ];
+        let given = options
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        request.metadata.extend(given);
+        request
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CallResult {
+    pub(super) result: Value,
+    call_id: String,
+    /// The node whose worker has run the tool.
+    node: u64,
+    /// True if this is the response to an earlier request with the same `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recorded: Option<bool>,
+    /// The id of the job, if the tool is durable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stdout: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stderr: Option<String>,
+}
+
+impl TryFrom<ExecuteToolResponse> for CallResult {
+    type Error = Problem;
+
+    fn try_from(mut response: ExecuteToolResponse) -> Result<Self> {
+        if !response.success {
+            return Err(Problem::raised(response));
+        }
+        Ok(Self {
+            result: Value::of_tool(response.result.as_ref(), &response.binary_result)?,
+            call_id: response.call_id,
+            node: response.node_id,
+            recorded: some(response.recorded),
+            job: response.metadata.remove("job_id"),
+            stdout: some(response.stdout),
+            stderr: some(response.stderr),
+        })
+    }
+}
+
+pub(super) async fn call(
+    caller: Caller,
+    query: CallQuery,
+    arguments: Object,
+) -> Result<Json<CallResult>> {
+    let request = query.request(&caller, arguments).await?;
+    let response = caller.client.call(
+        caller.user.as_ref(),
+        caller.method,
+        request,
+        execute_tool::handle,
+    );
+    Ok(Json(response.await?.try_into()?))
+}
+
+pub(super) async fn stream(
+    caller: Caller,
+    query: CallQuery,
+    arguments: Object,
+) -> Result<Events<Value>> {
+    let last = caller.last_event_id(None)?;
+    let request = match last.as_deref().map(parse_id).transpose()? {
+        None => query.request(&caller, arguments).await?,
+        // The log has the arguments.
+        Some((resume_from, resume_call_id)) => {
+            let request = ExecuteToolRequest {
+                tool_name: query.tool.clone(),
+                session_id: query.session.clone().unwrap_or_default(),
+                resume_call_id,
+                resume_from,
+                ..Default::default()
+            };
+            query.with_options(&caller, request)
+        }
+    };
+    let chunks = caller.client.call(
+        caller.user.as_ref(),
+        caller.method,
+        request,
+        execute_streaming_tool::handle,
+    );
+    let chunks = chunks
+        .await
+        .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
+    let events = chunks.filter_map(|chunk| {
+        ready(match chunk {
+            Ok(chunk) => event(&chunk),
+            Err(status) => Some(Err(status.into())),
+        })
+    });
+    Ok(Events {
+        events: events.boxed(),
+        has_effect: true,
+    })
+}
+
+/// Each value has an id, also if its stream cannot continue. Without one, a client that connects again would start the
+/// tool again.
+fn event(chunk: &ToolChunk) -> Option<Result<Event<Value>>> {
+    let call_id = some(chunk.call_id.as_str())
+        .unwrap_or("unrecorded")
+        .escape_default();
+    let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
+    Some(Value::plain(&chunk_text(chunk)?).map(|value| Event::Message(Some(id), value)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    #[serde(default)]
+    tool: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RunningCalls {
+    /// The oldest one first.
+    items: Vec<RunningCall>,
+    /// Number of calls that did not fit into the response.
+    left_out: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RunningCall {
+    call_id: String,
+    tool: String,
+    session: Option<String>,
+    principal: String,
+    pool: String,
+    /// Null while it waits for one.
+    worker: Option<String>,
+    age_ms: u64,
+}
+
+pub(super) async fn list(
+    caller: Caller,
+    ListQuery { tool }: ListQuery,
+    (): (),
+) -> Result<Json<RunningCalls>> {
+    let found = caller.read(ListCallsRequest { tool }, list_calls).await?;
+    let calls = found.calls.into_iter().map(|call| RunningCall {
+        call_id: call.call_id,
+        tool: call.tool,
+        session: some(call.session_id),
+        principal: call.principal,
+        pool: call.pool,
+        worker: some(call.worker_id),
+        age_ms: call.age_ms,
+    });
+    Ok(Json(RunningCalls {
+        items: calls.collect(),
+        left_out: found.left_out,
+    }))
+}

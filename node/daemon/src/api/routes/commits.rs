@@ -1,0 +1,268 @@
+//! Changes variables. A single change is a commit too.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_proto::bridge::DeleteVariableRequest;
+use snakepit_proto::session::change::Change as Action;
+use snakepit_proto::session::{self, CommitRequest, ListChange, Seen, Submit, TrimmedListChange};
+
+use super::COMMIT_JOBS;
+use super::sessions::SessionQuery;
+use super::submits::NewJob;
+use super::variables::{VariableQuery, Written};
+use crate::api::caller::Caller;
+use crate::api::input::Body;
+use crate::api::output::Tagged;
+use crate::api::problem::Problem;
+use crate::api::value::Value;
+use crate::api::{Result, etag};
+use crate::services::bridge::delete_variable;
+use crate::services::{jobs, sessions};
+
+/// One of `set`, `add` and `delete`, or a change of the end of a list.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    name: String,
+    #[serde(
+        default,
+        deserialize_with = "Value::present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    set: Option<Value>,
+    /// A missing variable counts as 0.
+    #[schemars(with = "Option<f64>")]
+    add: Option<Value>,
+    delete: Option<bool>,
+    /// First remove this many items from the end of the list.
+    remove_last: Option<u64>,
+    /// Then add these items.
+    append: Option<Vec<Value>>,
+    /// Then drop the oldest items, so that at most this many stay.
+    keep_last: Option<u64>,
+    /// Another length before the change is a conflict.
+    expected_length: Option<u64>,
+    return_removed: Option<bool>,
+}
+
+impl Change {
+    fn is_of_list(&self) -> bool {
+        self.append.is_some()
+            || self
+                .remove_last
+                .or(self.keep_last)
+                .or(self.expected_length)
+                .is_some()
+    }
+
+    fn message(&self) -> Result<session::Change> {
+        let mut message = session::Change {
+            name: self.name.clone(),
+            ..Default::default()
+        };
+        let is_deletion = self.delete == Some(true);
+        message.change = Some(
+            match (&self.set, &self.add, is_deletion, self.is_of_list()) {
+                (Some(value), None, false, false) => {
+                    let (value, payload) = value.message();
+                    message.binary = payload;
+                    Action::Set(value)
+                }
+                (None, Some(amount), false, false) => Action::Add(amount.item()),
+                (None, None, true, false) => Action::Delete(true),
+                (None, None, false, true) => self.list_action(),
+                _ => {
+                    return Err(Problem::invalid(format!(
+                        "the change of {} must have exactly one action; hint: use set, add, delete, or the fields for lists",
+                        self.name
+                    )));
+                }
+            },
+        );
+        Ok(message)
+    }
+
+    fn list_action(&self) -> Action {
+        let list = ListChange {
+            remove_last: self.remove_last.unwrap_or(0),
+            items: self.append.iter().flatten().map(Value::item).collect(),
+            expected_length: self.expected_length,
+            return_removed: self.return_removed == Some(true),
+        };
+        match self.keep_last {
+            Some(keep_last) => Action::TrimmedList(TrimmedListChange {
+                list: Some(list),
+                keep_last,
+            }),
+            None => Action::List(list),
+        }
+    }
+
+    fn written(&self, changed: &session::Changed) -> Result<Written> {
+        let mut written = Written::new(&changed.variable_id, changed.version);
+        written.sum = changed
+            .sum
+            .as_ref()
+            .map(|sum| Value::stored(Some(sum), &[]))
+            .transpose()?;
+        written.length = self.is_of_list().then_some(changed.length);
+        if self.return_removed == Some(true) {
+            written.removed = Some(Value::items(&changed.removed)?);
+        }
+        Ok(written)
+    }
+}
+
+async fn send(
+    caller: Caller,
+    session: &str,
+    seen: Vec<Seen>,
+    changes: Vec<Change>,
+    submits: Vec<Submit>,
+) -> Result<BTreeMap<String, Written>> {
+    let request = CommitRequest {
+        session_id: session.to_owned(),
+        seen,
+        changes: changes.iter().map(Change::message).collect::<Result<_>>()?,
+        submits,
+        ..Default::default()
+    };
+    let mut changed = match request.submits.is_empty() {
+        true => {
+            caller
+                .write(session, request, sessions::commit::handle)
+                .await?
+                .changed
+        }
+        false => {
+            caller
+                .write(session, request, jobs::commit::handle)
+                .await?
+                .changed
+        }
+    };
+    let kept = changes
+        .into_iter()
+        .filter(|change| change.delete != Some(true));
+    let written = kept.map(|change| {
+        let written = change.written(&changed.remove(&change.name).unwrap_or_default())?;
+        Ok((change.name, written))
+    });
+    written.collect()
+}
+
+async fn send_one(
+    caller: Caller,
+    query: VariableQuery,
+    mut change: Change,
+) -> Result<Tagged<Written>> {
+    let seen = Vec::from_iter(caller.condition(&query.name)?);
+    change.name = query.name;
+    let changed = send(caller, &query.session, seen, vec![change], Vec::new()).await?;
+    Ok(changed.into_values().next().unwrap_or_default().tagged())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewValue {
+    value: Value,
+}
+
+pub(super) async fn set(
+    caller: Caller,
+    query: VariableQuery,
+    Body(new): Body<NewValue>,
+) -> Result<Tagged<Written>> {
+    let change = Change {
+        set: Some(new.value),
+        ..Change::default()
+    };
+    send_one(caller, query, change).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewItems {
+    items: Vec<Value>,
+    /// Drop the oldest items, so that at most this many stay.
+    keep_last: Option<u64>,
+}
+
+pub(super) async fn append(
+    caller: Caller,
+    query: VariableQuery,
+    Body(new): Body<NewItems>,
+) -> Result<Tagged<Written>> {
+    let change = Change {
+        append: Some(new.items),
+        keep_last: new.keep_last,
+        ..Change::default()
+    };
+    send_one(caller, query, change).await
+}
+
+pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Result<()> {
+    if caller.condition(&query.name)?.is_some() {
+        let change = Change {
+            delete: Some(true),
+            ..Change::default()
+        };
+        return send_one(caller, query, change).await.map(drop);
+    }
+    let request = DeleteVariableRequest {
+        session_id: query.session.clone(),
+        variable_identifier: query.name,
+    };
+    caller
+        .write(&query.session, request, delete_variable::handle)
+        .await
+        .map(drop)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Commit {
+    /// The `etag` that each of these variables must still have; null if it must not exist.
+    seen: Option<BTreeMap<String, Option<String>>>,
+    changes: Option<Vec<Change>>,
+    jobs: Option<Vec<NewJob>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Committed {
+    /// By name, without deleted variables.
+    changed: BTreeMap<String, Written>,
+    /// The ids of the jobs.
+    jobs: Vec<String>,
+}
+
+pub(super) async fn commit(
+    mut caller: Caller,
+    SessionQuery { session }: SessionQuery,
+    Body(commit): Body<Commit>,
+) -> Result<Json<Committed>> {
+    let seen = commit
+        .seen
+        .iter()
+        .flatten()
+        .map(|(name, tag)| etag::seen(name, tag.as_deref()));
+    let seen = seen.collect::<Result<_>>()?;
+    let (jobs, mut submits) = (commit.jobs.unwrap_or_default(), Vec::new());
+    if !jobs.is_empty() {
+        caller.client.admit(COMMIT_JOBS).await?;
+        caller.method = COMMIT_JOBS;
+    }
+    for job in jobs {
+        submits.push(job.into_submit(&caller, &session).await?);
+    }
+    let jobs = submits
+        .iter()
+        .map(|job| format!("{}@{session}", job.name))
+        .collect();
+    let changes = commit.changes.unwrap_or_default();
+    let changed = send(caller, &session, seen, changes, submits).await?;
+    Ok(Json(Committed { changed, jobs }))
+}

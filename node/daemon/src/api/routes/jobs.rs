@@ -1,0 +1,286 @@
+//! Reads, follows, cancels and retries jobs.
+
+use axum::Json;
+use futures_util::stream::{self, StreamExt as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{JobState, Rejection, RejectionKind};
+use snakepit_proto::session::{
+    self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
+};
+
+use super::calls::CallResult;
+use super::submits::{Submitted, accepted};
+use crate::api::Result;
+use crate::api::caller::Caller;
+use crate::api::output::{Accepted, Limit, Paged, page};
+use crate::api::problem::Problem;
+use crate::api::sse::{Event, Events, parse_id};
+use crate::api::value::{Time, Value, some};
+use crate::failure::Failure;
+use crate::replica::response_of;
+use crate::services::jobs;
+
+/// Time between two looks at the progress of a running job, and at a job that waits. The end is noticed at once.
+const RUNNING_POLL_MS: u64 = 250;
+const WAITING_POLL_MS: u64 = 1_000;
+
+/// The id of a job: `NAME@SESSION`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(try_from = "String")]
+#[schemars(inline)]
+struct JobId {
+    name: String,
+    session: String,
+}
+
+impl TryFrom<String> for JobId {
+    type Error = &'static str;
+
+    fn try_from(id: String) -> Result<Self, Self::Error> {
+        let parts = id
+            .split_once('@')
+            .filter(|(_, session)| !session.is_empty());
+        let (name, session) = parts.ok_or("it must have the form NAME@SESSION")?;
+        Ok(Self {
+            name: name.to_owned(),
+            session: session.to_owned(),
+        })
+    }
+}
+
+impl JobId {
+    async fn read(&self, caller: &Caller, wait_ms: u64) -> Result<session::Job> {
+        let request = GetJobRequest {
+            session_id: self.session.clone(),
+            name: self.name.clone(),
+            wait_ms,
+            ..Default::default()
+        };
+        caller.read(request, jobs::get::handle).await
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct JobQuery {
+    id: JobId,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Job {
+    id: String,
+    tool: String,
+    #[schemars(extend("enum" = ["waiting", "ready", "running", "succeeded", "failed", "cancelled"]))]
+    state: String,
+    /// Why it does not run, has failed or was cancelled.
+    reason: Option<String>,
+    /// After its end, it has either a result or an error. Lists have neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Problem>,
+    /// What its running attempt has yielded last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<Value>,
+    principal: String,
+    /// The number of its latest attempt; 0 before the first one.
+    attempt: u32,
+    node: Option<u64>,
+    cron: Option<String>,
+    submitted_at: Option<Time>,
+    due_at: Option<Time>,
+    started_at: Option<Time>,
+    ended_at: Option<Time>,
+}
+
+fn is_open(job: &session::Job) -> bool {
+    JobState::from_name(&job.state).is_some_and(JobState::is_open)
+}
+
+impl Job {
+    fn without_values(job: &session::Job) -> Self {
+        Self {
+            id: format!("{}@{}", job.name, job.session_id),
+            tool: job.tool.clone(),
+            state: job.state.clone(),
+            reason: some(job.reason.clone()),
+            result: None,
+            error: None,
+            progress: None,
+            principal: job.principal.clone(),
+            attempt: job.attempt,
+            node: some(job.node),
+            cron: some(job.cron.clone()),
+            submitted_at: Time::of_ms(job.submitted_ms),
+            due_at: Time::of_ms(job.due_ms),
+            started_at: Time::of_ms(job.started_ms),
+            ended_at: Time::of_ms(job.ended_ms),
+        }
+    }
+
+    fn with_values(job: session::Job) -> Self {
+        let mut shown = Self::without_values(&job);
+        if is_open(&job) {
+            let progress = job
+                .progress
+                .map(|value| Value::of_tool(Some(&value), &job.binary_progress));
+            shown.progress = progress.and_then(Result::ok);
+            return shown;
+        }
+        match response_of(job)
+            .map_err(Problem::from)
+            .and_then(CallResult::try_from)
+        {
+            Ok(call) => shown.result = Some(call.result),
+            Err(problem) => shown.error = Some(problem),
+        }
+        shown
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GetQuery {
+    id: JobId,
+    /// Wait this long for its end. A node answers after 30 s at the latest, so look at the state.
+    #[serde(default)]
+    wait_ms: u64,
+}
+
+pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<Job>> {
+    Ok(Json(Job::with_values(
+        query.id.read(&caller, query.wait_ms).await?,
+    )))
+}
+
+/// Each message has the whole state, so a stream continues with the current one. Its id names the job's submit.
+pub(super) async fn follow(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Events<Job>> {
+    let last = caller.last_event_id(None)?;
+    let last = last.as_deref().map(parse_id::<u32>).transpose()?;
+    let first = id.read(&caller, 0).await?;
+    check_is_same(
+        &first,
+        last.map_or(first.position, |(position, _)| position),
+    )?;
+    let later = stream::try_unfold(
+        (caller, id, first.clone()),
+        |(caller, id, last)| async move {
+            let next = next_state(&caller, &id, &last).await?;
+            Ok(next.map(|job| (job.clone(), (caller, id, job))))
+        },
+    );
+    let events = stream::iter([Ok(first)])
+        .chain(later)
+        .map(|job: Result<session::Job>| {
+            let job = job?;
+            let id = format!("{}.{}", job.position, job.attempt);
+            Ok(Event::Message(Some(id), Job::with_values(job)))
+        });
+    Ok(Events::of_read(events.boxed()))
+}
+
+/// `None` after the end of the job.
+async fn next_state(
+    caller: &Caller,
+    id: &JobId,
+    last: &session::Job,
+) -> Result<Option<session::Job>> {
+    let is_waiting = last.state == JobState::Waiting.name();
+    let wait_ms = if is_waiting {
+        WAITING_POLL_MS
+    } else {
+        RUNNING_POLL_MS
+    };
+    while is_open(last) {
+        let job = id.read(caller, wait_ms).await?;
+        check_is_same(&job, last.position)?;
+        if job != *last {
+            return Ok(Some(job));
+        }
+    }
+    Ok(None)
+}
+
+fn check_is_same(job: &session::Job, position: u64) -> Result<(), Failure> {
+    let message = "the job has ended, and its name was submitted again; hint: follow the new job without Last-Event-ID";
+    match job.position == position {
+        true => Ok(()),
+        false => Err(Rejection::new(RejectionKind::Conflict, message).into()),
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    session: Option<String>,
+    #[serde(default)]
+    state: Vec<String>,
+    #[serde(default)]
+    tool: String,
+    #[serde(default)]
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job> {
+    let request = ListJobsRequest {
+        session_id: query.session.unwrap_or_default(),
+        states: query.state,
+        tool: query.tool,
+        node: 0,
+        page_size: query.limit.0.into(),
+        page_token: query.page,
+    };
+    let found = caller.read(request, jobs::list::handle).await?;
+    page(
+        found.jobs.iter().map(Job::without_values).map(Ok),
+        found.next_page_token,
+    )
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JobCancelled {
+    /// False if the job had ended already.
+    cancelled: bool,
+}
+
+pub(super) async fn cancel(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Json<JobCancelled>> {
+    let request = CancelJobsRequest {
+        session_id: id.session.clone(),
+        names: vec![id.name],
+        position: 0,
+    };
+    let response = caller
+        .write(&id.session, request, jobs::cancel::handle)
+        .await?;
+    Ok(Json(JobCancelled {
+        cancelled: !response.cancelled.is_empty(),
+    }))
+}
+
+pub(super) async fn retry(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Accepted<Submitted>> {
+    let request = RetryJobRequest {
+        session_id: id.session.clone(),
+        name: id.name.clone(),
+        position: 0,
+    };
+    caller
+        .write(&id.session, request, jobs::retry::handle)
+        .await?;
+    Ok(accepted(format!("{}@{}", id.name, id.session)))
+}

@@ -1,0 +1,98 @@
+//! The table of all routes. Each file has the types and functions of one subject.
+
+mod calls;
+mod commits;
+mod events;
+mod jobs;
+mod sessions;
+mod submits;
+mod tools;
+mod variables;
+mod versions;
+
+use std::sync::LazyLock;
+
+use snakepit_proto::cluster::audit_server;
+use snakepit_proto::session::sessions_server;
+
+use super::caller::{IF_MATCH, IF_NONE_MATCH, KEY, LAST_EVENT_ID};
+use super::route::{CALL, Route, STREAM, SUBMIT};
+use crate::services::serve::Method;
+use crate::web_client::{bridge_method as bridge, cluster_method as cluster, jobs_method as job};
+
+const COMMIT: Method = Method {
+    service: sessions_server::SERVICE_NAME,
+    ..bridge("Commit")
+};
+const READ_LIST: Method = Method {
+    name: "ReadList",
+    ..COMMIT
+};
+const READ_EVENTS: Method = Method {
+    service: audit_server::SERVICE_NAME,
+    ..bridge("ReadEvents")
+};
+const COMMIT_JOBS: Method = job("CommitJobs");
+const CONDITIONS: &[&str] = &[KEY, IF_MATCH, IF_NONE_MATCH];
+
+#[rustfmt::skip]
+pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
+    Route::new(("GET", "/v1/openapi.json", "describe"), cluster("ListTools", true), &[],
+        tools::describe, "This description, with the tools that the cluster has now."),
+    Route::new(("GET", "/v1/sessions", "list_sessions"), cluster("ListSessions", false), &[],
+        sessions::list, "List the sessions that you may use."),
+    Route::new(("PUT", "/v1/session", "create_session"), bridge("InitializeSession"), &[KEY],
+        sessions::create, "Create a session. An existing one does not change."),
+    Route::new(("GET", "/v1/session", "get_session"), bridge("GetSession"), &[],
+        sessions::get, "Describe a session, and extend its life."),
+    Route::new(("PATCH", "/v1/session", "change_session"), bridge("Heartbeat"), &[KEY],
+        sessions::change, "Give a session another time to live."),
+    Route::new(("DELETE", "/v1/session", "delete_session"), bridge("CleanupSession"), &[KEY],
+        sessions::delete, "End a session, and cancel its jobs."),
+    Route::new(("GET", "/v1/variables", "list_variables"), bridge("ListVariables"), &[],
+        variables::list, "List variables by name. Each page shows one moment."),
+    Route::new(("GET", "/v1/variable", "get_variable"), bridge("GetVariable"), &[IF_NONE_MATCH],
+        variables::get, "Read a variable."),
+    Route::new(("PUT", "/v1/variable", "set_variable"), COMMIT, CONDITIONS,
+        commits::set, "Set a variable. A new one accepts values of all types."),
+    Route::new(("POST", "/v1/variable", "register_variable"), bridge("RegisterVariable"), &[KEY],
+        variables::register, "Give a variable a type, constraints, access rules and a value."),
+    Route::new(("DELETE", "/v1/variable", "delete_variable"), bridge("DeleteVariable"), &[KEY, IF_MATCH],
+        commits::delete, "Delete a variable."),
+    Route::new(("GET", "/v1/items", "list_items"), READ_LIST, &[],
+        variables::items, "Read a list of any length."),
+    Route::new(("POST", "/v1/items", "append_items"), COMMIT, CONDITIONS,
+        commits::append, "Add items to the end of a list."),
+    Route::new(("POST", "/v1/commit", "commit"), COMMIT, &[KEY],
+        commits::commit, "Change variables and submit jobs in one step, or not at all."),
+    Route::new(("GET", "/v1/history", "list_versions"), bridge("GetVariableHistory"), &[],
+        versions::history, "List the versions of a variable, the newest one first."),
+    Route::new(("POST", "/v1/rollback", "roll_back"), bridge("RollbackVariable"), &[KEY, IF_MATCH],
+        versions::roll_back, "Make a new version with the value of an old one."),
+    Route::new(("GET", "/v1/watch", "watch"), bridge("WatchVariables"), &[LAST_EVENT_ID],
+        versions::watch, "Follow the changes of variables."),
+    Route::new(("GET", "/v1/tools", "list_tools"), cluster("ListTools", true), &[],
+        tools::list, "List the tools of all nodes."),
+    Route::new(("POST", CALL, "call"), bridge("ExecuteTool"), &[KEY],
+        calls::call, "Call a tool, and wait for its result."),
+    Route::new(("POST", STREAM, "stream"), bridge("ExecuteStreamingTool"), &[LAST_EVENT_ID],
+        calls::stream, "Call a tool, and follow what it yields."),
+    Route::new(("GET", "/v1/calls", "list_calls"), cluster("ListCalls", true), &[],
+        calls::list, "List the calls that run or wait on this node."),
+    Route::new(("POST", SUBMIT, "submit"), COMMIT_JOBS, &[KEY],
+        submits::submit, "Submit a job."),
+    Route::new(("GET", "/v1/jobs", "list_jobs"), job("ListJobs"), &[],
+        jobs::list, "List jobs without their values, the open ones first."),
+    Route::new(("GET", "/v1/job", "get_job"), job("GetJob"), &[],
+        jobs::get, "Read the state and the result of a job."),
+    Route::new(("GET", "/v1/job/progress", "follow_job"), job("GetJob"), &[LAST_EVENT_ID],
+        jobs::follow, "Follow the state and the progress of a job until its end."),
+    Route::new(("POST", "/v1/job/cancel", "cancel_job"), job("CancelJobs"), &[KEY],
+        jobs::cancel, "Cancel a job."),
+    Route::new(("POST", "/v1/job/retry", "retry_job"), job("RetryJob"), &[KEY],
+        jobs::retry, "Submit a failed or cancelled job again."),
+    Route::new(("GET", "/v1/events", "list_events"), READ_EVENTS, &[],
+        events::list, "Search the event log."),
+    Route::new(("GET", "/v1/events/follow", "follow_events"), READ_EVENTS, &[LAST_EVENT_ID],
+        events::follow, "Follow the event log."),
+]);

@@ -1,0 +1,185 @@
+//! Sessions.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use axum::Json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_machine::Rejection;
+use snakepit_proto::bridge::{
+    CleanupSessionRequest, GetSessionRequest, GetSessionResponse, HeartbeatRequest,
+    InitializeSessionRequest, SessionConfig,
+};
+use snakepit_proto::cluster::ListSessionsRequest;
+
+use crate::api::Result;
+use crate::api::caller::Caller;
+use crate::api::input::Body;
+use crate::api::output::{Limit, Paged, page};
+use crate::api::value::{Time, some};
+use crate::failure::Failure;
+use crate::services::bridge::{cleanup_session, get_session, heartbeat, initialize_session};
+use crate::services::cluster::list_sessions;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SessionQuery {
+    pub(super) session: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Session {
+    id: String,
+    metadata: BTreeMap<String, String>,
+    created_at: Option<Time>,
+    expires_at: Option<Time>,
+    /// It ends after this many seconds without use.
+    ttl_s: i64,
+    variable_count: i32,
+    /// Whose key seals its values.
+    subject: Option<String>,
+}
+
+impl From<GetSessionResponse> for Session {
+    fn from(session: GetSessionResponse) -> Self {
+        Self {
+            id: session.session_id,
+            metadata: session.metadata,
+            created_at: Time::of(session.created_at),
+            expires_at: Time::of(session.expires_at),
+            ttl_s: session.ttl_seconds,
+            variable_count: session.variable_count,
+            subject: some(session.subject),
+        }
+    }
+}
+
+pub(super) async fn get(caller: Caller, query: SessionQuery, (): ()) -> Result<Json<Session>> {
+    let request = GetSessionRequest {
+        session_id: query.session,
+    };
+    Ok(Json(
+        caller.read(request, get_session::handle).await?.into(),
+    ))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    /// For the whole id, with `*` and `?`.
+    #[serde(default)]
+    pattern: String,
+    #[serde(default)]
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Session> {
+    let request = ListSessionsRequest {
+        pattern: query.pattern,
+        page_size: query.limit.0.into(),
+        page_token: query.page,
+        ..Default::default()
+    };
+    let found = caller.read(request, list_sessions).await?;
+    page(
+        found.sessions.into_iter().map(Session::from).map(Ok),
+        found.next_page_token,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSession {
+    /// It ends after this many seconds without use.
+    ttl_s: Option<NonZeroU32>,
+    metadata: Option<BTreeMap<String, String>>,
+    /// Whose key seals its values. The id must then begin with `sealed:`.
+    subject: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SessionCreated {
+    id: String,
+    /// False if it existed. Then the body of the request has had no effect.
+    created: bool,
+}
+
+pub(super) async fn create(
+    caller: Caller,
+    SessionQuery { session: id }: SessionQuery,
+    Body(new): Body<NewSession>,
+) -> Result<Json<SessionCreated>> {
+    let request = InitializeSessionRequest {
+        session_id: id.clone(),
+        metadata: new.metadata.unwrap_or_default(),
+        config: Some(SessionConfig {
+            ttl_seconds: new.ttl_s.map_or(0, |ttl| ttl.get().into()),
+            ..Default::default()
+        }),
+        subject: new.subject.unwrap_or_default(),
+        ttl_is_minimum: false,
+    };
+    let created = caller
+        .write(&id, request, initialize_session::handle)
+        .await?
+        .created;
+    Ok(Json(SessionCreated { id, created }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SessionChange {
+    ttl_s: NonZeroU32,
+}
+
+pub(super) async fn change(
+    caller: Caller,
+    SessionQuery { session }: SessionQuery,
+    Body(change): Body<SessionChange>,
+) -> Result<()> {
+    let request = HeartbeatRequest {
+        session_id: session.clone(),
+        ttl_seconds: change.ttl_s.get().into(),
+        client_time: None,
+    };
+    let response = caller.write(&session, request, heartbeat::handle).await?;
+    match response.session_valid {
+        true => Ok(()),
+        false => Err(Failure::from(Rejection::no_session(&session)).into()),
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeleteQuery {
+    session: String,
+    /// Also if an optimization locks one of its variables.
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SessionDeleted {
+    existed: bool,
+}
+
+pub(super) async fn delete(
+    caller: Caller,
+    query: DeleteQuery,
+    (): (),
+) -> Result<Json<SessionDeleted>> {
+    let request = CleanupSessionRequest {
+        session_id: query.session.clone(),
+        force: query.force,
+    };
+    let response = caller
+        .write(&query.session, request, cleanup_session::handle)
+        .await?;
+    Ok(Json(SessionDeleted {
+        existed: response.resources_cleaned > 0,
+    }))
+}

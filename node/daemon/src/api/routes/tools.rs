@@ -1,0 +1,139 @@
+//! The tools of the cluster, and the check of their arguments.
+
+use std::time::Instant;
+
+use axum::Json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
+use snakepit_proto::cluster::{ListToolsRequest, ListToolsResponse};
+use tonic::Status;
+
+use super::ROUTES;
+use crate::api::caller::Caller;
+use crate::api::input::{Nothing, Object};
+use crate::api::output::{Paged, page};
+use crate::api::problem::Problem;
+use crate::api::value::Value;
+use crate::api::{Result, openapi};
+use crate::json::arguments::Arguments;
+use crate::json::schema::Checker;
+use crate::services::cluster::list_tools;
+
+/// Where a call or a job goes. The session and the pool may be empty.
+pub(super) struct Target<'a> {
+    pub(super) tool: &'a str,
+    pub(super) session: &'a str,
+    pub(super) pool: &'a str,
+}
+
+impl Target<'_> {
+    /// The request with these arguments, if they fit the schema of the tool.
+    pub(super) async fn request(
+        &self,
+        caller: &Caller,
+        Object(arguments): Object,
+        deadline: Option<Instant>,
+    ) -> Result<ExecuteToolRequest> {
+        let (tool, router) = (self.tool, &caller.api.node.router);
+        // The router decides about unknown tools. An adapter may accept any name, and the log may have the response.
+        let spec: ToolSpec = router
+            .awaited_spec(tool, self.pool, deadline)
+            .await?
+            .unwrap_or_default();
+        if self.session.is_empty() && spec.session_use() == SessionUse::Required {
+            return Err(Problem::invalid(format!(
+                "tool {tool} needs a session; hint: create one with PUT /v1/session?session=ID, and add session=ID to this query"
+            )));
+        }
+        let bytes = arguments.len();
+        let check = move |checker: &Checker| {
+            let mut arguments = Arguments(arguments);
+            let has_markers = arguments.tidy()?;
+            match checker.accepts(arguments.text()) {
+                true => arguments.into_request(checker, has_markers),
+                false => Err(checker.problems(arguments.text()).join("; ")),
+            }
+        };
+        let checked = caller.api.checkers.run(&spec, bytes, check).await?;
+        let mut request = checked.map_err(|problems| {
+            Problem::invalid(format!("the arguments do not fit tool {tool}: {problems}; hint: GET /v1/tools shows its schema"))
+        })?;
+        (request.tool_name, request.session_id) = (tool.to_owned(), self.session.to_owned());
+        if !self.pool.is_empty() {
+            request.metadata.insert("pool".into(), self.pool.into());
+        }
+        Ok(request)
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    /// `next_page` of the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Tool {
+    name: String,
+    description: String,
+    /// The JSON Schema of its arguments.
+    input_schema: Value,
+    /// `required`, `optional` or `none`.
+    session: &'static str,
+    /// Whether it yields values.
+    streams: bool,
+    /// Whether its calls are jobs.
+    durable: bool,
+    /// The nodes that have a worker for it.
+    nodes: Vec<u64>,
+}
+
+async fn find(caller: &Caller, page_token: String) -> Result<ListToolsResponse> {
+    caller.client.wait_for_tools().await?;
+    caller
+        .read(ListToolsRequest { page_token }, list_tools)
+        .await
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool> {
+    let found = find(&caller, query.page).await?;
+    let tools = found.tools.into_iter().map(|tool| {
+        let spec = tool.spec.unwrap_or_default();
+        Ok(Tool {
+            input_schema: Value::of_text(spec.input_schema().0.into_owned())?,
+            session: match spec.session_use() {
+                SessionUse::Required => "required",
+                SessionUse::Optional => "optional",
+                _ => "none",
+            },
+            name: spec.name,
+            description: spec.description,
+            streams: spec.supports_streaming,
+            durable: spec.durable.is_some(),
+            nodes: tool.nodes,
+        })
+    });
+    page(tools, found.next_page_token)
+}
+
+pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<Value>> {
+    let found = find(&caller, String::new()).await?;
+    let described = tokio::task::spawn_blocking(move || {
+        let mut document = openapi::describe(
+            &ROUTES,
+            found.tools.into_iter().filter_map(|tool| tool.spec),
+        );
+        if !found.next_page_token.is_empty() {
+            document["info"]["description"] =
+                "Not all tools fit into this description. GET /v1/tools has all.".into();
+        }
+        Value::of_text(document.to_string())
+    });
+    described
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
+        .map(Json)
+}

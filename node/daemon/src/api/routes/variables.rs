@@ -1,0 +1,264 @@
+//! Reads and registers variables.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_proto::bridge::{
+    self, GetVariableRequest, ListVariablesRequest, RegisterVariableRequest,
+};
+use snakepit_proto::session::ReadListRequest;
+
+use crate::api::Result;
+use crate::api::caller::{Caller, IF_NONE_MATCH};
+use crate::api::etag::{etag, is_among};
+use crate::api::input::Body;
+use crate::api::output::{Limit, Paged, Tagged, page};
+use crate::api::problem::Problem;
+use crate::api::value::{Time, Value, some};
+use crate::failure::Failure;
+use crate::services::bridge::{get_variable, list_variables, register_variable};
+use crate::services::sessions::read_list;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct VariableQuery {
+    pub(super) session: String,
+    pub(super) name: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Variable {
+    name: String,
+    /// Left out if it was not asked for, is deleted, or is a long list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    long_list: Option<LongList>,
+    r#type: String,
+    version: i32,
+    /// Names this version in `If-Match` and in commits.
+    etag: String,
+    updated_at: Option<Time>,
+    metadata: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    constraints: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access: Option<Value>,
+}
+
+/// A list that is too large for one response. `/v1/items` has its items.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct LongList {
+    length: u64,
+    /// The parameter `at` for this version.
+    at: u64,
+}
+
+impl TryFrom<bridge::Variable> for Variable {
+    type Error = Problem;
+
+    fn try_from(variable: bridge::Variable) -> Result<Self> {
+        let value = variable
+            .value
+            .map(|value| Value::stored(Some(&value), &variable.binary_value));
+        let at = variable.unsent_position;
+        Ok(Self {
+            name: variable.name,
+            value: value.transpose()?,
+            long_list: some(variable.unsent_items).map(|length| LongList { length, at }),
+            r#type: variable.r#type,
+            version: variable.version,
+            etag: etag(&variable.id, variable.version),
+            updated_at: Time::of(variable.last_updated_at),
+            metadata: variable.metadata,
+            constraints: Value::document(variable.constraints_json)?,
+            access: Value::document(variable.access_control_json)?,
+        })
+    }
+}
+
+/// What a write has made of a variable.
+#[derive(Default, Serialize, JsonSchema)]
+pub(super) struct Written {
+    /// Left out if nothing has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etag: Option<String>,
+    /// After `add`, if you may read it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sum: Option<Value>,
+    /// After a change of a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) length: Option<u64>,
+    /// With `return_removed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed: Option<Vec<Value>>,
+}
+
+impl Written {
+    pub(super) fn new(variable_id: &str, version: i32) -> Self {
+        let version = some(version);
+        Self {
+            version,
+            etag: version.map(|version| etag(variable_id, version)),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn tagged(self) -> Tagged<Self> {
+        Tagged {
+            etag: self.etag.clone(),
+            body: Some(self),
+        }
+    }
+}
+
+pub(super) async fn get(caller: Caller, query: VariableQuery, (): ()) -> Result<Tagged<Variable>> {
+    let request = GetVariableRequest {
+        session_id: query.session,
+        variable_identifier: query.name,
+        bypass_cache: false,
+        allow_unsent: true,
+    };
+    let response = caller.read(request, get_variable::handle).await?;
+    let variable = Variable::try_from(response.variable.unwrap_or_default())?;
+    let is_known = caller
+        .header(IF_NONE_MATCH)?
+        .is_some_and(|tags| is_among(&variable.etag, tags));
+    Ok(Tagged {
+        etag: Some(variable.etag.clone()),
+        body: (!is_known).then_some(variable),
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    session: String,
+    /// For the whole name, with `*` and `?`.
+    #[serde(default)]
+    pattern: String,
+    #[serde(default)]
+    without_values: bool,
+    #[serde(default)]
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Variable> {
+    let request = ListVariablesRequest {
+        session_id: query.session,
+        pattern: query.pattern,
+        page_size: query.limit.0.into(),
+        page_token: query.page,
+        without_values: query.without_values,
+    };
+    let found = caller.read(request, list_variables::handle).await?;
+    page(
+        found.variables.into_iter().map(Variable::try_from),
+        found.next_page_token,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewVariable {
+    /// Such as `float`, `string`, `choice` or `any`.
+    r#type: String,
+    value: Value,
+    /// Such as `{"min": 0, "max": 1}`.
+    constraints: Option<Value>,
+    /// Who may read, write and watch it.
+    access: Option<Value>,
+    metadata: Option<BTreeMap<String, String>>,
+}
+
+pub(super) async fn register(
+    caller: Caller,
+    query: VariableQuery,
+    Body(new): Body<NewVariable>,
+) -> Result<Tagged<Written>> {
+    let text =
+        |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
+    let (value, payload) = new.value.message();
+    let request = RegisterVariableRequest {
+        session_id: query.session.clone(),
+        name: query.name,
+        r#type: new.r#type,
+        initial_value: Some(value),
+        initial_binary_value: payload,
+        constraints_json: text(new.constraints),
+        access_control_json: text(new.access),
+        metadata: new.metadata.unwrap_or_default(),
+        free_type: false,
+    };
+    let response = caller
+        .write(&query.session, request, register_variable::handle)
+        .await?;
+    Ok(Written::new(&response.variable_id, response.version).tagged())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ItemsQuery {
+    session: String,
+    name: String,
+    /// Begin with the last item. Then all pages have the same version. Otherwise, a change between two pages is a conflict.
+    #[serde(default)]
+    newest_first: bool,
+    /// Leave out this many items first.
+    #[serde(default)]
+    skip: u64,
+    /// With `newest_first`: the version that `long_list` names.
+    #[serde(default)]
+    at: u64,
+    #[serde(default)]
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Value> {
+    let mut request = ReadListRequest {
+        session_id: query.session,
+        variable_identifier: query.name,
+        from: query.skip,
+        limit: query.limit.0.into(),
+        newest_first: query.newest_first,
+        at_position: query.at,
+        page_token: String::new(),
+    };
+    // Forwards, a token has the number of items before its page, and the tag of the list.
+    let mut first_tag = None;
+    match query
+        .page
+        .split_once('-')
+        .map(|(from, tag)| (from.parse(), tag))
+    {
+        Some((Ok(from), tag)) if !query.newest_first => {
+            (request.from, first_tag) = (from, Some(tag))
+        }
+        _ => request.page_token.clone_from(&query.page),
+    }
+    let from = request.from;
+    let mut part = caller.read(request, read_list::handle).await?;
+    let tag = etag(&part.variable_id, part.version);
+    if first_tag.is_some_and(|first| !is_among(&tag, first)) {
+        let message = "the list has changed since the first page; hint: begin again, or use newest_first=true, which stays with one version";
+        return Err(Failure::from(Rejection::new(RejectionKind::Conflict, message)).into());
+    }
+    let end = from.saturating_add(part.items.len() as u64);
+    if !query.newest_first && end < part.length {
+        part.next_page_token = format!("{end}-{}", tag.trim_matches('"'));
+    }
+    page(
+        Value::items(&part.items)?.into_iter().map(Ok),
+        part.next_page_token,
+    )
+}

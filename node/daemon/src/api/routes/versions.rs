@@ -1,0 +1,234 @@
+//! The versions of variables: earlier ones, and new ones as they come.
+
+use std::num::NonZeroI32;
+
+use futures_util::stream::{self, StreamExt as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_proto::bridge::{
+    self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, VariableUpdate,
+    WatchVariablesRequest,
+};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::variables::{Variable, VariableQuery, Written};
+use crate::api::Result;
+use crate::api::caller::Caller;
+use crate::api::input::Body;
+use crate::api::output::{Limit, Paged, Tagged, page};
+use crate::api::sse::{Event, Events, parse_id};
+use crate::api::value::{Time, Value, some};
+use crate::services;
+use crate::services::bridge::{get_variable_history, rollback_variable};
+
+/// Who has made a change.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Author {
+    principal: String,
+    /// Whether a node has verified this name.
+    verified: bool,
+    tool: Option<String>,
+    call_id: Option<String>,
+}
+
+impl From<ChangeCause> for Author {
+    fn from(cause: ChangeCause) -> Self {
+        Self {
+            principal: cause.principal,
+            verified: cause.principal_verified,
+            tool: some(cause.tool),
+            call_id: some(cause.call_id),
+        }
+    }
+}
+
+/// A change of the end of a list. It stands in place of the value.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ListStep {
+    /// This many items were removed from the end first.
+    removed: u64,
+    appended: Value,
+    /// Then this many were removed from the start.
+    dropped: u64,
+    length: u64,
+}
+
+impl ListStep {
+    /// Takes the value if it has only the new items. Nobody can then mistake them for the list.
+    fn take(
+        step: Option<bridge::ListStep>,
+        value: &mut Option<prost_types::Any>,
+    ) -> Result<Option<Self>> {
+        let Some(bridge::ListStep {
+            removed,
+            dropped,
+            length,
+        }) = step
+        else {
+            return Ok(None);
+        };
+        let appended = Value::stored(value.take().as_ref(), &[])?;
+        Ok(Some(Self {
+            removed,
+            appended,
+            dropped,
+            length,
+        }))
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct HistoryQuery {
+    session: String,
+    name: String,
+    #[serde(default)]
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[schemars(with = "Option<String>")]
+    page: Option<i32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Version {
+    version: i32,
+    /// `registered`, `value_change`, `list_change` or `rollback`.
+    kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list_change: Option<ListStep>,
+    time: Option<Time>,
+    author: Option<Author>,
+    /// Of its event in the log.
+    position: u64,
+}
+
+pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Paged<Version> {
+    let request = GetVariableHistoryRequest {
+        session_id: query.session,
+        variable_identifier: query.name,
+        limit: query.limit.0.into(),
+        before_version: query.page.unwrap_or(0),
+    };
+    let found = caller.read(request, get_variable_history::handle).await?;
+    let versions = found.entries.into_iter().map(|mut entry| {
+        let list_change = ListStep::take(entry.list_step, &mut entry.value)?;
+        let value = entry
+            .value
+            .map(|value| Value::stored(Some(&value), &entry.binary_value));
+        Ok(Version {
+            version: entry.version,
+            kind: entry.update_type,
+            value: value.transpose()?,
+            list_change,
+            time: Time::of(entry.timestamp),
+            author: entry.cause.map(Author::from),
+            position: entry.position,
+        })
+    });
+    let next = some(found.next_before_version).map(|version| version.to_string());
+    page(versions, next.unwrap_or_default())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rollback {
+    /// The version whose value comes back.
+    #[schemars(with = "i32", range(min = 1))]
+    version: NonZeroI32,
+}
+
+pub(super) async fn roll_back(
+    caller: Caller,
+    query: VariableQuery,
+    Body(target): Body<Rollback>,
+) -> Result<Tagged<Written>> {
+    let seen = caller.condition(&query.name)?;
+    let (variable_identifier, expected_version) =
+        seen.map_or((query.name, 0), |seen| (seen.variable_id, seen.version));
+    let request = RollbackVariableRequest {
+        session_id: query.session.clone(),
+        variable_identifier,
+        target_version: target.version.get(),
+        expected_version,
+        ..Default::default()
+    };
+    let response = caller
+        .write(&query.session, request, rollback_variable::handle)
+        .await?;
+    let variable = response.variable.unwrap_or_default();
+    Ok(Written::new(&variable.id, variable.version).tagged())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WatchQuery {
+    session: String,
+    /// Only these variables, which must exist.
+    #[serde(default)]
+    name: Vec<String>,
+    /// Begin with the current values.
+    #[serde(default)]
+    initial: bool,
+    /// In place of the header `Last-Event-ID`.
+    last_event_id: Option<String>,
+}
+
+/// A variable after a change.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Update {
+    /// `initial_value`, `registered`, `value_change`, `list_change`, `rollback`, `deleted`, or a change of its rules.
+    kind: String,
+    #[serde(flatten)]
+    variable: Variable,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list_change: Option<ListStep>,
+    author: Option<Author>,
+}
+
+/// An id has a position and a log index. By the index, a restored cluster notices that the client has seen undone changes.
+fn event(update: VariableUpdate, index: u64) -> Result<Event<Update>> {
+    let id = some(update.position)
+        .map(|position| format!("{position}.{}", index.max(update.raft_index)));
+    let mut variable = update.variable.unwrap_or_default();
+    let update = Update {
+        kind: update.update_type,
+        list_change: ListStep::take(update.list_step, &mut variable.value)?,
+        variable: variable.try_into()?,
+        author: update.cause.map(Author::from),
+    };
+    Ok(Event::Message(id, update))
+}
+
+pub(super) async fn watch(caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
+    let id = caller.last_event_id(query.last_event_id)?;
+    let (after_position, known_index) = id.as_deref().map_or(Ok((0, 0)), parse_id)?;
+    let request = WatchVariablesRequest {
+        session_id: query.session,
+        variable_identifiers: query.name,
+        include_initial_values: query.initial,
+        after_position,
+        known_index,
+        after_index: 0,
+        list_changes: true,
+    };
+    let start =
+        |scope, request| async move { Ok((0, services::watch::watch(scope, request).await?)) };
+    let (index, started) = caller.read(request, start).await?;
+    let (count, position) = (started.initial_count, started.position);
+    let ready_after =
+        move |sent| (sent == count).then(|| Ok(Event::Ready(format!("{position}.{index}"))));
+    let updates =
+        ReceiverStream::new(started.updates)
+            .enumerate()
+            .flat_map(move |(number, update)| {
+                let event = update
+                    .map_err(Into::into)
+                    .and_then(|update| event(update, index));
+                stream::iter([event].into_iter().chain(ready_after(number + 1)))
+            });
+    Ok(Events::of_read(
+        stream::iter(ready_after(0)).chain(updates).boxed(),
+    ))
+}

@@ -1,0 +1,12 @@
+//! The arguments and results of tools as plain JSON, for MCP and the HTTP API.
+
+pub(crate) mod arguments;
+pub(crate) mod blocks;
+pub(crate) mod checkers;
+mod digits;
+mod markers;
+#[cfg(test)]
+pub(crate) mod random_tests;
+pub(crate) mod results;
+pub(crate) mod schema;
+pub(crate) mod text;

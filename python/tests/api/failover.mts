@@ -1,0 +1,45 @@
+// Uses the functions of docs/http.md, and kills its node in the middle of a stream, a watch and a job.
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import type { components } from "./api.js";
+import { follow, send } from "./cluster.mjs";
+
+type Schemas = components["schemas"];
+const [pid, until] = process.argv.slice(2);
+const query = { session: "a/../b" };
+const params = (key: string) => ({ query, header: { "Idempotency-Key": key } });
+const add = async (key: string) => (await send((api) => api.POST("/v1/call/add", { params: params(key) }))).result;
+const submit = () => send((api) => api.POST("/v1/submit/halves", { params: params("job"), body: { until } }));
+
+await send((api) => api.PUT("/v1/session", { params: { query } }));
+await send((api) => api.POST("/v1/call/weigh", { body: { tree: { size: 1, children: [{ size: 2 }] } } }));
+// @ts-expect-error: the size is a number.
+await assert.rejects(send((api) => api.POST("/v1/call/weigh", { body: { tree: { size: "1" } } })));
+// @ts-expect-error: this tool needs a session.
+await assert.rejects(send((api) => api.POST("/v1/call/add", {})));
+
+assert.equal(await add("first"), 1);
+const watch = follow<Schemas["Update"]>((api, options) =>
+  api.GET("/v1/watch", { ...options, params: { query: { ...query, initial: true } } }),
+);
+assert.equal((await watch.next()).value?.value, 1);
+const stream = follow((api, options) => api.POST("/v1/stream/halves", { ...options, body: { until } }));
+const numbers = [(await stream.next()).value, (await stream.next()).value];
+const job = await submit();
+const progress = follow<Schemas["Job"]>((api, options) =>
+  api.GET("/v1/job/progress", { ...options, params: { query: job } }),
+);
+while ((await progress.next()).value?.progress !== 2);
+
+process.kill(Number(pid), "SIGKILL");
+assert.deepEqual(await submit(), job);
+writeFileSync(until, "");
+
+assert.deepEqual([await add("first"), await add("second"), await add("third")], [1, 2, 3]);
+assert.deepEqual([(await watch.next()).value?.value, (await watch.next()).value?.value], [2, 3]);
+await watch.return();
+for await (const number of stream) numbers.push(number);
+assert.deepEqual(numbers, [1, 2, 3, 4]);
+let state;
+for await ({ state } of progress);
+assert.equal(state, "succeeded");

@@ -1,0 +1,61 @@
+"""The TypeScript examples of the manual, and a program that uses them while its node dies."""
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+from snakepit import LocalCluster
+from tests.api.client import Api
+from tests.manual.examples import examples_of, read
+from tests.mcp.clients import packages
+from tests.support.mcp_node import snakepit
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import wait_until
+
+PAGE = "docs/http.md"
+PACKAGES = (
+    "openapi-fetch@0.17.0",
+    "eventsource-parser@4.1.3",
+    "openapi-typescript@7.13.0",
+    "typescript@5.9.3",
+    "@types/node@22.20.8",
+)
+
+
+@needs_nodes
+@examples_of(PAGE, "With TypeScript")
+def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
+    commands, *programs = examples
+    install, *steps = commands.text.splitlines()
+    assert all(map(str.startswith, PACKAGES, install.split()[2:]))
+    (tmp_path / "node_modules").symlink_to(packages.npm(*PACKAGES) / "node_modules")
+    (tmp_path / "web_tools.py").write_text(read(PAGE, language="python")[0].text)
+    shutil.copy(Path(__file__).with_name("failover.mts"), tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    environment = os.environ | {"PATH": f"{packages.node().parent}{os.pathsep}{os.environ['PATH']}"}
+
+    def run(line):
+        command = ["bash", "-ec", line]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    with LocalCluster(3, adapter="web_tools", workers=1) as cluster:
+
+        def with_ports(text):
+            return re.sub(r"http://127.0.0.1:730(\d)", lambda match: Api.of(cluster, int(match[1])).url, text)
+
+        pool = ["--adapter", "tests.api.tools", "--size", "1", "--set", "journal=full"]
+        snakepit("pool", "add", "full", *pool, "--endpoints", cluster.endpoints[0])
+        wait_until(
+            lambda: any(t["name"] == "halves" and len(t["nodes"]) == 3 for t in Api.of(cluster).all("tools"))
+        )
+        for program in programs:
+            (tmp_path / program.text.split()[1]).write_text(with_ports(program.text))
+        outputs = [run(with_ports(step).replace("main.mts", "main.mts failover.mts")) for step in steps]
+        assert outputs[-1].split() == ["0.7", "1", "2", "3"]
+        run(f"node failover.mjs {cluster.pids[0]} {tmp_path / 'go'}")

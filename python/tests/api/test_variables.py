@@ -1,0 +1,163 @@
+"""Sessions, variables, watches and the log over HTTP."""
+
+import pytest
+
+
+def test_the_life_of_a_session(api):
+    for number in range(3):
+        assert api("PUT session", {"ttl_s": 600, "metadata": {"a": "b"}}, session=f"life-{number}")["created"]
+    assert [s["id"] for s in api.all("sessions", pattern="life-*", limit=2)] == ["life-0", "life-1", "life-2"]
+    session = api.at(session="life-0")
+    assert not session("PUT session")["created"]
+    session("PATCH session", {"ttl_s": 900})
+    assert session("GET session").items() >= {"ttl_s": 900, "metadata": {"a": "b"}}.items()
+    assert [session("DELETE session")["existed"] for _ in range(2)] == [True, False]
+    assert session.problem(404, "PATCH session", {"ttl_s": 900})["missing"] == "session"
+
+
+def test_values_are_those_of_python(nodes, session):
+    plain = [None, False, 2**70, 1.0, "", "Zoë\n", [], {"z": 1, "a": [None]}]
+    marked = [({"__snakepit_bytes__": "MQ=="}, b"1"), ({"__snakepit_bytes__": ""}, b"")]
+    with nodes.connect() as client:
+        python = client.session(session.query["session"])
+        for value, expected in [*zip(plain, plain, strict=True), *marked]:
+            session("PUT variable", {"value": value}, name="x")
+            session("POST items", {"items": [value], "keep_last": 1}, name="list")
+            assert repr([python["x"], *python["list"]]) == repr([expected] * 2)
+            read = [session("GET variable", name="x")["value"], *session.all("items", name="list")]
+            assert repr(read) == repr([value] * 2)
+
+
+def test_a_tag_names_one_version_of_one_variable(session):
+    x = session.at(name="x")
+    tag = x.having(if_none_match="*").send("PUT variable", {"value": 1}).headers["etag"]
+    x.having(if_none_match="*").problem(412, "PUT variable", {"value": 2})
+    assert x.having(if_none_match=f'"1.1", W/{tag}').send("GET variable").status == 304
+    x.having(if_match=tag)("DELETE variable")
+    new = x("PUT variable", {"value": [3]})
+    assert new["version"] == 1
+    writes = {
+        "PUT variable": {"value": 4},
+        "DELETE variable": None,
+        "POST items": {"items": [4]},
+        "POST rollback": {"version": 1},
+    }
+    for line, body in writes.items():
+        assert not x.having(if_match=tag).problem(412, line, body)["maybe_done"]
+    x.having(if_match=tag).problem(400, "POST variable", {"type": "any", "value": 4})
+    appended = x.having(if_match=new["etag"])("POST items", {"items": [5]})
+    assert (
+        x.having(if_match=appended["etag"])("POST rollback", {"version": 1})["etag"]
+        == x("GET variable")["etag"]
+    )
+    versions = x.all("history", limit=2)
+    assert [version.get("value") for version in versions] == [[3], None, [3]]
+    assert versions[1]["list_change"]["appended"] == [5]
+
+
+def test_a_registered_variable_keeps_its_rules(session):
+    session("POST variable", {"type": "float", "value": 0, "constraints": {"max": 1}}, name="rate")
+    session.problem(400, "PUT variable", {"value": 2}, name="rate")
+    [variable] = session.all("variables")
+    assert (variable["type"], variable["value"], variable["constraints"]) == ("float", 0.0, {"max": 1})
+
+
+def test_a_commit_is_whole_and_takes_effect_once(api, session, elsewhere):
+    changes = [{"name": "n", "add": 2}, {"name": "none", "set": None}, {"name": "list", "append": [1, 2]}]
+    commit = {
+        "seen": {"n": None},
+        "changes": changes,
+        "jobs": [{"name": "j", "tool": "echo", "arguments": {"value": 7}}],
+    }
+    first = session.having(idempotency_key="k")("POST commit", commit)
+    assert elsewhere.having(idempotency_key='"k"')("POST commit", commit) == first
+    assert (first["changed"]["n"]["sum"], first["changed"]["list"]["length"]) == (2, 2)
+    assert api("GET job", id=first["jobs"][0], wait_ms=30_000)["result"] == 7
+    assert session.problem(409, "POST commit", commit)["kind"] == "conflict"
+    reused = elsewhere.having(idempotency_key="k")
+    assert "another request" in reused.problem(400, "PUT variable", {"value": 9}, name="n")["detail"]
+    session.problem(400, "POST commit", {"changes": [changes[0], {"name": "x", "set": 1, "add": 1}]})
+    pop = {"changes": [{"name": "list", "remove_last": 1, "return_removed": True}]}
+    assert reused.having(x_snakepit_principal="bob")("POST commit", pop)["changed"]["list"]["removed"] == [2]
+    assert {v["name"]: v["value"] for v in session.all("variables", limit=1)} == {
+        "n": 2,
+        "none": None,
+        "list": [1],
+    }
+
+
+@pytest.mark.parametrize(("name", "body"), [("long", {}), ("sealed:long", {"subject": "ann"})])
+def test_pages_of_a_long_list_have_one_version(api, name, body):
+    api("PUT session", body, session=name)
+    chat, items = api.at(session=name, name="chat"), [f"{number:1000}" for number in range(150)]
+    chat("POST items", {"items": items})
+    variable = chat("GET variable")
+    assert "value" not in variable
+    assert chat.all("items") == items
+    token = chat("GET items")["next_page"]
+    chat("POST items", {"items": ["new"], "keep_last": 120})
+    chat.problem(409, "GET items", page=token)
+    assert chat.all("items", newest_first="true", at=variable["long_list"]["at"]) == items[::-1]
+
+
+@pytest.mark.parametrize("route", ["watch", "events/follow"])
+def test_a_stream_continues_elsewhere_even_before_its_first_message(session, elsewhere, route):
+    with session.follow(f"GET {route}") as events:
+        last = next(events)
+    assert last.event == "ready"
+    for name in "ab":
+        session("PUT variable", b'{"value": [\r\n1]}', name=name)
+    for name in "ab":
+        with elsewhere.having(last_event_id=last.id).follow(f"GET {route}") as events:
+            _, last = next(events), next(events)
+        assert last.data.get("change", last.data)["name"] == name
+    session.having(last_event_id="x").problem(400, f"GET {route}")
+
+
+def test_a_watch_begins_with_values_and_ends_with_its_session(session):
+    session("POST commit", {"changes": [{"name": name, "set": [0]} for name in "abc"]})
+    with session.follow("GET watch", initial="true", name=["a", "b"]) as events:
+        session("POST items", {"items": [1]}, name="a")
+        session("DELETE variable", name="b")
+        session("DELETE session")
+        a, b, ready, appended, deleted, end = events
+    assert (a.data["value"], a.id, b.id, ready.event) == ([0], None, ready.id, "ready")
+    assert appended.data["list_change"] == {"removed": 0, "appended": [1], "dropped": 0, "length": 2}
+    assert "value" not in appended.data | deleted.data
+    assert (deleted.data["kind"], end.event, end.data["missing"]) == ("deleted", "problem", "session")
+
+
+def test_the_log_is_read_in_both_directions(session):
+    for value in range(5):
+        session("PUT variable", {"value": value}, name="x")
+    events = session.all("events", variable="x", limit=2)
+    assert [event["change"]["value"] for event in events] == list(range(5))
+    assert session.all("events", variable="x", limit=2, newest_first="true") == events[::-1]
+    assert session.all("events", until="2000-01-01T00:00:00Z") == []
+    session.problem(400, "GET events", event="Nonsense")
+    # This is what a client of a history sends that a restore has undone.
+    session.problem(409, "GET events/follow", last_event_id=f"{events[0]['position']}.0123456789abcdef")
+
+
+def test_an_error_names_what_is_wrong_with_the_input(api, session):
+    x = session.at(name="x")
+    x("PUT variable", '{"value": "é"}\r\n'.encode("utf-8-sig"))
+    for body, cause in [
+        ('{"value": 1}'.encode("utf-16"), "UTF-8"),
+        ('{"value": "é"}'.encode("cp1252"), "UTF-8"),
+        (b"{'value': 1}", "not JSON"),
+        (b"[1]", "no JSON object"),
+        (b"", "missing field `value`"),
+        (b'{"value": 1, "version": 1}', "unknown field `version`"),
+        (b"[" * 100_000, "127 levels"),
+    ]:
+        assert cause in x.problem(400, "PUT variable", body)["detail"]
+    assert "100000" in x.problem(400, "POST items", {"items": [0] * 100_001})["detail"]
+    assert x.problem(400, "PUT variable", {"value": "x" * 70_000})["limit"] == "value_bytes_max"
+    x.having(content_length=str(1 << 30)).problem(413, "PUT variable")
+    assert "UTF-8" in x.problem(400, "GET variable", name=b"\xff")["detail"]
+    assert "sesion" in api.problem(400, "GET jobs", sesion="a")["detail"]
+    api.problem(400, "GET jobs", session="")
+    api.problem(404, "GET sessions/demo")
+    assert api.send("GET commit").headers["allow"] == "POST"
+    assert x("GET variable")["value"] == "é"

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from snakepit import LocalCluster
@@ -50,6 +51,7 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
             return re.sub(r"http://127.0.0.1:730(\d)", lambda match: Api.of(cluster, int(match[1])).url, text)
 
         pool = ["--adapter", "tests.api.tools", "--size", "1", "--set", "journal=full"]
+        pool += ["--python", sys.executable]
         snakepit("pool", "add", "full", *pool, "--endpoints", cluster.endpoints[0])
         wait_until(
             lambda: any(t["name"] == "halves" and len(t["nodes"]) == 3 for t in Api.of(cluster).all("tools"))

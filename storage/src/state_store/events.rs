@@ -17,6 +17,8 @@ use crate::stored_event::StoredEvent;
 /// Maximum number and size in bytes of the events that are read at once.
 pub(crate) const READ_EVENTS: usize = 4_096;
 pub(crate) const READ_BYTES: usize = 8 << 20;
+/// To decode a larger event would hold up other requests.
+const CACHED_BYTES_MAX: usize = 16 << 10;
 
 impl StateStore {
     /// Read at most `limit` events from a position on, until they have `bytes_max` bytes, but at least one.
@@ -32,6 +34,17 @@ impl StateStore {
     /// Read the event at a position, which must exist.
     pub fn event(&self, position: u64) -> io::Result<StoredEvent> {
         read_one(&self.db(), position)
+    }
+
+    /// Like [`Self::event`], but `None` unless the event is small and in memory. This never waits for the disk.
+    pub fn cached_event(&self, position: u64) -> Option<StoredEvent> {
+        let (db, key) = (self.db(), keys::number(position));
+        let family = db.column(columns::EVENTS).ok()?;
+        let value = db
+            .raw()
+            .get_pinned_cf_opt(family, key, db.only_memory())
+            .ok()??;
+        (value.len() <= CACHED_BYTES_MAX).then(|| decode(position, &value).ok())?
     }
 
     /// Read the events of a session from a position on, also of earlier sessions with the same id.

@@ -137,6 +137,11 @@ pub(crate) fn event_at(state: &StateStore, position: u64) -> io::Result<Event> {
     snakepit_proto::events::decode(&state.event(position)?.bytes).map_err(invalid_data)
 }
 
+/// Like [`event_at`], if it needs neither the disk nor much time. A change to another thread would cost more than this read.
+pub(crate) fn cached_event_at(state: &StateStore, position: u64) -> Option<Event> {
+    snakepit_proto::events::decode(&state.cached_event(position)?.bytes).ok()
+}
+
 /// Find a version, from 1 to the current one. The number of events to read grows with the logarithm of the number of
 /// versions.
 pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Result<Version> {

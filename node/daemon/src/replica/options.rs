@@ -48,7 +48,8 @@ pub(super) fn has_jobs_mark(
     store: &StateStore,
     session_id: &str,
 ) -> Result<Option<bool>, RowsError> {
-    let session = store.rows().session(session_id)?;
+    let cached = store.cached_rows().session(session_id);
+    let session = cached.or_else(|_| store.rows().session(session_id))?;
     Ok(session.map(|session| session.config == JOBS_CONFIG))
 }
 

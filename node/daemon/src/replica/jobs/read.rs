@@ -6,15 +6,15 @@ use std::sync::Arc;
 use prost::Message as _;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    JobPlace, JobRow, JobRows as _, JobWait, Payload, Postponement, Rejection, Rows, RowsError,
-    RowsExt as _, SessionRow, attempt_node, stored,
+    JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection, Rows,
+    RowsError, RowsExt as _, SessionRow, attempt_node, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data};
-use crate::replica::history::event_at;
+use crate::replica::history::{cached_event_at, event_at};
 use crate::replica::options::JOBS_PREFIX;
 use crate::replica::sealing::{arguments_place, open_with};
 use crate::replica::{Replica, RequestContext};
@@ -108,6 +108,22 @@ pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stor
     }
 }
 
+/// A job that is in memory, and whose row says all about its state. These reads have no common view, so only a job that
+/// is found counts.
+fn cached_job(
+    state: &StateStore,
+    request: &GetJobRequest,
+    now_ms: u64,
+) -> Option<(Arc<SessionRow>, Job, Arc<JobRow>)> {
+    let (rows, id, name) = (state.cached_rows(), &request.session_id, &request.name);
+    let session = check_has_session(&rows, id, name, now_ms).ok()?;
+    let row = rows
+        .job(id, name)
+        .ok()?
+        .filter(|row| row.state() != JobState::Waiting)?;
+    Some((session, job_state(&rows, &row).ok()?, row))
+}
+
 impl Replica {
     /// The row of a job on this node, and its state. This is a use of its session.
     pub(super) async fn read_job(
@@ -116,6 +132,10 @@ impl Replica {
         request: &GetJobRequest,
         now_ms: u64,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
+        if let Some((session, job, row)) = cached_job(&self.state, request, now_ms) {
+            self.record_use(context, &session, now_ms);
+            return Ok((row, job));
+        }
         let (id, name) = (request.session_id.clone(), request.name.clone());
         let read = self.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
@@ -161,8 +181,15 @@ impl Replica {
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
         let result_at = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
-        if result_at == 0 && !with_submit && !with_history {
-            return Ok(job);
+        if !with_submit && !with_history {
+            let Some(values) = values.as_ref().filter(|_| result_at > 0) else {
+                return Ok(job);
+            };
+            let cached = cached_event_at(&self.state, result_at).map(|event| event.payload);
+            if let Some(Payload::CallEnded(ended)) = cached {
+                job.result = values.response(&ended)?;
+                return Ok(job);
+            }
         }
         let read = move |state: &StateStore| {
             if let Some(values) = values.as_ref().filter(|_| result_at > 0) {

@@ -17,7 +17,7 @@ use super::cron;
 use super::read::submitted_at;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::options::JOBS_CONFIG;
+use crate::replica::options::{JOBS_CONFIG, has_jobs_mark};
 use crate::replica::{Replica, RequestContext};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -68,7 +68,7 @@ impl Replica {
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
         let keeper = self.enter_jobs(context, session_id).await?;
-        if session_id.is_empty() && self.state.rows().session(&keeper)?.is_none() {
+        if session_id.is_empty() && has_jobs_mark(&self.state, &keeper)?.is_none() {
             self.create_jobs_session(context, &keeper).await?;
         }
         let body = CommitJobs {

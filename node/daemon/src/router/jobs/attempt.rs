@@ -17,7 +17,7 @@ use snakepit_storage::StateStore;
 use super::end::{End, loss};
 use super::meters::record_wait;
 use crate::failure::{Failure, invalid_data};
-use crate::replica::history::event_at;
+use crate::replica::history::{cached_event_at, event_at};
 use crate::router::Router;
 use crate::router::atomic::CONFLICTS_WITH_VALUES_MAX;
 use crate::telemetry::correlation::{self, CorrelationId};
@@ -204,15 +204,19 @@ impl Router {
         row: &JobRow,
         is_first: bool,
     ) -> Result<ExecuteToolRequest, Failure> {
-        let (position, start) = (row.submitted, row.last_event);
-        let read = move |state: &StateStore| {
-            if is_first && let Payload::JobStarted(started) = event_at(state, start)?.payload {
-                record_wait(started.waited_ms);
+        let read = async |position| match cached_event_at(&self.replica.state, position) {
+            Some(event) => Ok(event),
+            None => {
+                self.replica
+                    .read_blocking(move |state| event_at(state, position))
+                    .await
             }
-            event_at(state, position)
         };
-        let Payload::JobSubmitted(submitted) = self.replica.read_blocking(read).await?.payload
-        else {
+        if is_first && let Payload::JobStarted(started) = read(row.last_event).await?.payload {
+            record_wait(started.waited_ms);
+        }
+        let position = row.submitted;
+        let Payload::JobSubmitted(submitted) = read(position).await?.payload else {
             return Err(invalid_data(format!("event {position} has submitted no job")).into());
         };
         self.replica

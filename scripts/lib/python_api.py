@@ -25,6 +25,7 @@ SUBJECTS = {
     "Programs and exports": "Programs Program read_document write_document",
     "Writing and offering tools": "tool Adapter Content StreamChunk serve Service",
     "Pools and subjects": "Pool _client._ops.pools.Circuit WorkerInfo Subject Erasure",
+    "Literal types": "Consistency VariableType UpdateKind VersionKind",
     "Local clusters": "LocalCluster Node run_as_script",
 }
 INTEGRATIONS = sorted(path.stem for path in source.SOURCE.glob("snakepit/integrations/[a-z]*.py"))
@@ -81,7 +82,7 @@ def _anchor(heading: str) -> str:
 
 
 def _entry(module: str, name: str, prefix: str) -> Iterator[str]:
-    """A class or a function, and its twin."""
+    """A class, a function or a literal type, and its twin."""
     found, twin = source.find(module, name), source.find(module, _twin(name))
     assert found is not None, name
     yield f"### `{prefix}{name}`"
@@ -90,6 +91,10 @@ def _entry(module: str, name: str, prefix: str) -> Iterator[str]:
         yield _text(name, found.node)
         for method, forms in _public_methods(found).items():
             yield from _function(f"{prefix}{name}.{method}", forms)
+    elif isinstance(found.node, ast.Subscript):
+        line = f"{name} = {source.annotation(found.module, found.node)}"
+        yield _code(textwrap.wrap(line, WIDTH, subsequent_indent="    "))
+        yield _paragraph(source.text_below(found))
     else:
         tree = source.parse(found.module)
         assert tree is not None

@@ -9,6 +9,7 @@ import ast
 import functools
 import re
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "python/src"
@@ -81,11 +82,19 @@ def methods(kind: Definition) -> dict[str, list[Definition]]:
     return found
 
 
+def text_below(constant: Definition) -> str:
+    """The docstring that follows an assignment."""
+    tree = parse(constant.module)
+    assert tree is not None
+    [text] = (after for node, after in pairwise(tree.body) if getattr(node, "value", None) is constant.node)
+    return str(ast.literal_eval(ast.unparse(text)))
+
+
 def annotation(module: str, node: ast.AST) -> str:
-    """A type, with the meanings of aliases instead of their names, which programs cannot import."""
+    """A type, with the meanings of the aliases that programs cannot import instead of their names."""
 
     def meaning(name: re.Match[str]) -> str:
-        alias = find(module, name[0])
+        alias = None if name[0] in public_names("snakepit") else find(module, name[0])
         is_alias = alias is not None and isinstance(alias.node, ast.BinOp | ast.Subscript)
         return annotation(alias.module, alias.node) if alias and is_alias else name[0]
 

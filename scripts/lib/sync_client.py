@@ -2,6 +2,7 @@
 
 Each file `_aio_NAME.py` of `snakepit/_client` gives `_NAME.py`. In docstrings, a paragraph that begins with
 "With asyncio," is left out, and one that begins with "Without asyncio," loses these words.
+`_signatures.pyi` comes from `signatures.py`.
 """
 
 from __future__ import annotations
@@ -10,7 +11,10 @@ import argparse
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+
+import signatures
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "python/src/snakepit/_client"
@@ -29,12 +33,23 @@ REPLACEMENTS = (
 )
 
 
-def convert(source: Path, target: Path) -> str:
-    """The text of `target`, formatted."""
+def files() -> Iterator[tuple[Path, Path, str]]:
+    """The source, the path and the text of each generated file."""
+    for source in sorted(FOLDER.glob("_aio_*.py")):
+        yield source, source.with_name(source.name.removeprefix("_aio")), convert(source)
+    yield Path(signatures.__file__), FOLDER / "_signatures.pyi", signatures.text()
+
+
+def convert(source: Path) -> str:
+    """The text of a file without asyncio."""
     text = source.read_text()
     for pattern, replacement in REPLACEMENTS:
         text = re.sub(pattern, replacement, text)
-    text = re.sub(r"Without asyncio, (\w)", lambda match: match[1].upper(), text)
+    return re.sub(r"Without asyncio, (\w)", lambda match: match[1].upper(), text)
+
+
+def finish(source: Path, target: Path, text: str) -> str:
+    """The text of `target`, marked as generated and formatted."""
     text = f"# Generated from {source.name} by scripts/lib/{Path(__file__).name}. Do not edit.\n{text}"
     for command in (["check", "--select=I", "--fix-only"], ["format"]):
         ruff = [sys.executable, "-m", "ruff", *command, "--quiet", f"--stdin-filename={target}"]
@@ -48,9 +63,8 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="fail if a file is out of date")
     check = parser.parse_args().check
     code = 0
-    for source in sorted(FOLDER.glob("_aio_*.py")):
-        target = source.with_name(source.name.removeprefix("_aio"))
-        text = convert(source, target)
+    for source, target, draft in files():
+        text = finish(source, target, draft)
         if not check:
             target.write_text(text)
         elif not target.exists() or target.read_text() != text:

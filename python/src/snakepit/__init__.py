@@ -21,6 +21,7 @@ except (ImportError, AttributeError) as error:
     raise
 
 if TYPE_CHECKING:
+    from snakepit._client._adapter import Adapter
     from snakepit._client._aio_client import AsyncClient, connect_async
     from snakepit._client._aio_job import AsyncJob
     from snakepit._client._aio_optimization import AsyncOptimization
@@ -48,13 +49,13 @@ if TYPE_CHECKING:
     from snakepit._local._cluster import LocalCluster, Node
     from snakepit._local._script import run_as_script
     from snakepit._offers.service import AsyncService, Service, serve, serve_async
-    from snakepit._tools._adapter import Adapter
     from snakepit._tools._durable import CurrentJob, current_job, durable
     from snakepit._tools._tool import tool
     from snakepit._values._change import Cause, Update, Version
     from snakepit._values._chunks import StreamChunk
     from snakepit._values._content import Content
     from snakepit._values._document import read_document, write_document
+    from snakepit._values._literals import Consistency, UpdateKind, VariableType, VersionKind
     from snakepit._values._variable import Dependency, Lock, Registered, Variable
     from snakepit.errors import SnakepitError, ToolError, VariableNotFoundError
 
@@ -74,6 +75,7 @@ __all__ = [
     "CallResult",
     "Cause",
     "Client",
+    "Consistency",
     "Content",
     "CurrentJob",
     "Dependency",
@@ -103,9 +105,12 @@ __all__ = [
     "ToolStream",
     "Transaction",
     "Update",
+    "UpdateKind",
     "Variable",
     "VariableNotFoundError",
+    "VariableType",
     "Version",
+    "VersionKind",
     "Versions",
     "Watch",
     "WorkerInfo",
@@ -124,6 +129,7 @@ __all__ = [
 
 # The names of each module. They are imported at first use, so that workers start faster.
 _NAMES = {
+    "_client._adapter": ["Adapter"],
     "_client._aio_client": ["AsyncClient", "connect_async"],
     "_client._aio_job": ["AsyncJob"],
     "_client._aio_optimization": ["AsyncOptimization"],
@@ -151,19 +157,19 @@ _NAMES = {
     "_local._cluster": ["LocalCluster", "Node"],
     "_local._script": ["run_as_script"],
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
-    "_tools._adapter": ["Adapter"],
     "_tools._durable": ["CurrentJob", "current_job", "durable"],
     "_tools._tool": ["tool"],
     "_values._change": ["Cause", "Update", "Version"],
     "_values._chunks": ["StreamChunk"],
     "_values._content": ["Content"],
     "_values._document": ["read_document", "write_document"],
+    "_values._literals": ["Consistency", "UpdateKind", "VariableType", "VersionKind"],
     "_values._variable": ["Dependency", "Lock", "Registered", "Variable"],
     "errors": ["SnakepitError", "ToolError", "VariableNotFoundError"],
 }
 
 
-def __getattr__(name: str) -> Any:
+def _import_name(name: str) -> Any:
     """Import a name at its first use and keep it."""
     module = next((module for module, names in _NAMES.items() if name in names), None)
     if module is None:
@@ -175,6 +181,11 @@ def __getattr__(name: str) -> Any:
         raise
     globals()[name] = value
     return value
+
+
+# Type checkers would accept every name if they saw this.
+if not TYPE_CHECKING:
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:

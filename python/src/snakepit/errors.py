@@ -21,6 +21,7 @@
     │   └── Lost                             check whether it took effect; a retry gets the same error
     ├── JobCancelled                         retry the job, or give up
     ├── StillRunning (TimeoutError)          wait again; the job goes on
+    ├── WrongResult                          the tool did run; use `value`, and correct its return type
     ├── DataLoss                             stop, and repair the node
     └── ToolError                            an exception in the tool, not a failure of the connection
 
@@ -193,6 +194,22 @@ class StillRunning(SnakepitError, TimeoutError):
 
     default_hint = "call result again, or cancel the job"
     default_maybe_done = True
+
+
+class WrongResult(SnakepitError):
+    """The tool did run, but its result does not fit its return type. `value` is the result as it arrived.
+
+    Only calls that get the tool as a function raise this.
+    """
+
+    default_hint = "use error.value; check the return type, and that caller and workers have the same code"
+    default_maybe_done = True
+
+    def __init__(
+        self, message: str, *, value: Any = None, maybe_done: bool | None = None, hint: str | None = None
+    ) -> None:
+        super().__init__(message, maybe_done=maybe_done, hint=hint)
+        self.value = value
 
 
 class DataLoss(SnakepitError):

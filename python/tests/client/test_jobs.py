@@ -391,7 +391,7 @@ def test_wrong_options_are_refused_before_a_request(options: dict[str, Any], mes
 
 def test_wrong_tools_ids_and_states_say_what_is_allowed(memory: Any) -> None:
     with pytest.raises(errors.Invalid, match=r'not function; give its name, as in submit\("echo"\)'):
-        memory.submit(job_tools.echo)
+        memory.submit_with(job_tools.echo, {})
     with pytest.raises(errors.Invalid, match=r"must be a str, not Job; give job\.id"):
         memory.job(memory.submit("echo"))
     with pytest.raises(errors.Invalid, match="use one of waiting, ready, running"):

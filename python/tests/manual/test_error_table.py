@@ -68,7 +68,7 @@ def test_the_table_has_all_kinds(kinds: dict[str, str]) -> None:
 
 def test_each_kind_has_the_statuses_that_nodes_give_it(daemon: str, kinds: dict[str, str]) -> None:
     pairs = re.findall(r"ErrorKind::(\w+),\s*Code::(\w+)", daemon)
-    pairs += [(name, code) for code, name in re.findall(r"Code::(\w+),\s*ErrorKind::(\w+)", daemon)]
+    pairs += [(name, code) for code, name in re.findall(r"\bCode::(\w+),\s*ErrorKind::(\w+)", daemon)]
     pairs += [("Denied", code) for code in re.findall(r"\bdenied\(\s*Code::(\w+)", daemon)]
     sent = {(kinds[name], re.sub(r"\B(?=[A-Z])", "_", code).upper()) for name, code in pairs if name in kinds}
     assert {(row.kind, row.status) for row in ROWS if row.kind != NO_KIND} == sent

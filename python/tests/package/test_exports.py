@@ -6,6 +6,7 @@ import inspect
 import subprocess
 import sys
 from pathlib import Path
+from typing import Literal, get_origin
 
 import pytest
 
@@ -23,7 +24,9 @@ def test_exports_are_documented() -> None:
     assert {name.removeprefix("Async") for name in snakepit.__all__} == documented - {"KeyError"}
     assert sorted(snakepit.__all__) == list(snakepit.__all__)
     for name in snakepit.__all__:
-        assert getattr(snakepit, name).__doc__, name
+        value = getattr(snakepit, name)
+        # A literal type has its text only in the source, where the generator of the reference requires it.
+        assert value.__doc__ or get_origin(value) is Literal, name
 
 
 def test_snakepit_modules_are_aliases() -> None:

@@ -12,8 +12,8 @@ LAYERS = (
     {"errors", "_hidden_modules", "_installation", "_running", "_stored_paths", "_version"},
     {"_values"},
     {"_transport"},
-    {"_client"},
     {"_tools"},
+    {"_client"},
 )
 
 

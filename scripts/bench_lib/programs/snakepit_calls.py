@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from snakepit import AsyncClient, Client
+from snakepit import AsyncClient, Client, Consistency
 
 from bench_lib.programs import driver
 
@@ -28,7 +28,7 @@ def main() -> None:
 
 def _run(endpoints: str, leader: str, clients: int, window: driver.Window) -> None:
     nodes, session_id = endpoints if window.op == "call" else leader, f"bench-{uuid.uuid4()}"
-    consistency = "lease" if window.op == "lease" else ""
+    consistency: Consistency = "lease" if window.op == "lease" else ""
     with Client(nodes, consistency=consistency) as client:
         if window.op != "call":
             session = client.create_session(session_id)

@@ -1,4 +1,4 @@
-"""The third layer: clients, sessions and transactions, with and without asyncio."""
+"""The fourth layer: clients, sessions and transactions, with and without asyncio."""
 
 import sys
 from typing import TYPE_CHECKING

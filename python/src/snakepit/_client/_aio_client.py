@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Self, Unpack
 
+from snakepit._client import _signatures
 from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._aio_session import AsyncSession
@@ -24,10 +25,13 @@ from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, 
 from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_trace, short_traces
 from snakepit._client._watch import AsyncLog
+from snakepit._tools import _typed_calls
+from snakepit._tools._conversion import Reader
 from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit._transport._targets import find_cluster
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
+from snakepit._values._literals import Consistency
 from snakepit.errors import SessionNotFoundError
 
 
@@ -58,7 +62,7 @@ class AsyncClient:
         principal: str = "",
         timeout_s: float | None = None,
         spread: bool = False,
-        consistency: str = "",
+        consistency: Consistency = "",
         allow_pickle: bool = False,
     ) -> None:
         self._endpoints = AsyncEndpoints(
@@ -73,12 +77,13 @@ class AsyncClient:
 
     # --- tools ---
 
+    @_signatures.AsyncClientCall
     async def call(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: AsyncSession | str | None = None,
-        *,
+        *positional: Any,
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> CallResult:
@@ -88,7 +93,17 @@ class AsyncClient:
         name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
         option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
         `call_with`.
+
+        `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
+        the arguments, which can also be positional. The value has the tool's return type, or this raises
+        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/tools.md.
         """
+        if callable(tool):
+            typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS)
+            result = await self.call_with(typed.name, typed.arguments, session, options=typed.options)
+            return replace(result, value=typed.convert(result.value))
+        if positional:
+            raise _typed_calls.positional_error(tool)
         options, arguments = tools.separate_options(options, arguments)
         try:
             return await self.call_with(tool, arguments, session, options=options)
@@ -112,12 +127,13 @@ class AsyncClient:
         )
         return call.read(response)
 
+    @_signatures.AsyncClientStream
     def stream(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: AsyncSession | str | None = None,
-        *,
+        *positional: Any,
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> AsyncToolStream:
@@ -126,7 +142,15 @@ class AsyncClient:
         `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
         stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
         after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
+        If `tool` is the function itself, the values have the type that it yields.
         """
+        if callable(tool):
+            typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS, stream=True)
+            options = tools.for_user_of(_scope_of(session), typed.options)
+            call = tools.stream(typed.name, typed.arguments, _id_of(session), options)
+            return AsyncToolStream(self._endpoints, tools.converting(call, typed.convert), options)
+        if positional:
+            raise _typed_calls.positional_error(tool)
         options, arguments = tools.separate_options(options, arguments, stream=True)
         return self.stream_with(tool, arguments, session, options=options)
 
@@ -154,12 +178,13 @@ class AsyncClient:
 
     # --- jobs ---
 
+    @_signatures.AsyncClientSubmit
     async def submit(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: AsyncSession | str | None = None,
-        *,
+        *positional: Any,
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> AsyncJob:
@@ -170,10 +195,12 @@ class AsyncClient:
         x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
         apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
         is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
+
+        As in `call`, `tool` can be the function itself. Then give options with `JobOptions.bind`.
         """
-        options, arguments = submits.separate_options(options, arguments)
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         try:
-            return await self._submit_job(tool, arguments, session, submits.merge(options, {}))
+            return await self._submit_job(name, arguments, session, options, convert)
         except SessionNotFoundError as error:
             raise tools.explain_missing_session(error, "submit_with") from error.__cause__
 
@@ -190,10 +217,15 @@ class AsyncClient:
         return await self._submit_job(tool, arguments, session, submits.merge(options, named))
 
     async def _submit_job(
-        self, tool: str, arguments: Mapping[str, Any], session: AsyncSession | str | None, options: JobOptions
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        session: AsyncSession | str | None,
+        options: JobOptions,
+        convert: Reader | None = None,
     ) -> AsyncJob:
         address = await self._sender.run(jobs.submit(_scope_for_jobs(session), tool, arguments, options))
-        return AsyncJob(self._sender, address)
+        return AsyncJob(self._sender, address, convert=convert)
 
     def job(self, job_id: str) -> AsyncJob:
         """The job with the id NAME@SESSION, or with this name if it has no session. Sends no request."""
@@ -411,7 +443,7 @@ def connect_async(
     principal: str = "",
     timeout_s: float | None = None,
     spread: bool = False,
-    consistency: str = "",
+    consistency: Consistency = "",
     allow_pickle: bool = False,
 ) -> AsyncClient:
     """Create a client for asyncio for the cluster of these nodes. See `Client`."""

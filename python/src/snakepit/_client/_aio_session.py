@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, Unpack, overload
 
+from snakepit._client import _signatures
 from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_optimization import AsyncOptimization
 from snakepit._client._aio_programs import AsyncPrograms
@@ -33,10 +34,12 @@ from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import AsyncTransaction
 from snakepit._client._watch import AsyncWatch
+from snakepit._tools._conversion import Reader
 from snakepit._transport._methods import AsyncTransport, Metadata
 from snakepit._values._change import Version
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
+from snakepit._values._literals import Consistency, VariableType
 from snakepit._values._variable import Registered, Variable
 from snakepit.errors import Exhausted
 
@@ -95,7 +98,7 @@ class AsyncSession(AsyncSessionBase):
         return AsyncPrograms(self._sender, self._scope)
 
     def with_options(
-        self, *, timeout_s: float | None = None, consistency: str = "", principal: str = ""
+        self, *, timeout_s: float | None = None, consistency: Consistency = "", principal: str = ""
     ) -> AsyncSession:
         """The same session with a different time limit per call, consistency of reads, or user.
 
@@ -145,7 +148,7 @@ class AsyncSession(AsyncSessionBase):
         self,
         name: str,
         value: Any,
-        type: str = "",  # noqa: A002
+        type: VariableType | Literal[""] = "",  # noqa: A002
         *,
         constraints: Mapping[str, Any] | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -339,12 +342,18 @@ class AsyncSession(AsyncSessionBase):
 
     # --- jobs ---
 
+    @_signatures.AsyncSessionSubmit
     async def submit(
-        self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any
+        self,
+        tool: str | Callable[..., Any],
+        /,
+        *positional: Any,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
     ) -> AsyncJob:
         """Submit a call of a tool as a job of this session. See `Client.submit`."""
-        options, arguments = submits.separate_options(options, arguments)
-        return await self._submit_job(tool, arguments, submits.merge(options, {}))
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
+        return await self._submit_job(name, arguments, options, convert)
 
     async def submit_with(
         self,
@@ -357,9 +366,11 @@ class AsyncSession(AsyncSessionBase):
         """Like `submit`, for arguments of any name."""
         return await self._submit_job(tool, arguments, submits.merge(options, named))
 
-    async def _submit_job(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> AsyncJob:
+    async def _submit_job(
+        self, tool: str, arguments: Mapping[str, Any], options: JobOptions, convert: Reader | None = None
+    ) -> AsyncJob:
         address = await self._sender.run(jobs.submit(jobs.of_session(self._scope), tool, arguments, options))
-        return AsyncJob(self._sender, address)
+        return AsyncJob(self._sender, address, convert=convert)
 
     def job(self, name: str) -> AsyncJob:
         """The session's job with this name. Sends no request."""

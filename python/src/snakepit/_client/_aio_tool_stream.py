@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, Self
+from typing import Generic, Self
 
 from snakepit._client._ops.tools import CallOptions, ToolChunk
+from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
@@ -16,7 +17,7 @@ from snakepit.errors import SnakepitError
 
 
 @short_traces
-class AsyncToolStream:
+class AsyncToolStream(Generic[T_co]):
     """The values that a streaming tool yields, as they arrive. `aclose` cancels the call.
 
     If the node dies and the pool's journal is `full`, the stream continues on another node without gaps or
@@ -43,7 +44,7 @@ class AsyncToolStream:
         """The number of the last value in the stream, from 0; -1 before the first value."""
         return self._state.number
 
-    async def chunks(self) -> AsyncIterator[ToolChunk]:
+    async def chunks(self) -> AsyncIterator[ToolChunk[T_co]]:
         """The values with their numbers and metadata."""
         while (chunk := await self._next()) is not None:
             yield chunk
@@ -57,7 +58,7 @@ class AsyncToolStream:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> T_co:
         chunk = await self._next()
         if chunk is None:
             raise StopAsyncIteration
@@ -69,7 +70,7 @@ class AsyncToolStream:
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    async def _next(self) -> ToolChunk | None:
+    async def _next(self) -> ToolChunk[T_co] | None:
         while not self._ended:
             try:
                 async for response in self._open():

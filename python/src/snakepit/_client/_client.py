@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Self, Unpack
 
+from snakepit._client import _signatures
 from snakepit._client._job import Job
 from snakepit._client._ops import catalog, exchange, jobs, pools, sessions, subjects, submits, tools
 from snakepit._client._ops.catalog import ToolInfo
@@ -25,10 +26,13 @@ from snakepit._client._session import Session
 from snakepit._client._tool_stream import ToolStream
 from snakepit._client._traces import short_trace, short_traces
 from snakepit._client._watch import Log
+from snakepit._tools import _typed_calls
+from snakepit._tools._conversion import Reader
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._targets import find_cluster
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
+from snakepit._values._literals import Consistency
 from snakepit.errors import SessionNotFoundError
 
 
@@ -57,7 +61,7 @@ class Client:
         principal: str = "",
         timeout_s: float | None = None,
         spread: bool = False,
-        consistency: str = "",
+        consistency: Consistency = "",
         allow_pickle: bool = False,
     ) -> None:
         self._endpoints = Endpoints(
@@ -72,12 +76,13 @@ class Client:
 
     # --- tools ---
 
+    @_signatures.ClientCall
     def call(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: Session | str | None = None,
-        *,
+        *positional: Any,
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> CallResult:
@@ -87,7 +92,17 @@ class Client:
         name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
         option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
         `call_with`.
+
+        `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
+        the arguments, which can also be positional. The value has the tool's return type, or this raises
+        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/tools.md.
         """
+        if callable(tool):
+            typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS)
+            result = self.call_with(typed.name, typed.arguments, session, options=typed.options)
+            return replace(result, value=typed.convert(result.value))
+        if positional:
+            raise _typed_calls.positional_error(tool)
         options, arguments = tools.separate_options(options, arguments)
         try:
             return self.call_with(tool, arguments, session, options=options)
@@ -111,12 +126,13 @@ class Client:
         )
         return call.read(response)
 
+    @_signatures.ClientStream
     def stream(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: Session | str | None = None,
-        *,
+        *positional: Any,
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> ToolStream:
@@ -125,7 +141,15 @@ class Client:
         `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
         stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
         after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
+        If `tool` is the function itself, the values have the type that it yields.
         """
+        if callable(tool):
+            typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS, stream=True)
+            options = tools.for_user_of(_scope_of(session), typed.options)
+            call = tools.stream(typed.name, typed.arguments, _id_of(session), options)
+            return ToolStream(self._endpoints, tools.converting(call, typed.convert), options)
+        if positional:
+            raise _typed_calls.positional_error(tool)
         options, arguments = tools.separate_options(options, arguments, stream=True)
         return self.stream_with(tool, arguments, session, options=options)
 
@@ -153,12 +177,13 @@ class Client:
 
     # --- jobs ---
 
+    @_signatures.ClientSubmit
     def submit(
         self,
-        tool: str,
+        tool: str | Callable[..., Any],
         /,
         session: Session | str | None = None,
-        *,
+        *positional: Any,
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> Job:
@@ -169,10 +194,12 @@ class Client:
         x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
         apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
         is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
+
+        As in `call`, `tool` can be the function itself. Then give options with `JobOptions.bind`.
         """
-        options, arguments = submits.separate_options(options, arguments)
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         try:
-            return self._submit_job(tool, arguments, session, submits.merge(options, {}))
+            return self._submit_job(name, arguments, session, options, convert)
         except SessionNotFoundError as error:
             raise tools.explain_missing_session(error, "submit_with") from error.__cause__
 
@@ -189,10 +216,15 @@ class Client:
         return self._submit_job(tool, arguments, session, submits.merge(options, named))
 
     def _submit_job(
-        self, tool: str, arguments: Mapping[str, Any], session: Session | str | None, options: JobOptions
+        self,
+        tool: str,
+        arguments: Mapping[str, Any],
+        session: Session | str | None,
+        options: JobOptions,
+        convert: Reader | None = None,
     ) -> Job:
         address = self._sender.run(jobs.submit(_scope_for_jobs(session), tool, arguments, options))
-        return Job(self._sender, address)
+        return Job(self._sender, address, convert=convert)
 
     def job(self, job_id: str) -> Job:
         """The job with the id NAME@SESSION, or with this name if it has no session. Sends no request."""
@@ -410,7 +442,7 @@ def connect(
     principal: str = "",
     timeout_s: float | None = None,
     spread: bool = False,
-    consistency: str = "",
+    consistency: Consistency = "",
     allow_pickle: bool = False,
 ) -> Client:
     """Create a client for the cluster of these nodes. See `Client`."""

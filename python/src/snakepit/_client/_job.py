@@ -4,16 +4,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Self
+from typing import Any, Generic, Self
 
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import Address, JobStatus
+from snakepit._client._result_type import T_co
 from snakepit._client._sender import Sender
 from snakepit._client._traces import short_traces
+from snakepit.errors import WrongResult
 
 
 @short_traces
-class Job:
+class Job(Generic[T_co]):
     """A tool call that is written to its session first, and that any node runs later.
 
     `submit` creates a job, and `Client.job` finds it again, in any process. This object has only the job's
@@ -21,13 +23,20 @@ class Job:
     such job, or if it has ended too long ago.
     """
 
-    __slots__ = ("_address", "_check", "_sender")
+    __slots__ = ("_address", "_check", "_convert", "_sender")
 
-    def __init__(self, sender: Sender, address: Address, check: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self,
+        sender: Sender,
+        address: Address,
+        check: Callable[[str], None] | None = None,
+        convert: Callable[[Any], T_co] | None = None,
+    ) -> None:
         self._sender = sender
         self._address = address
         # A transaction must know of each request, and may refuse it.
         self._check = check
+        self._convert = convert
 
     @property
     def id(self) -> str:
@@ -48,13 +57,14 @@ class Job:
         """The job's state, with its progress and its result."""
         return self._checked_sender().run(jobs.status(self._address))
 
-    def result(self, timeout_s: float | None = None) -> Any:
+    def result(self, timeout_s: float | None = None) -> T_co:
         """Wait for the end of the job, and return its value. The waiting survives the death of a node.
 
         Raises ToolError if the tool raised an exception or reached its time limit, Lost if its worker or node
         was lost, JobCancelled, or StillRunning after `timeout_s`. Without `timeout_s`, it waits as long as
         the job takes, but raises Unavailable if no node answers for 30 s. A tool must not wait: it gets
-        Refused if the job has not ended.
+        Refused if the job has not ended. If `submit` got the tool as a function, the value has its return
+        type, or this raises WrongResult.
         """
         transport = self._checked_sender().transport
         waiting, ended = jobs.Waiting(self._address, timeout_s), None
@@ -62,7 +72,12 @@ class Job:
             ended = Sender(transport, waiting.limit_s()).run(waiting.ask())
         if ended.error is not None:
             raise ended.error
-        return ended.value
+        try:
+            value: T_co = ended.value if self._convert is None else self._convert(ended.value)
+        except WrongResult as error:
+            error.job_id = self.id
+            raise
+        return value
 
     def cancel(self) -> bool:
         """End the job. Returns False if it has ended already.

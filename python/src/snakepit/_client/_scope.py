@@ -6,7 +6,7 @@ import copy
 import json
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, get_args
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
@@ -14,13 +14,14 @@ from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._values._codec import Codec
 from snakepit._values._forms import MisfitError, form
+from snakepit._values._literals import Consistency
 from snakepit.errors import Exhausted, Invalid
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 DEFAULT: Final = Codec()
-CONSISTENCIES: Final = ("linearizable", "lease", "stale")
+CONSISTENCIES: Final = tuple(filter(None, get_args(Consistency)))
 
 
 @dataclass(frozen=True, slots=True)

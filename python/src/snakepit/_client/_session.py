@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, Unpack, overload
 
+from snakepit._client import _signatures
 from snakepit._client._bases import SessionBase
 from snakepit._client._job import Job
 from snakepit._client._ops import (
@@ -34,10 +35,12 @@ from snakepit._client._sender import Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import Transaction
 from snakepit._client._watch import Watch
+from snakepit._tools._conversion import Reader
 from snakepit._transport._methods import Metadata, Transport
 from snakepit._values._change import Version
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
+from snakepit._values._literals import Consistency, VariableType
 from snakepit._values._variable import Registered, Variable
 from snakepit.errors import Exhausted
 
@@ -92,7 +95,7 @@ class Session(SessionBase):
         return Programs(self._sender, self._scope)
 
     def with_options(
-        self, *, timeout_s: float | None = None, consistency: str = "", principal: str = ""
+        self, *, timeout_s: float | None = None, consistency: Consistency = "", principal: str = ""
     ) -> Session:
         """The same session with a different time limit per call, consistency of reads, or user.
 
@@ -142,7 +145,7 @@ class Session(SessionBase):
         self,
         name: str,
         value: Any,
-        type: str = "",  # noqa: A002
+        type: VariableType | Literal[""] = "",  # noqa: A002
         *,
         constraints: Mapping[str, Any] | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -332,10 +335,18 @@ class Session(SessionBase):
 
     # --- jobs ---
 
-    def submit(self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any) -> Job:
+    @_signatures.SessionSubmit
+    def submit(
+        self,
+        tool: str | Callable[..., Any],
+        /,
+        *positional: Any,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
+    ) -> Job:
         """Submit a call of a tool as a job of this session. See `Client.submit`."""
-        options, arguments = submits.separate_options(options, arguments)
-        return self._submit_job(tool, arguments, submits.merge(options, {}))
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
+        return self._submit_job(name, arguments, options, convert)
 
     def submit_with(
         self,
@@ -348,9 +359,11 @@ class Session(SessionBase):
         """Like `submit`, for arguments of any name."""
         return self._submit_job(tool, arguments, submits.merge(options, named))
 
-    def _submit_job(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Job:
+    def _submit_job(
+        self, tool: str, arguments: Mapping[str, Any], options: JobOptions, convert: Reader | None = None
+    ) -> Job:
         address = self._sender.run(jobs.submit(jobs.of_session(self._scope), tool, arguments, options))
-        return Job(self._sender, address)
+        return Job(self._sender, address, convert=convert)
 
     def job(self, name: str) -> Job:
         """The session's job with this name. Sends no request."""

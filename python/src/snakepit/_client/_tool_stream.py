@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any, Self
+from typing import Generic, Self
 
 from snakepit._client._ops.tools import CallOptions, ToolChunk
+from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
@@ -17,7 +18,7 @@ from snakepit.errors import SnakepitError
 
 
 @short_traces
-class ToolStream:
+class ToolStream(Generic[T_co]):
     """The values that a streaming tool yields, as they arrive. `close` cancels the call.
 
     If the node dies and the pool's journal is `full`, the stream continues on another node without gaps or
@@ -44,7 +45,7 @@ class ToolStream:
         """The number of the last value in the stream, from 0; -1 before the first value."""
         return self._state.number
 
-    def chunks(self) -> Iterator[ToolChunk]:
+    def chunks(self) -> Iterator[ToolChunk[T_co]]:
         """The values with their numbers and metadata."""
         while (chunk := self._next()) is not None:
             yield chunk
@@ -58,7 +59,7 @@ class ToolStream:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Any:
+    def __next__(self) -> T_co:
         chunk = self._next()
         if chunk is None:
             raise StopIteration
@@ -70,7 +71,7 @@ class ToolStream:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _next(self) -> ToolChunk | None:
+    def _next(self) -> ToolChunk[T_co] | None:
         while not self._ended:
             try:
                 for response in self._open():

@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
+from snakepit._client import _signatures
 from snakepit._client._aio_job import AsyncJob
 from snakepit._client._attributes import Attributes
 from snakepit._client._draft import Draft
@@ -18,6 +19,7 @@ from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Scope, Steps
 from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
+from snakepit._tools._conversion import Reader
 
 R = TypeVar("R")
 
@@ -163,13 +165,21 @@ class Transaction(_Base, MutableMapping[str, Any]):
         self[values] = value
         return value
 
-    def submit(self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any) -> Job:
+    @_signatures.TransactionSubmit
+    def submit(
+        self,
+        tool: str | Callable[..., Any],
+        /,
+        *positional: Any,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
+    ) -> Job:
         """Submit a job together with the changes. Sends no request: the job exists after the commit.
 
         If the job is refused, the changes are refused too. See `Client.submit`.
         """
-        options, arguments = submits.separate_options(options, arguments)
-        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, {})))
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
+        return self._job_at(self._draft.submit(name, arguments, options), convert)
 
     def submit_with(
         self,
@@ -186,8 +196,8 @@ class Transaction(_Base, MutableMapping[str, Any]):
         """The session's job with this name. Its methods act at once, and are not part of the transaction."""
         return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
 
-    def _job_at(self, address: jobs.Address) -> Job:
-        return Job(self._sender, address, self._draft.before_job_request)
+    def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> Job:
+        return Job(self._sender, address, self._draft.before_job_request, convert)
 
     def __getitem__(self, name: str) -> Any:
         return self._get(name, NO_DEFAULT)
@@ -280,15 +290,21 @@ class AsyncTransaction(_Base):
         """Delete a variable. Raises VariableNotFoundError if it does not exist."""
         await self._read(self._draft.delete(name))
 
+    @_signatures.AsyncTransactionSubmit
     def submit(
-        self, tool: str, /, *, options: JobOptions = DEFAULT_JOB_OPTIONS, **arguments: Any
+        self,
+        tool: str | Callable[..., Any],
+        /,
+        *positional: Any,
+        options: JobOptions = DEFAULT_JOB_OPTIONS,
+        **arguments: Any,
     ) -> AsyncJob:
         """Submit a job together with the changes. Sends no request: the job exists after the commit.
 
         If the job is refused, the changes are refused too. See `Client.submit`.
         """
-        options, arguments = submits.separate_options(options, arguments)
-        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, {})))
+        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
+        return self._job_at(self._draft.submit(name, arguments, options), convert)
 
     def submit_with(
         self,
@@ -305,8 +321,8 @@ class AsyncTransaction(_Base):
         """The session's job with this name. Its methods act at once, and are not part of the transaction."""
         return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
 
-    def _job_at(self, address: jobs.Address) -> AsyncJob:
-        return AsyncJob(self._sender, address, self._draft.before_job_request)
+    def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> AsyncJob:
+        return AsyncJob(self._sender, address, self._draft.before_job_request, convert)
 
     async def names(self) -> list[str]:
         """The names of all variables. Afterwards, every change of the session is a conflict."""

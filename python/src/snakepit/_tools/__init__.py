@@ -1,1 +1,1 @@
-"""The fourth layer: turns functions into tools, with schemas and conversions from their annotations."""
+"""The third layer: turns functions into tools, with schemas and conversions from their annotations."""

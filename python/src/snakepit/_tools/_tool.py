@@ -251,9 +251,8 @@ def accepts_no_session(function: Callable[..., Any]) -> bool:
 
 def is_atomic(function: Callable[..., Any]) -> bool:
     """Whether the node writes the changes of the session together with the end of the call."""
-    from snakepit._client._transaction import TRANSACTIONS
-
-    return session_type(function) in TRANSACTIONS
+    snakepit = sys.modules["snakepit"]
+    return session_type(function) in (snakepit.Transaction, snakepit.AsyncTransaction)
 
 
 def _members(hint: object) -> set[object]:
@@ -264,12 +263,12 @@ def _members(hint: object) -> set[object]:
 
 def _session_types() -> tuple[type, ...]:
     """The classes of the parameter for the session. If a union has several, the first one counts."""
-    from snakepit._client._session import Session
-    from snakepit._client._transaction import TRANSACTIONS
-
+    # An import statement would be circular.
+    snakepit = sys.modules["snakepit"]
     # Only code that uses `AsyncSession` has imported it. This takes time.
     module = sys.modules.get("snakepit._client._aio_session")
-    return (Session, *(() if module is None else (module.AsyncSession,)), *TRANSACTIONS)
+    for_asyncio = () if module is None else (module.AsyncSession,)
+    return (snakepit.Session, *for_asyncio, snakepit.Transaction, snakepit.AsyncTransaction)
 
 
 def list_parameters(function: Callable[..., Any]) -> frozenset[str]:

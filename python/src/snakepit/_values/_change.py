@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
+from snakepit._values._literals import UpdateKind, VersionKind
 from snakepit._values._variable import Dependency, Variable, decode_dependencies, decode_variable, to_datetime
 
 
@@ -45,7 +46,7 @@ class Version:
     time: datetime
     who: str
     cause: Cause
-    kind: str
+    kind: VersionKind
     metadata: Mapping[str, str]
     rolled_back_to: int
     position: int
@@ -64,7 +65,7 @@ class Update:
     the update was sent. A watch with ``after=position`` continues after this update.
     """
 
-    kind: str
+    kind: UpdateKind
     name: str
     id: str
     value: Any
@@ -87,7 +88,7 @@ def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:
         time=to_datetime(entry.timestamp),
         who=entry.changed_by,
         cause=decode_cause(entry.cause),
-        kind=entry.update_type,
+        kind=cast(VersionKind, entry.update_type),
         metadata=dict(entry.metadata),
         rolled_back_to=entry.rolled_back_to,
         position=entry.position,
@@ -101,7 +102,7 @@ def decode_update(update: pb.VariableUpdate, codec: Codec) -> Update:
     """Decode an update of a watch. Raises Invalid if its value cannot be read."""
     variable = decode_variable(update.variable, codec)
     return Update(
-        kind=update.update_type,
+        kind=cast(UpdateKind, update.update_type),
         name=variable.name,
         id=update.variable_id or variable.id,
         value=variable.value,

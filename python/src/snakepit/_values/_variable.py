@@ -6,13 +6,14 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
+from snakepit._values._literals import VariableType
 
 
 class Registered(NamedTuple):
@@ -50,7 +51,7 @@ class Variable:
 
     id: str
     name: str
-    type: str
+    type: VariableType
     value: Any
     version: int
     constraints: Mapping[str, Any]
@@ -68,7 +69,7 @@ def decode_variable(variable: pb.Variable, codec: Codec) -> Variable:
     return Variable(
         id=variable.id,
         name=variable.name,
-        type=variable.type,
+        type=cast(VariableType, variable.type),
         value=codec.decode(variable.value, variable.binary_value or None),
         version=variable.version,
         constraints=json.loads(variable.constraints_json or "{}"),

@@ -5,8 +5,10 @@ from __future__ import annotations
 import random
 from typing import Any, Final
 
+from snakepit._values._literals import VariableType
+
 # Name, type, initial value, constraints.
-VARIABLES: Final[tuple[tuple[str, str, Any, dict[str, Any]], ...]] = (
+VARIABLES: Final[tuple[tuple[str, VariableType, Any, dict[str, Any]], ...]] = (
     ("C", "float", 1.0, {"min": 1e-4, "max": 1e4}),
     ("gamma", "float", 0.1, {"min": 1e-4, "max": 10.0}),
     ("kernel", "string", "linear", {"enum": ["linear", "rbf"]}),

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from snakepit import CallOptions, CallResult, Client, Session
+from snakepit._values._literals import VariableType
 from snakepit.demo import _parameters
 from snakepit.errors import Exhausted, NotFound, Refused, SnakepitError, ToolError, Unavailable, Unknown
 
@@ -70,7 +71,7 @@ def prepare(client: Client, steps: Steps, session_id: str) -> Session:
     for name, kind, value, constraints in _parameters.VARIABLES:
 
         def register(
-            _: str, name: str = name, kind: str = kind, value: Any = value, rules: Any = constraints
+            _: str, name: str = name, kind: VariableType = kind, value: Any = value, rules: Any = constraints
         ) -> None:
             session.register(name, value, kind, constraints=rules)
 

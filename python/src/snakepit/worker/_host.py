@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, Final
 
+from snakepit._client._adapter import Adapter
 from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
-from snakepit._tools._adapter import Adapter
 from snakepit._tools._importing import importing
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._constructor import refuse_arguments

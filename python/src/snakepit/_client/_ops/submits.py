@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import datetime
-from typing import Any, Final, Protocol, TypedDict
+from typing import Any, Final, Protocol, TypedDict, cast
 
 from snakepit._client._ops import tools
 from snakepit._proto.session_v1_pb2 import Submit
+from snakepit._tools import _typed_calls
+from snakepit._tools._conversion import Reader
+from snakepit._tools._tool import F
 from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Invalid
 
@@ -61,6 +64,10 @@ class JobOptions:
     pool: str = ""
     principal: str = ""
 
+    def bind(self, tool: F) -> F:
+        """The tool with these options, for a typed call: ``client.submit(options.bind(step), session)``."""
+        return cast(F, _typed_calls.Bound(tool, self))
+
 
 class NamedJobOptions(TypedDict, total=False):
     """The options of `JobOptions`, as arguments of `submit_with`."""
@@ -83,6 +90,22 @@ DEFAULT_JOB_OPTIONS: Final = JobOptions()
 # As in calls, `principal` is an argument of the tool.
 _BY_NAME: Final = frozenset(field.name for field in fields(JobOptions)) - {"principal"}
 _OR_ARGUMENT: Final = "if it is an argument of the tool, use submit_with"
+
+
+def prepare(
+    tool: str | Callable[..., Any],
+    positional: tuple[Any, ...],
+    arguments: dict[str, Any],
+    options: JobOptions,
+) -> tuple[str, dict[str, Any], JobOptions, Reader | None]:
+    """The tool's name, its arguments, the options, and what converts the result if the tool is a function."""
+    if callable(tool):
+        typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_JOB_OPTIONS)
+        return typed.name, typed.arguments, typed.options, typed.convert
+    if positional:
+        raise _typed_calls.positional_error(tool)
+    options, arguments = separate_options(options, arguments)
+    return tool, arguments, merge(options, {}), None
 
 
 def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[JobOptions, dict[str, Any]]:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypedDict
+from typing import Any, Final, Generic, TypedDict, cast
 
+from snakepit._client._result_type import T_co
 from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._stored_paths import keep_stored_path
+from snakepit._tools import _typed_calls
+from snakepit._tools._conversion import Reader
+from snakepit._tools._tool import F
 from snakepit._transport import _methods
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
@@ -24,14 +28,14 @@ JOB_ID: Final = "job_id"
 
 
 @dataclass(frozen=True, slots=True)
-class CallResult:
+class CallResult(Generic[T_co]):
     """The result of a call: its value, where it ran, and its output (the last 16 KiB of each stream).
 
     `recorded`: the answer of an earlier call with the same idempotency key. `attempts`: how many times the
     call was started.
     """
 
-    value: Any
+    value: T_co
     node_id: int
     worker_id: str
     call_id: str
@@ -68,6 +72,10 @@ class CallOptions:
     principal: str = ""
     wait: bool = True
 
+    def bind(self, tool: F) -> F:
+        """The tool with these options, for a typed call: ``client.call(options.bind(step), session)``."""
+        return cast(F, _typed_calls.Bound(tool, self))
+
     def as_metadata(self) -> dict[str, str]:
         """The metadata of a request with these options. They take precedence over `metadata`."""
         named_options = {
@@ -94,10 +102,10 @@ class NamedOptions(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True)
-class ToolChunk:
+class ToolChunk(Generic[T_co]):
     """A value that a streaming tool yielded, its number in the stream (from 0), and the stream's call id."""
 
-    value: Any
+    value: T_co
     number: int
     call_id: str
     metadata: Mapping[str, str]
@@ -190,6 +198,16 @@ def stream(
         raise Invalid("a stream cannot have an idempotency key", hint="use `call`, which can")
     request.stream = True
     return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
+
+
+def converting(call: Call[ToolChunk | None], convert: Reader) -> Call[ToolChunk | None]:
+    """The same stream with converted values."""
+
+    def read(response: pb.ToolChunk) -> ToolChunk | None:
+        chunk = call.read(response)
+        return None if chunk is None else replace(chunk, value=convert(chunk.value))
+
+    return replace(call, read=read)
 
 
 def resume(call: Call[ToolChunk | None], call_id: str, number: int) -> Call[ToolChunk | None]:

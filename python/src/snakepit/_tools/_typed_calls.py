@@ -1,0 +1,166 @@
+"""What a client needs to call a tool that it gets as a function: name, arguments and type of the result."""
+
+from __future__ import annotations
+
+import functools
+import typing
+from collections import abc
+from collections.abc import Callable
+from dataclasses import dataclass
+from types import FunctionType, MethodType
+from typing import Any, Final, Generic, TypeVar
+
+from snakepit._tools import _strict_readers
+from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of, parameters_of
+from snakepit._tools._conversion import Reader
+from snakepit._tools._tool import hints_of, metadata_of, session_parameter
+from snakepit._values._chunks import StreamChunk
+from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid, WrongResult
+
+Options = TypeVar("Options")
+
+_STREAMS: Final = (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator)
+_BY_NAME: Final = "or call the tool by its name"
+
+
+@dataclass(frozen=True, slots=True)
+class Bound:
+    """A tool with options. Type checkers take it for the tool, so it can be called like the tool."""
+
+    function: Callable[..., Any]
+    options: object
+
+    def __call__(self, /, *positional: Any, **named: Any) -> Any:
+        """Run the function in this process."""
+        return self.function(*positional, **named)
+
+
+@dataclass(frozen=True, slots=True)
+class TypedCall(Generic[Options]):
+    """The parts of a call by name, and the reader of its result."""
+
+    name: str
+    arguments: dict[str, Any]
+    options: Options
+    reader: Reader
+
+    @property
+    def convert(self) -> Reader:
+        """Converts a result, or raises WrongResult. It does not keep the arguments, which can be large."""
+        return functools.partial(_convert, self.name, self.reader)
+
+
+@dataclass(frozen=True, slots=True)
+class _Shape:
+    """The parameters of a tool without its session. `places` can be given by position."""
+
+    places: tuple[str, ...]
+    names: frozenset[str]
+    takes_others: bool
+    reader: Reader
+
+
+def prepare(
+    function: Callable[..., Any],
+    positional: tuple[Any, ...],
+    named: dict[str, Any],
+    options: Options,
+    default: Options,
+    *,
+    stream: bool = False,
+) -> TypedCall[Options]:
+    """Prepare a call. `options` is `default` if the caller gave none. Raises Invalid."""
+    kind = type(default)
+    if not isinstance(options, kind):
+        named, options = {**named, "options": options}, default
+    while isinstance(function, Bound):
+        if not isinstance(function.options, kind):
+            given = type(function.options).__name__
+            raise Invalid(f"the tool is bound to {given}", hint=f"use {kind.__name__}(...).bind here")
+        if options is not default:
+            raise Invalid("the tool has options twice", hint=f"put all of them into one {kind.__name__}")
+        options, function = function.options, function.function
+    name = _name(function)
+    # The cache must not keep objects alive, and some cannot be hashed.
+    plain = function.__func__ if isinstance(function, MethodType) else function
+    try:
+        shape = _cached_shape(plain, stream) if type(plain) is FunctionType else _shape(plain, stream)
+    except MisfitError as error:
+        reason = error.as_invalid("its result")
+        raise Invalid(
+            f"{name} was not called: {reason}", hint=f"change its return type, {_BY_NAME}"
+        ) from None
+    return TypedCall(name, _arguments(name, shape, positional, named, kind), options, shape.reader)
+
+
+def positional_error(name: str) -> TypeError:
+    """The error for arguments by position in a call by name."""
+    return TypeError(f"the arguments of {name!r} need names, because the tool is given by its name")
+
+
+def _name(function: Callable[..., Any]) -> str:
+    marked = metadata_of(function)
+    if marked is not None and marked.name:
+        return marked.name
+    # `serve` and `testing.connect` also take functions that are not marked.
+    if not name_of(function).isidentifier():
+        raise Invalid(f"{function!r} has no name", hint=f'mark it with tool(name="..."), {_BY_NAME}')
+    return name_of(function)
+
+
+def _arguments(
+    name: str, shape: _Shape, positional: tuple[Any, ...], named: dict[str, Any], options: type
+) -> dict[str, Any]:
+    if len(positional) > len(shape.places):
+        raise Invalid(f"{name} got {len(positional)} arguments by position, but takes {len(shape.places)}")
+    placed = dict(zip(shape.places, positional, strict=False))
+    if twice := placed.keys() & named.keys():
+        raise Invalid(f"{name} got the argument {min(twice)} twice")
+    if not shape.takes_others and (unknown := named.keys() - shape.names):
+        hint = f"if it is an option, use {options.__name__}(...).bind"
+        raise Invalid(f"{name} takes no argument {min(unknown)}", hint=hint)
+    if "session" in shape.names and "session" not in placed | named:
+        # The client has taken `session=` for itself, so the tool would silently get its default.
+        raise Invalid(f"{name} has an argument named session", hint="give it by position, or use call_with")
+    return placed | named
+
+
+def _shape(function: Callable[..., Any], stream: bool) -> _Shape:
+    supplied = (*BOUND, session_parameter(function))
+    parameters = [p for p in parameters_of(function).values() if p.name not in supplied]
+    return _Shape(
+        places=tuple(p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD),
+        names=frozenset(p.name for p in parameters),
+        takes_others=is_decorated(function) or any(p.kind is p.VAR_KEYWORD for p in parameters),
+        reader=_strict_readers.reader_of(_result_type(function, stream)),
+    )
+
+
+_cached_shape: Final = functools.lru_cache(maxsize=1024)(_shape)
+
+
+def _result_type(function: Callable[..., Any], stream: bool) -> Any:
+    """The type of what the caller gets. It must agree with scripts/lib/signatures.py."""
+    hint = function if isinstance(function, type) else hints_of(function).get("return", Any)
+    if typing.get_origin(hint) in (abc.Awaitable, abc.Coroutine):
+        hint = (Any, *typing.get_args(hint))[-1]
+    kind, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if kind in (abc.Iterable, abc.AsyncIterable) and is_stream(function):
+        # For type checkers, this could also be a list, which is one value.
+        raise MisfitError("is an Iterable, but a generator must have the type Iterator or AsyncIterator")
+    if kind not in _STREAMS:
+        return hint
+    if not stream and len(inner) == 3 and inner[2] not in (None, type(None)):
+        return inner[2]
+    # The caller gets only the data of a `StreamChunk`.
+    return Any if not inner or inner[0] is StreamChunk else inner[0]
+
+
+def _convert(name: str, reader: Reader, value: Any) -> Any:
+    try:
+        return reader(value)
+    except MisfitError as error:
+        raise WrongResult(
+            f"the tool {name} did run, but {error.as_invalid('its result')}", value=value
+        ) from None

@@ -154,6 +154,7 @@ def test_a_value_comes_back(hint: Any, value: Any) -> None:
         (Point | None, 1),
         (Row, {"note": "a"}),
         (Order, {"day": "never"}),
+        (Order, Urgent(day=DAY, dueIn=1)),
         (np.ndarray, 1),
         (NDArray[np.int8], [1.5]),
     ],

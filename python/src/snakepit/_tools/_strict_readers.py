@@ -1,54 +1,57 @@
-"""Converts results to the types of annotations.
+"""Converts the values of typed calls to the types of annotations.
 
-The readers of arguments pass on what they do not know. These never do, because a type checker has promised
-the type to the caller.
+The readers of calls by name pass on what they do not know. These never do, because a type checker has
+promised the type.
 """
 
 from __future__ import annotations
 
 import contextlib
-import inspect
-import itertools
+import copy
+import dataclasses
+import functools
 import json
 import sys
 import typing
 from collections import Counter, OrderedDict, abc, deque
-from collections.abc import Mapping
 from datetime import date, datetime
 from enum import Enum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-from snakepit._tools import _annotations
-from snakepit._tools._conversion import UNIONS, Reader, checked, read_item
+from snakepit._tools import _annotations, _pydantic_fields, _records
+from snakepit._tools._conversion import UNIONS, Reader, checked, read_item, validator
 from snakepit._tools._schemas import members
-from snakepit._tools._tool import hints_of
+from snakepit._values import _encoding, _forms
 from snakepit._values._content import Content
 from snakepit._values._misfit import MisfitError, name_of
 
 # Values of these types arrive as they are.
 _PLAIN: Final = (type(None), bool, int, str, bytes, Content)
-_WRAPPERS: Final = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
 # For each annotation, the class that is created.
-_LISTS: Final[dict[Any, Any]] = {
+LISTS: Final[dict[Any, Any]] = {
     **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
     **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
 }
-_MAPS: Final[dict[Any, Any]] = {
+MAPS: Final[dict[Any, Any]] = {
     **{kind: kind for kind in (dict, OrderedDict, Counter)},
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
 
 
-def reader_of(hint: Any) -> Reader:
-    """The function that converts a value to this type. Raises MisfitError if there is none."""
-    return _Builder().reader(hint)
+def reader_of(hint: Any, *, limits: bool = False) -> Reader:
+    """The function that converts a value to this type. Raises MisfitError if there is none.
+
+    With `limits`, it also checks those inside `Annotated`, as tools expect for their arguments.
+    """
+    return _Builder(limits).reader(hint)
 
 
 class _Builder:
     """Remembers the readers of classes and aliases, because these can contain themselves."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: bool) -> None:
+        self._limits = limits
         self._known: dict[Any, Reader] = {}
 
     def reader(self, hint: Any) -> Reader:
@@ -56,7 +59,10 @@ class _Builder:
         kind, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
         if kind in (Any, object):
             return _unchanged
-        if kind in _WRAPPERS:
+        if self._limits and kind is typing.Annotated and (adapter := _pydantic_fields.checking_adapter(hint)):
+            read, check = self.reader(inner[0]), checked(inner[0], adapter.validate_python)
+            return lambda value: check(read(value))
+        if kind in _records.WRAPPERS:
             return self.reader(inner[0] if inner else Any)
         if isinstance(kind, typing.NewType):
             return self.reader(kind.__supertype__)
@@ -71,11 +77,11 @@ class _Builder:
             return _union(choices)
         if kind is tuple and inner and ... not in inner:
             return _tuple([self.reader(item) for item in inner])
-        if kind in _LISTS:
-            return _list(_LISTS[kind], self.reader(inner[0] if inner else Any))
-        if kind in _MAPS:
+        if kind in LISTS:
+            return _list(LISTS[kind], self.reader(inner[0] if inner else Any))
+        if kind in MAPS:
             key, item, *_ = (*inner, Any, Any)
-            return _map(_MAPS[kind], self.reader(key), self.reader(int if kind is Counter else item))
+            return _map(MAPS[kind], self.reader(key), self.reader(int if kind is Counter else item))
         if hint not in self._known:
             self._known[hint] = lambda value: self._known[hint](value)  # noqa: PLW0108
             self._known[hint] = self._named(kind, inner)
@@ -83,7 +89,7 @@ class _Builder:
 
     def _named(self, kind: Any, inner: tuple[Any, ...]) -> Reader:
         if type(kind).__name__ == "TypeAliasType":
-            return self.reader(_filled(kind.__value__, _variables(kind, inner)))
+            return self.reader(_records.filled(kind.__value__, _records.variables_of(kind, inner)))
         if isinstance(kind, (str, typing.ForwardRef)):
             raise MisfitError(
                 f"has the type {getattr(kind, '__forward_arg__', kind)}, which is not known at run time"
@@ -92,36 +98,20 @@ class _Builder:
             raise MisfitError(f"has the type {kind}, which is no class")
         if name_of(kind) == "numpy.ndarray" and inner:
             return _array(kind, *typing.get_args(inner[-1]))
+        if _records.is_model(kind):
+            return _model(kind)
         if kind in _PLAIN or not members.has_fields(kind):
             return _class(kind)
-        fields, hints = list(members.of_class(kind, {})), _field_types(kind, inner)
+        fields = list(members.of_class(kind, {}))
+        # A dataclass of pydantic checks its limits itself.
+        extras = self._limits and not hasattr(kind, "__pydantic_validator__")
+        hints = _records.field_types(kind, inner, extras=extras)
         readers = {
             field.name: read_item(self.reader, field.name, hints.get(field.name, Any)) for field in fields
         }
-        return _record(kind, fields, readers)
-
-
-def _field_types(kind: type, inner: tuple[Any, ...]) -> dict[str, Any]:
-    """The annotations of a class and its bases. Each base has its own type variables."""
-    variables, own = _variables(kind, inner), inspect.get_annotations(kind)
-    found: dict[str, Any] = {}
-    for base in reversed(vars(kind).get("__orig_bases__", kind.__bases__)):
-        parent = typing.get_origin(base) or base
-        if isinstance(parent, type) and members.has_fields(parent):
-            found |= _field_types(parent, typing.get_args(_filled(base, variables)))
-    return found | {name: _filled(hint, variables) for name, hint in hints_of(kind).items() if name in own}
-
-
-def _variables(kind: Any, inner: tuple[Any, ...]) -> dict[Any, Any]:
-    return dict(zip(getattr(kind, "__parameters__", ()), inner or itertools.repeat(Any), strict=False))
-
-
-def _filled(hint: Any, variables: Mapping[Any, Any]) -> Any:
-    """An annotation with types in place of its type variables."""
-    if isinstance(hint, TypeVar):
-        return variables.get(hint, hint)
-    free = getattr(hint, "__parameters__", ()) if typing.get_origin(hint) else ()
-    return hint[tuple(variables.get(variable, variable) for variable in free)] if free else hint
+        read = _record(kind, fields, readers)
+        has_code = hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
+        return _unaltered(read) if has_code else read
 
 
 def _unchanged(value: Any) -> Any:
@@ -143,7 +133,70 @@ def _class(kind: type) -> Reader:
     convert = _annotations.reader_of(kind)
     if convert is None:
         raise MisfitError(f"has the type {name_of(kind)}, which cannot be created from JSON")
+    if issubclass(kind, Enum):
+        return _enum(kind, convert)
+    if hasattr(kind, "__struct_fields__"):
+        return _unaltered(convert)
     return lambda value: _require(convert(value), kind)
+
+
+def _model(kind: Any) -> Reader:
+    validate: abc.Callable[..., Any] = validator(kind.model_validate)
+    # A strict model would refuse its own JSON, in which dates are texts and tuples are lists.
+    make = _unaltered(checked(kind, functools.partial(validate, strict=False)))
+    has_computed = any(_records.computed(choice) for found in _records.within(kind) for choice in found)
+    return (lambda value: make(_records.without_computed(kind, value))) if has_computed else make
+
+
+def _unaltered(reader: Reader) -> Reader:
+    """The same reader for a class with code of its own, which the sender has run on the value already."""
+
+    def read(value: Any) -> Any:
+        # This code may also change its input in place.
+        converted = reader(copy.deepcopy(value))
+        _compare(value, converted)
+        return converted
+
+    return read
+
+
+def _compare(sent: Any, converted: Any) -> None:
+    """Raise MisfitError if a part of the value has changed. Fields with defaults may have been added."""
+    is_map = isinstance(converted, abc.Mapping)
+    if isinstance(sent, dict) and is_map and all(isinstance(key, str) for key in converted):
+        if lost := sent.keys() - converted.keys():
+            raise MisfitError(f"would lose its field {min(lost)}", "name its exact class in the annotation")
+        parts = [(key, item, converted[key]) for key, item in sent.items()]
+    elif isinstance(sent, dict) and is_map and len(sent) == len(converted):
+        parts = list(zip(sent, sent.values(), converted.values(), strict=True))
+    elif isinstance(sent, list) and isinstance(converted, (list, tuple)) and len(sent) == len(converted):
+        parts = list(zip(range(len(sent)), sent, converted, strict=True))
+    elif _records.is_model(type(converted)) or dataclasses.is_dataclass(converted):
+        return _compare(sent, _forms.form(converted))
+    # pydantic does not convert defaults, so the sender can have 0 for a Decimal.
+    elif sent is converted or is_sent_as(converted, sent) or str(sent) == str(converted):
+        return None
+    else:
+        hint = "let its validators and __post_init__ leave valid values as they are"
+        raise MisfitError("changes when its class is created again", hint)
+    for key, item, other in parts:
+        read_item(functools.partial(_compare, item), key, other)
+    return None
+
+
+def _enum(kind: type[Enum], convert: Reader) -> Reader:
+    """The values of members can have types that JSON lacks, such as tuples and dates."""
+
+    def read(value: Any) -> Any:
+        try:
+            return convert(value)
+        except MisfitError:
+            for member in kind:
+                if is_sent_as(member, value):
+                    return member
+            raise
+
+    return read
 
 
 def _array(kind: type, dtype: Any = Any) -> Reader:
@@ -168,6 +221,8 @@ def _literal(allowed: tuple[Any, ...]) -> Reader:
             form = choice.value if isinstance(choice, Enum) else choice
             if type(form) is type(value) and form == value:
                 return choice
+            if not isinstance(form, _PLAIN) and is_sent_as(form, value):
+                return choice
         raise MisfitError(f"is none of {', '.join(map(repr, allowed))}")
 
     return read
@@ -180,15 +235,27 @@ def _union(choices: dict[Any, Reader]) -> Reader:
         # An exact member comes first, because another one may accept the value and lose a part of it.
         keys = set(value) if isinstance(value, dict) else False
         ordered = sorted(described, key=lambda member: member[0] is not type(value) and member[1] != keys)
-        misfits = []
-        for _, _, reader in ordered:
+        misfits, fitting = [], []
+        for hint, _, reader in ordered:
             try:
-                return reader(value)
+                if hint is type(value):
+                    return reader(value)
+                fitting.append(reader(value))
             except MisfitError as error:
                 misfits.append(error)
-        raise max(misfits, key=lambda error: len(error.steps))
+        if not fitting:
+            raise max(misfits, key=lambda error: len(error.steps))
+        # Models also accept the JSON of other classes, for example "1" for a number.
+        return fitting[0] if len(fitting) == 1 else max(fitting, key=lambda one: is_sent_as(one, value))
 
     return read
+
+
+def is_sent_as(converted: Any, value: Any) -> bool:
+    """Whether an object has this JSON value."""
+    with contextlib.suppress(ValueError):
+        return bool(_encoding.decode_json(_encoding.encode_json(converted)) == value)
+    return False
 
 
 def _field_names(hint: Any) -> set[str] | None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import json
 import typing
 from collections import abc
 from collections.abc import Callable
@@ -10,7 +12,7 @@ from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
-from snakepit._tools import _strict_readers
+from snakepit._tools import _ambiguity, _records, _strict_readers, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of, parameters_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import hints_of, metadata_of, session_parameter
@@ -36,6 +38,12 @@ class Bound:
         return self.function(*positional, **named)
 
 
+class NotedArguments(dict[str, Any]):
+    """Arguments, and the metadata that the worker needs to convert them."""
+
+    metadata: dict[str, str]
+
+
 @dataclass(frozen=True, slots=True)
 class TypedCall(Generic[Options]):
     """The parts of a call by name, and the reader of its result."""
@@ -58,6 +66,7 @@ class _Shape:
     places: tuple[str, ...]
     names: frozenset[str]
     takes_others: bool
+    parameters: _typed_arguments.Parameters
     reader: Reader
 
 
@@ -91,7 +100,8 @@ def prepare(
         raise Invalid(
             f"{name} was not called: {reason}", hint=f"change its return type, {_BY_NAME}"
         ) from None
-    return TypedCall(name, _arguments(name, shape, positional, named, kind), options, shape.reader)
+    arguments = _with_notes(name, shape, _arguments(name, shape, positional, named, kind))
+    return TypedCall(name, arguments, options, shape.reader)
 
 
 def positional_error(name: str) -> TypeError:
@@ -126,6 +136,24 @@ def _arguments(
     return placed | named
 
 
+def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> dict[str, Any]:
+    notes = {}
+    for name, value in arguments.items():
+        try:
+            if note := shape.parameters.note(name, value):
+                notes[name] = note
+        except MisfitError as error:
+            reason = error.as_invalid(f"argument {name}")
+            hint = f"change the argument or its annotation, {_BY_NAME}"
+            raise Invalid(f"{tool} was not called: {reason}", hint=hint) from None
+    if not notes:
+        return arguments
+    noted = NotedArguments(arguments)
+    # Equal submits need the same text, in whatever order their arguments are given.
+    noted.metadata = {_typed_arguments.KEY: json.dumps(notes, sort_keys=True, separators=(",", ":"))}
+    return noted
+
+
 def _shape(function: Callable[..., Any], stream: bool) -> _Shape:
     supplied = (*BOUND, session_parameter(function))
     parameters = [p for p in parameters_of(function).values() if p.name not in supplied]
@@ -133,15 +161,16 @@ def _shape(function: Callable[..., Any], stream: bool) -> _Shape:
         places=tuple(p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD),
         names=frozenset(p.name for p in parameters),
         takes_others=is_decorated(function) or any(p.kind is p.VAR_KEYWORD for p in parameters),
-        reader=_strict_readers.reader_of(_result_type(function, stream)),
+        parameters=_typed_arguments.Parameters(function),
+        reader=_result_reader(function, stream),
     )
 
 
 _cached_shape: Final = functools.lru_cache(maxsize=1024)(_shape)
 
 
-def _result_type(function: Callable[..., Any], stream: bool) -> Any:
-    """The type of what the caller gets. It must agree with scripts/lib/signatures.py."""
+def _result_reader(function: Callable[..., Any], stream: bool) -> Reader:
+    """The reader of what the caller gets. Its type must agree with scripts/lib/signatures.py."""
     hint = function if isinstance(function, type) else hints_of(function).get("return", Any)
     if typing.get_origin(hint) in (abc.Awaitable, abc.Coroutine):
         hint = (Any, *typing.get_args(hint))[-1]
@@ -150,11 +179,35 @@ def _result_type(function: Callable[..., Any], stream: bool) -> Any:
         # For type checkers, this could also be a list, which is one value.
         raise MisfitError("is an Iterable, but a generator must have the type Iterator or AsyncIterator")
     if kind not in _STREAMS:
-        return hint
-    if not stream and len(inner) == 3 and inner[2] not in (None, type(None)):
-        return inner[2]
+        return _reader(hint)
     # The caller gets only the data of a `StreamChunk`.
-    return Any if not inner or inner[0] is StreamChunk else inner[0]
+    item = Any if not inner or inner[0] is StreamChunk else inner[0]
+    if stream or len(inner) < 3 or inner[2] in (None, type(None)):
+        return _reader(item)
+    return _returned_reader(item, inner[2])
+
+
+def _reader(hint: Any) -> Reader:
+    _ambiguity.refuse(hint)
+    return _strict_readers.reader_of(hint)
+
+
+def _returned_reader(item: Any, returned: Any) -> Reader:
+    """If a generator returns None, the result of its job is its last item, which stands for None here."""
+    read_returned, choices = _reader(returned), _records.choices(returned)
+    if type(None) not in choices:
+        return read_returned
+    if any(choice is not type(None) and _ambiguity.overlap(item, choice) for choice in choices):
+        raise MisfitError("can be None, and then the job has its last item, which looks like a result")
+    read_item = _strict_readers.reader_of(item)
+
+    def read(value: Any) -> Any:
+        with contextlib.suppress(MisfitError):
+            if _strict_readers.is_sent_as(read_item(value), value):
+                return None
+        return read_returned(value)
+
+    return read
 
 
 def _convert(name: str, reader: Reader, value: Any) -> Any:

@@ -29,6 +29,7 @@ from snakepit._tools._tool import (
     session_type,
 )
 from snakepit._tools._tool_spec import tool_spec
+from snakepit._tools._typed_arguments import Parameters
 from snakepit._values import _unserializable
 from snakepit.errors import Invalid
 
@@ -64,6 +65,8 @@ class Entry:
     # Runs only in jobs, but also as a stream unless it is serial.
     is_durable: bool = False
     is_serial: bool = False
+    # Has the readers for typed calls.
+    parameters: Parameters | None = None
 
     @property
     def is_atomic(self) -> bool:
@@ -209,6 +212,7 @@ def _entry(marked: _Marked) -> Entry:
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
+        parameters=Parameters(function),
     )
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._tools import _typed_arguments
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._values import _argument_types, _chunks, _encoding, _tool_values
@@ -57,11 +58,13 @@ class Interface:
 
         Raises Invalid if an argument cannot be decoded or does not match its annotation.
         """
-        arguments = _decode(call, entry)
-        if not entry.readers:
+        arguments, readers = _decode(call, entry), entry.readers
+        if _typed_arguments.KEY in call.metadata and entry.parameters is not None:
+            readers = {**readers, **entry.parameters.readers(call.metadata[_typed_arguments.KEY])}
+        if not readers:
             return arguments
-        typed = _argument_types.attach(arguments, call.metadata, entry.readers)
-        arguments = convert(arguments, entry.readers)
+        typed = _argument_types.attach(arguments, call.metadata, readers)
+        arguments = convert(arguments, readers)
         _argument_types.detach(arguments, typed)
         return arguments
 

@@ -259,6 +259,8 @@ def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[st
             request.binary_parameters[name] = payload
         if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
+    if isinstance(arguments, _typed_calls.NotedArguments):
+        request.metadata.update(arguments.metadata)
     if isinstance(arguments, Arguments):
         for name, value in arguments.if_declared.items():
             request.parameters_if_declared[name].CopyFrom(_tool_values.encode(value, name=name)[0])

@@ -8,6 +8,7 @@ use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::headers;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
@@ -40,6 +41,9 @@ pub(crate) struct WebClient {
     visitor: Visitor,
     /// What the services get.
     pub(crate) headers: HeaderMap,
+    /// Cancelled when the node stops. Then no repetition can succeed.
+    pub(crate) stop: Option<CancellationToken>,
+    retry_time: Duration,
 }
 
 impl WebClient {
@@ -51,6 +55,8 @@ impl WebClient {
             node,
             visitor,
             headers: known.collect(),
+            stop: None,
+            retry_time: RETRY_TIME,
         }
     }
 
@@ -63,6 +69,19 @@ impl WebClient {
                 Some(state) => self.headers.insert(TRACESTATE, state),
                 None => self.headers.remove(TRACESTATE),
             };
+        }
+    }
+
+    /// Limit the time of each request, also while it waits for a leader.
+    pub(crate) fn limit_time(&mut self, ms: u32) {
+        self.retry_time = RETRY_TIME.min(Duration::from_millis(ms.into()) / 2);
+        // The header has room for eight digits.
+        let text = match ms {
+            ..100_000_000 => format!("{ms}m"),
+            _ => format!("{}S", ms.div_ceil(1_000)),
+        };
+        if let Ok(value) = HeaderValue::try_from(text) {
+            self.headers.insert("grpc-timeout", value);
         }
     }
 
@@ -131,7 +150,7 @@ impl WebClient {
         handle: impl Fn(Scope, M) -> F,
         is_safe: impl Fn(&Status) -> bool,
     ) -> Result<T, Status> {
-        let deadline = Instant::now() + RETRY_TIME;
+        let deadline = Instant::now() + self.retry_time;
         let mut is_repeat = false;
         loop {
             let mut extensions = Extensions::new();
@@ -151,7 +170,11 @@ impl WebClient {
                 error_kind(&status),
                 Some(ErrorKind::Unavailable | ErrorKind::Unknown)
             );
-            if !may_pass || !is_safe(&status) || Instant::now() >= deadline {
+            let stops = self
+                .stop
+                .as_ref()
+                .is_some_and(CancellationToken::is_cancelled);
+            if !may_pass || stops || !is_safe(&status) || Instant::now() >= deadline {
                 return Err(match is_repeat && maybe_done(&status) != Some(true) {
                     true => after_lost_attempt(&status),
                     false => status,

@@ -1,6 +1,6 @@
 // Uses the functions of docs/http.md, and kills its node in the middle of a stream, a watch and a job.
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import type { components } from "./api.js";
 import { follow, send } from "./cluster.mjs";
 
@@ -43,3 +43,8 @@ assert.deepEqual(numbers, [1, 2, 3, 4]);
 let state;
 for await ({ state } of progress);
 assert.equal(state, "succeeded");
+
+// This worker dies before the first value, and the tool must not run again.
+const path = `${until}.runs`;
+await assert.rejects(follow((api, options) => api.POST("/v1/stream/die", { ...options, body: { path } })).next());
+assert.equal(readFileSync(path, "utf8"), "ran");

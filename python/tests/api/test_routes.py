@@ -118,7 +118,7 @@ def test_schemathesis_finds_nothing(tmp_path):
             "--suppress-health-check=all",
         ]
         # These have no end, or would take the session away from the others.
-        command += ["--exclude-operation-id-regex=watch|follow|halves|(delete|change)_session"]
+        command += ["--exclude-operation-id-regex=watch|follow|halves|_die|(delete|change)_session"]
         (tmp_path / "hooks.py").write_text(HOOKS)
         paths = os.pathsep.join([str(packages.pip("schemathesis==4.32.5")), str(tmp_path)])
         environment = os.environ | {"PYTHONPATH": paths, "SCHEMATHESIS_HOOKS": "hooks"}

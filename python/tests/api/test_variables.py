@@ -146,6 +146,7 @@ def test_an_error_names_what_is_wrong_with_the_input(api, session):
         ('{"value": 1}'.encode("utf-16"), "UTF-8"),
         ('{"value": "é"}'.encode("cp1252"), "UTF-8"),
         (b"{'value': 1}", "not JSON"),
+        (b"--boundary\r\n\xff", "multipart"),
         (b"[1]", "no JSON object"),
         (b"", "missing field `value`"),
         (b'{"value": 1, "version": 1}', "unknown field `version`"),
@@ -161,3 +162,16 @@ def test_an_error_names_what_is_wrong_with_the_input(api, session):
     api.problem(404, "GET sessions/demo")
     assert api.send("GET commit").headers["allow"] == "POST"
     assert x("GET variable")["value"] == "é"
+
+
+def test_the_log_has_no_plain_digest_of_a_sealed_write(api):
+    sealed = api.at(session="sealed:pin")
+    for _ in range(2):
+        assert sealed.having(idempotency_key="new")("PUT session", {"subject": "bob"})["created"]
+    bodies = [("a", b'{"value":4711}'), ("a", b'{ "value": 4711 }'), ("b", b'{"value":4711}')]
+    written = [sealed.having(idempotency_key=key)("PUT variable", body, name="pin") for key, body in bodies]
+    assert [each["version"] for each in written] == [1, 1, 2]
+    first, second = (
+        event["cause"]["request"].split(":")[2] for event in sealed.all("events", variable="pin")
+    )
+    assert first != second

@@ -15,6 +15,7 @@ def test_an_error_says_whether_the_tool_has_run(api, session):
     wrong = session.problem(400, "POST call/add", {"amount": "1"})
     assert "amount must have the type integer" in wrong["detail"]
     refused = [wrong, api.problem(400, "POST call/add"), api.problem(404, "POST call/nope")]
+    refused += [api.problem(400, "POST call/halves"), api.problem(404, "POST call/echo", pool="nope")]
     assert not any(problem["maybe_done"] for problem in refused)
     raised = api.problem(422, "POST call/fail")
     assert (raised["kind"], raised["maybe_done"], raised["exception"]["type"]) == ("tool", True, "ValueError")

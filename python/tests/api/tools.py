@@ -1,5 +1,6 @@
 """The tools for the tests of the HTTP API."""
 
+import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -64,3 +65,11 @@ def halves(until: str = "") -> Iterator[int]:
     while until and not Path(until).exists():
         time.sleep(0.01)
     yield from (3, 4)
+
+
+@tool
+def die(path: str) -> Iterator[int]:
+    with open(path, "a") as file:
+        file.write("ran")
+    os._exit(1)
+    yield 0

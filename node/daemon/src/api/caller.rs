@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
-use snakepit_machine::{ID_BYTES_MAX, RowsExt as _};
+use axum::http::{HeaderMap, StatusCode};
+use prost::Message;
+use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
 use snakepit_proto::session::Seen;
 
+use super::etag::Tags;
 use super::problem::Problem;
-use super::{Api, Result, etag};
-use crate::failure::{ErrorKind, Failure, check_length, invalid_data};
+use super::{Api, Result, request_id};
+use crate::failure::{ErrorKind, Failure, check_length};
 use crate::replica::VerifiedUser;
 use crate::services::serve::Method;
 use crate::services::{Reply, Scope};
@@ -33,6 +35,7 @@ pub(super) struct Caller {
     pub(super) client: WebClient,
     pub(super) user: Option<Arc<VerifiedUser>>,
     pub(super) method: Method,
+    pub(super) tags: Tags,
     sent: HeaderMap,
     key: Option<Key>,
 }
@@ -42,8 +45,6 @@ struct Key {
     text: String,
     /// The digest of the key and of who sends it.
     id: String,
-    /// The digest of what the request asks for.
-    request: String,
 }
 
 fn digest(parts: &[&[u8]]) -> String {
@@ -63,14 +64,15 @@ impl Caller {
         user: Option<Arc<VerifiedUser>>,
         method: Method,
         head: Parts,
-        body: &[u8],
     ) -> Result<Self> {
         for name in PASSED_ON {
             if let Some(value) = head.headers.get(name) {
                 client.headers.insert(name, value.clone());
             }
         }
+        client.stop = Some(api.stop.clone());
         let mut caller = Self {
+            tags: Tags::of(&api.node.replica.state),
             api,
             client,
             user,
@@ -94,18 +96,9 @@ impl Caller {
         }
         let user = caller.user.as_ref().map_or("", |user| &user.name);
         let principal = headers::text(&caller.sent, headers::PRINCIPAL).map_err(Failure::from)?;
-        let conditions = (caller.header(IF_MATCH)?, caller.header(IF_NONE_MATCH)?);
-        let line = [
-            head.method.as_str(),
-            head.uri.path(),
-            head.uri.query().unwrap_or(""),
-            conditions.0.unwrap_or(""),
-            conditions.1.unwrap_or(""),
-        ];
         caller.key = Some(Key {
             text: text.to_owned(),
             id: digest(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
-            request: digest(&[line.join("\n").as_bytes(), body]),
         });
         Ok(caller)
     }
@@ -146,7 +139,7 @@ impl Caller {
     pub(super) fn condition(&self, name: &str) -> Result<Option<Seen>> {
         match (self.header(IF_MATCH)?, self.header(IF_NONE_MATCH)?) {
             (None, None) => Ok(None),
-            (tag @ Some(_), None) | (tag @ None, Some("*")) => etag::seen(name, tag).map(Some),
+            (tag @ Some(_), None) | (tag @ None, Some("*")) => self.tags.seen(name, tag).map(Some),
             _ => Err(Problem::invalid(
                 "a write takes either If-Match with one tag, or `If-None-Match: *`; hint: send one of them",
             )),
@@ -166,28 +159,24 @@ impl Caller {
     }
 
     /// Serve a change of a session. It gets a request id, so it takes effect once if the node or the caller repeats it.
-    ///
-    /// The id also names the content. Otherwise, another change with the same key would get the answer of the first one.
-    pub(super) async fn write<M: Clone, T, F: Future<Output = Reply<T>>>(
+    pub(super) async fn write<M: Clone + Message, T, F: Future<Output = Reply<T>>>(
         mut self,
         session_id: &str,
         message: M,
         handle: impl Fn(Scope, M) -> F,
     ) -> Result<T> {
-        let prefix = &format!("http:{}", self.unique_name());
-        let id = &match &self.key {
-            Some(key) => format!("{prefix}:{}", key.request),
-            None => prefix.clone(),
-        };
-        let value =
-            HeaderValue::from_str(id).map_err(|error| Problem::invalid(error.to_string()))?;
-        self.client.headers.insert(headers::REQUEST_ID, value);
         self.client.headers.remove(headers::CONSISTENCY);
-        let (has_key, handle) = (self.key.is_some(), &handle);
-        let checked = move |scope: Scope, message| async move {
-            if has_key {
-                check_key_is_unused(&scope, session_id, prefix, id).await?;
-            }
+        let (prefix, handle) = (&format!("http:{}", self.unique_name()), &handle);
+        let content = |_| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+        let content = &self.key.as_ref().map(content);
+        let checked = move |mut scope: Scope, message| async move {
+            let id = match content {
+                Some(content) => {
+                    request_id::with_content(&scope, session_id, prefix, content).await?
+                }
+                None => prefix.clone(),
+            };
+            Arc::make_mut(&mut scope.context.origin).request_id = id;
             handle(scope, message).await
         };
         let has_condition = [IF_MATCH, IF_NONE_MATCH]
@@ -198,39 +187,8 @@ impl Caller {
                 || problem.0.missing.as_deref() == Some("variable");
             match has_condition && has_changed {
                 true => problem.with_status(StatusCode::PRECONDITION_FAILED),
-                false => problem,
+                false => problem.with_hint_for(&[ErrorKind::Unknown], "repeat the request if it has an Idempotency-Key; otherwise, check whether it has taken effect"),
             }
         })
     }
-}
-
-/// Fails if the session remembers only other requests whose ids begin with `prefix`. The prefix belongs to the caller, so
-/// this shows nothing about others.
-async fn check_key_is_unused(
-    scope: &Scope,
-    session_id: &str,
-    prefix: &str,
-    id: &str,
-) -> Result<(), Failure> {
-    let (replica, prefix) = (&scope.node.replica, prefix.to_owned());
-    let session_id = match session_id {
-        "" => replica.enter_jobs(&scope.context, "").await?,
-        id => id.to_owned(),
-    };
-    replica.barrier(&scope.context).await?;
-    let read = replica.read_blocking(move |state| {
-        state.with_view(
-            |state| match state.session(&session_id).map_err(invalid_data)? {
-                Some(session) => state.answered_ids(&session, &prefix),
-                None => Ok(Vec::new()),
-            },
-        )
-    });
-    let ids = read.await?;
-    if ids.is_empty() || ids.iter().any(|known| known.starts_with(id)) {
-        return Ok(());
-    }
-    Err(Failure::Invalid(format!(
-        "this {KEY} was used for another request; hint: use a new key, or repeat the first request unchanged"
-    )))
 }

@@ -2,15 +2,50 @@
 
 use snakepit_machine::{variable_id, variable_number};
 use snakepit_proto::session::Seen;
+use snakepit_storage::StateStore;
 
 use super::Result;
 use super::problem::Problem;
 
-pub(super) fn etag(variable_id: &str, version: i32) -> String {
-    format!(
-        "\"{}.{version}\"",
-        variable_number(variable_id).unwrap_or(0)
-    )
+/// Makes and reads the tags of one history. After a restore, the same position and version can have another value. So
+/// positions are shifted by the log index at which the history begins, which is random.
+#[derive(Clone, Copy)]
+pub(super) struct Tags(u64);
+
+impl Tags {
+    pub(super) fn of(state: &StateStore) -> Self {
+        let history = state.history().ok().flatten();
+        let restore = history.and_then(|history| history.beginnings.get(1..)?.last());
+        Self(restore.map_or(0, |first| first.index))
+    }
+
+    pub(super) fn etag(self, variable_id: &str, version: i32) -> String {
+        let number = variable_number(variable_id).unwrap_or(0);
+        format!("\"{}.{version}\"", number.wrapping_add(self.0))
+    }
+
+    /// The condition that a variable has this tag, or without one, that it does not exist.
+    pub(super) fn seen(self, name: &str, tag: Option<&str>) -> Result<Seen> {
+        let mut seen = Seen {
+            name: name.to_owned(),
+            ..Seen::default()
+        };
+        if let Some(tag) = tag {
+            let parts = bare(tag).split_once('.');
+            let parts =
+                parts.and_then(|(number, version)| number.parse().ok().zip(version.parse().ok()));
+            let Some((number, version @ 1..)) = parts else {
+                return Err(Problem::invalid(format!(
+                    "{tag} is no ETag of a variable; hint: send the `etag` of one version, such as \"17.3\""
+                )));
+            };
+            (seen.variable_id, seen.version) = (
+                variable_id(name, u64::wrapping_sub(number, self.0)),
+                version,
+            );
+        }
+        Ok(seen)
+    }
 }
 
 /// Proxies that compress add `W/`, and shells remove quotes.
@@ -21,26 +56,6 @@ fn bare(tag: &str) -> &str {
 /// Whether a list of tags has this one.
 pub(super) fn is_among(etag: &str, list: &str) -> bool {
     list == "*" || list.split(',').any(|tag| bare(tag) == bare(etag))
-}
-
-/// The condition that a variable has this tag, or without one, that it does not exist.
-pub(super) fn seen(name: &str, tag: Option<&str>) -> Result<Seen> {
-    let mut seen = Seen {
-        name: name.to_owned(),
-        ..Seen::default()
-    };
-    if let Some(tag) = tag {
-        let parts = bare(tag).split_once('.');
-        let parts =
-            parts.and_then(|(number, version)| number.parse().ok().zip(version.parse().ok()));
-        let Some((number, version @ 1..)) = parts else {
-            return Err(Problem::invalid(format!(
-                "{tag} is no ETag of a variable; hint: send the `etag` of one version, such as \"17.3\""
-            )));
-        };
-        (seen.variable_id, seen.version) = (variable_id(name, number), version);
-    }
-    Ok(seen)
 }
 
 #[cfg(test)]
@@ -54,8 +69,8 @@ mod tests {
 
         #[test]
         fn a_tag_names_its_version(name in "[a_1./]{1,6}", number: u64, version in 1..=i32::MAX) {
-            let id = variable_id(&name, number);
-            let seen = seen(&name, Some(&format!("W/{}", etag(&id, version)))).unwrap();
+            let (id, tags) = (variable_id(&name, number), Tags(1 << 62));
+            let seen = tags.seen(&name, Some(&format!("W/{}", tags.etag(&id, version)))).unwrap();
             prop_assert_eq!((seen.variable_id, seen.version), (id, version));
         }
     }

@@ -114,9 +114,9 @@ fn object(body: &[u8]) -> Result<Text<'_>> {
     if body.trim_ascii().is_empty() {
         return Ok(Text::trusted("{}"));
     }
-    let problem = if std::str::from_utf8(body).is_err()
-        || body.iter().take(2).any(|byte| *byte == 0)
-    {
+    let problem = if body.starts_with(b"--") {
+        "is a multipart form; hint: send JSON, with the content of a file as Base64 text".to_owned()
+    } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
         "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
     } else if depth(body) > DEPTH_MAX {
         format!("has more than {DEPTH_MAX} levels; hint: send flatter values")

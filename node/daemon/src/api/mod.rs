@@ -8,6 +8,7 @@ mod input;
 mod openapi;
 mod output;
 mod problem;
+mod request_id;
 mod route;
 mod routes;
 mod sse;
@@ -81,7 +82,7 @@ impl Api {
         route.check_headers(&head.headers)?;
         let body = self.gate.read_body(body, &replica.settings.limits).await;
         let body = body.map_err(|(status, reason)| Problem::invalid(reason).with_status(status))?;
-        let caller = Caller::new(self, client, admission.user, route.method, head, &body)?;
+        let caller = Caller::new(self, client, admission.user, route.method, head)?;
         route.serve(caller, &query, body, admission.end)?.await
     }
 }

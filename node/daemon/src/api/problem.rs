@@ -110,6 +110,14 @@ impl Problem {
         }
     }
 
+    /// Some hints of the services name fields of gRPC. This replaces the hint for errors of these kinds.
+    pub(super) fn with_hint_for(mut self, kinds: &[ErrorKind], hint: &str) -> Self {
+        if kinds.iter().any(|kind| kind.as_str() == self.0.kind) {
+            self.0.hint = Some(hint.to_owned());
+        }
+        self
+    }
+
     fn asks_for_retry(&self) -> bool {
         matches!(self.0.status, 429 | 503)
     }

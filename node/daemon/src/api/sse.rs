@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::Result;
 use super::output::Output;
 use super::problem::Problem;
+use crate::failure::ErrorKind;
 use crate::gate::TokenEnd;
 
 /// Proxies close silent connections, and clients take silence for a dead node.
@@ -65,6 +66,11 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
                 Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
                 Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
                 Some(Err(problem)) => {
+                    let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];
+                    let problem = problem.with_hint_for(
+                        &passing,
+                        "continue on another node, with the last id as Last-Event-ID",
+                    );
                     encode(Some("problem"), None, &problem.maybe_done_if(has_effect))
                 }
                 None => encode(Some("end"), None, &json!({})),

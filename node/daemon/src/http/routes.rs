@@ -72,6 +72,9 @@ async fn unknown(uri: Uri) -> Response {
     let hint = match uri.path() {
         "/healthz" | "/health" | "/live" | "/ping" => "did you mean /livez?",
         "/ready" => "did you mean /readyz?",
+        path if path.starts_with("/v1") => {
+            "the HTTP API is served on listen.web, in a local cluster 100 ports higher; this address has:"
+        }
         _ => "gRPC is served on the client address; this address has:",
     };
     let page = format!("not found\nhint: {hint}\n\n{ENDPOINTS}");

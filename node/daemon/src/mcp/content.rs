@@ -262,6 +262,8 @@ impl Chunks {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -81,8 +81,12 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, St
             .into_iter()
             .find(|spec| spec.name == name));
     }
-    let spec = node.router.awaited_spec(name, "", None).await;
-    let spec = spec.map_err(|failure| node.replica.status(failure))?;
+    let mut spec = node.router.tool_spec(name, "");
+    if spec.is_none() {
+        let waited = node.router.wait_for_tool(name, "", None).await;
+        waited.map_err(|failure| node.replica.status(failure))?;
+        spec = node.router.tool_spec(name, "");
+    }
     Ok(spec.filter(|spec| spec.mcp_problem().is_none() && name != ANY_TOOL))
 }
 

@@ -48,20 +48,6 @@ impl Router {
         specs.next()?
     }
 
-    /// Like [`Self::tool_spec`], after a [wait](Self::wait_for_tool) for pools that start.
-    pub(crate) async fn awaited_spec(
-        &self,
-        tool: &str,
-        pool: &str,
-        deadline: Option<Instant>,
-    ) -> Result<Option<ToolSpec>, Failure> {
-        if let Some(spec) = self.tool_spec(tool, pool) {
-            return Ok(Some(spec));
-        }
-        self.wait_for_tool(tool, pool, deadline).await?;
-        Ok(self.tool_spec(tool, pool))
-    }
-
     /// Whether all pools that can get a call mark its tool as idempotent. `None` if no pool has the tool now.
     pub(crate) fn is_marked_idempotent(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_marked = |provider: Provider<'_>| provider.mark("idempotent") == Some("true");

@@ -37,7 +37,7 @@ pub(super) struct CallQuery {
 }
 
 impl CallQuery {
-    async fn request(&self, caller: &Caller, arguments: Object) -> Result<ExecuteToolRequest> {
+    async fn request(&self, caller: &mut Caller, arguments: Object) -> Result<ExecuteToolRequest> {
         let target = Target {
             tool: &self.tool,
             session: self.session.as_deref().unwrap_or(""),
@@ -50,7 +50,14 @@ impl CallQuery {
         Ok(self.with_options(caller, request))
     }
 
-    fn with_options(&self, caller: &Caller, mut request: ExecuteToolRequest) -> ExecuteToolRequest {
+    fn with_options(
+        &self,
+        caller: &mut Caller,
+        mut request: ExecuteToolRequest,
+    ) -> ExecuteToolRequest {
+        if let Some(ms) = self.timeout_ms {
+            caller.client.limit_time(ms.get());
+        }
         let options = [
             ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
             ("idempotent", self.idempotent.then(|| "true".to_owned())),
@@ -102,11 +109,11 @@ impl TryFrom<ExecuteToolResponse> for CallResult {
 }
 
 pub(super) async fn call(
-    caller: Caller,
+    mut caller: Caller,
     query: CallQuery,
     arguments: Object,
 ) -> Result<Json<CallResult>> {
-    let request = query.request(&caller, arguments).await?;
+    let request = query.request(&mut caller, arguments).await?;
     let response = caller.client.call(
         caller.user.as_ref(),
         caller.method,
@@ -117,13 +124,13 @@ pub(super) async fn call(
 }
 
 pub(super) async fn stream(
-    caller: Caller,
+    mut caller: Caller,
     query: CallQuery,
     arguments: Object,
 ) -> Result<Events<Value>> {
     let last = caller.last_event_id(None)?;
     let request = match last.as_deref().map(parse_id).transpose()? {
-        None => query.request(&caller, arguments).await?,
+        None => query.request(&mut caller, arguments).await?,
         // The log has the arguments.
         Some((resume_from, resume_call_id)) => {
             let request = ExecuteToolRequest {
@@ -133,7 +140,7 @@ pub(super) async fn stream(
                 resume_from,
                 ..Default::default()
             };
-            query.with_options(&caller, request)
+            query.with_options(&mut caller, request)
         }
     };
     let chunks = caller.client.call(

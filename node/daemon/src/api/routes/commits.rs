@@ -13,12 +13,13 @@ use super::COMMIT_JOBS;
 use super::sessions::SessionQuery;
 use super::submits::NewJob;
 use super::variables::{VariableQuery, Written};
+use crate::api::Result;
 use crate::api::caller::Caller;
+use crate::api::etag::Tags;
 use crate::api::input::Body;
 use crate::api::output::Tagged;
 use crate::api::problem::Problem;
 use crate::api::value::Value;
-use crate::api::{Result, etag};
 use crate::services::bridge::delete_variable;
 use crate::services::{jobs, sessions};
 
@@ -101,8 +102,8 @@ impl Change {
         }
     }
 
-    fn written(&self, changed: &session::Changed) -> Result<Written> {
-        let mut written = Written::new(&changed.variable_id, changed.version);
+    fn written(&self, changed: &session::Changed, tags: Tags) -> Result<Written> {
+        let mut written = Written::new(&changed.variable_id, changed.version, tags);
         written.sum = changed
             .sum
             .as_ref()
@@ -130,6 +131,7 @@ async fn send(
         submits,
         ..Default::default()
     };
+    let tags = caller.tags;
     let mut changed = match request.submits.is_empty() {
         true => {
             caller
@@ -148,7 +150,7 @@ async fn send(
         .into_iter()
         .filter(|change| change.delete != Some(true));
     let written = kept.map(|change| {
-        let written = change.written(&changed.remove(&change.name).unwrap_or_default())?;
+        let written = change.written(&changed.remove(&change.name).unwrap_or_default(), tags)?;
         Ok((change.name, written))
     });
     written.collect()
@@ -248,7 +250,7 @@ pub(super) async fn commit(
         .seen
         .iter()
         .flatten()
-        .map(|(name, tag)| etag::seen(name, tag.as_deref()));
+        .map(|(name, tag)| caller.tags.seen(name, tag.as_deref()));
     let seen = seen.collect::<Result<_>>()?;
     let (jobs, mut submits) = (commit.jobs.unwrap_or_default(), Vec::new());
     if !jobs.is_empty() {

@@ -212,9 +212,7 @@ pub(super) async fn follow(
             && api.node.replica.leader_confirmed()
         {}
     };
-    let end = unavailable(
-        "this node stops, or has no contact with a leader; hint: continue on another node with Last-Event-ID",
-    );
+    let end = unavailable("this node stops, or has no contact with a leader");
     let events = stream::iter([Ok(Event::Ready(id))])
         .chain(events.take_until(cut_off))
         .chain(stream::iter([Err(end.into())]));

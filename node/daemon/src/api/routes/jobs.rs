@@ -17,13 +17,15 @@ use crate::api::output::{Accepted, Limit, Paged, page};
 use crate::api::problem::Problem;
 use crate::api::sse::{Event, Events, parse_id};
 use crate::api::value::{Time, Value, some};
-use crate::failure::Failure;
+use crate::failure::{ErrorKind, Failure, unavailable};
 use crate::replica::response_of;
 use crate::services::jobs;
 
 /// Time between two looks at the progress of a running job, and at a job that waits. The end is noticed at once.
 const RUNNING_POLL_MS: u64 = 250;
 const WAITING_POLL_MS: u64 = 1_000;
+/// A node that needs longer for one look sends its client to another one.
+const LOOK_LIMIT_MS: u32 = 5_000;
 
 /// The id of a job: `NAME@SESSION`.
 #[derive(Deserialize, JsonSchema)]
@@ -156,7 +158,7 @@ pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<
 
 /// Each message has the whole state, so a stream continues with the current one. Its id names the job's submit.
 pub(super) async fn follow(
-    caller: Caller,
+    mut caller: Caller,
     JobQuery { id }: JobQuery,
     (): (),
 ) -> Result<Events<Job>> {
@@ -167,6 +169,7 @@ pub(super) async fn follow(
         &first,
         last.map_or(first.position, |(position, _)| position),
     )?;
+    caller.client.limit_time(LOOK_LIMIT_MS);
     let later = stream::try_unfold(
         (caller, id, first.clone()),
         |(caller, id, last)| async move {
@@ -197,7 +200,12 @@ async fn next_state(
         RUNNING_POLL_MS
     };
     while is_open(last) {
-        let job = id.read(caller, wait_ms).await?;
+        let job = match id.read(caller, wait_ms).await {
+            Err(problem) if problem.0.kind == ErrorKind::Deadline.as_str() => {
+                return Err(unavailable("this node has no contact with a leader").into());
+            }
+            job => job?,
+        };
         check_is_same(&job, last.position)?;
         if job != *last {
             return Ok(Some(job));

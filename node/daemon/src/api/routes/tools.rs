@@ -5,7 +5,7 @@ use std::time::Instant;
 use axum::Json;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse};
 use snakepit_proto::cluster::{ListToolsRequest, ListToolsResponse};
 use tonic::Status;
 
@@ -36,11 +36,12 @@ impl Target<'_> {
         deadline: Option<Instant>,
     ) -> Result<ExecuteToolRequest> {
         let (tool, router) = (self.tool, &caller.api.node.router);
-        // The router decides about unknown tools. An adapter may accept any name, and the log may have the response.
-        let spec: ToolSpec = router
-            .awaited_spec(tool, self.pool, deadline)
-            .await?
-            .unwrap_or_default();
+        let spec = router.spec_for_json(tool, self.pool, deadline).await?;
+        if caller.method.name == "ExecuteTool" && spec.only_streams() && spec.durable.is_none() {
+            return Err(Problem::invalid(format!(
+                "tool {tool} yields values; hint: use /v1/stream in place of /v1/call"
+            )));
+        }
         if self.session.is_empty() && spec.session_use() == SessionUse::Required {
             return Err(Problem::invalid(format!(
                 "tool {tool} needs a session; hint: create one with PUT /v1/session?session=ID, and add session=ID to this query"

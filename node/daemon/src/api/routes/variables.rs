@@ -12,10 +12,9 @@ use snakepit_proto::session::ReadListRequest;
 
 use crate::api::Result;
 use crate::api::caller::{Caller, IF_NONE_MATCH};
-use crate::api::etag::{etag, is_among};
+use crate::api::etag::{Tags, is_among};
 use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, Tagged, page};
-use crate::api::problem::Problem;
 use crate::api::value::{Time, Value, some};
 use crate::failure::Failure;
 use crate::services::bridge::{get_variable, list_variables, register_variable};
@@ -56,10 +55,8 @@ pub(super) struct LongList {
     at: u64,
 }
 
-impl TryFrom<bridge::Variable> for Variable {
-    type Error = Problem;
-
-    fn try_from(variable: bridge::Variable) -> Result<Self> {
+impl Variable {
+    pub(super) fn new(variable: bridge::Variable, tags: Tags) -> Result<Self> {
         let value = variable
             .value
             .map(|value| Value::stored(Some(&value), &variable.binary_value));
@@ -70,7 +67,7 @@ impl TryFrom<bridge::Variable> for Variable {
             long_list: some(variable.unsent_items).map(|length| LongList { length, at }),
             r#type: variable.r#type,
             version: variable.version,
-            etag: etag(&variable.id, variable.version),
+            etag: tags.etag(&variable.id, variable.version),
             updated_at: Time::of(variable.last_updated_at),
             metadata: variable.metadata,
             constraints: Value::document(variable.constraints_json)?,
@@ -99,11 +96,11 @@ pub(super) struct Written {
 }
 
 impl Written {
-    pub(super) fn new(variable_id: &str, version: i32) -> Self {
+    pub(super) fn new(variable_id: &str, version: i32, tags: Tags) -> Self {
         let version = some(version);
         Self {
             version,
-            etag: version.map(|version| etag(variable_id, version)),
+            etag: version.map(|version| tags.etag(variable_id, version)),
             ..Self::default()
         }
     }
@@ -124,7 +121,7 @@ pub(super) async fn get(caller: Caller, query: VariableQuery, (): ()) -> Result<
         allow_unsent: true,
     };
     let response = caller.read(request, get_variable::handle).await?;
-    let variable = Variable::try_from(response.variable.unwrap_or_default())?;
+    let variable = Variable::new(response.variable.unwrap_or_default(), caller.tags)?;
     let is_known = caller
         .header(IF_NONE_MATCH)?
         .is_some_and(|tags| is_among(&variable.etag, tags));
@@ -160,7 +157,10 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Vari
     };
     let found = caller.read(request, list_variables::handle).await?;
     page(
-        found.variables.into_iter().map(Variable::try_from),
+        found
+            .variables
+            .into_iter()
+            .map(|variable| Variable::new(variable, caller.tags)),
         found.next_page_token,
     )
 }
@@ -168,7 +168,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Vari
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewVariable {
-    /// Such as `float`, `string`, `choice` or `any`.
+    /// Such as `float`, `string`, `choice` or `any`. To set only the value, use PUT.
     r#type: String,
     value: Value,
     /// Such as `{"min": 0, "max": 1}`.
@@ -185,6 +185,7 @@ pub(super) async fn register(
 ) -> Result<Tagged<Written>> {
     let text =
         |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
+    let tags = caller.tags;
     let (value, payload) = new.value.message();
     let request = RegisterVariableRequest {
         session_id: query.session.clone(),
@@ -200,7 +201,7 @@ pub(super) async fn register(
     let response = caller
         .write(&query.session, request, register_variable::handle)
         .await?;
-    Ok(Written::new(&response.variable_id, response.version).tagged())
+    Ok(Written::new(&response.variable_id, response.version, tags).tagged())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -248,7 +249,7 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
     }
     let from = request.from;
     let mut part = caller.read(request, read_list::handle).await?;
-    let tag = etag(&part.variable_id, part.version);
+    let tag = caller.tags.etag(&part.variable_id, part.version);
     if first_tag.is_some_and(|first| !is_among(&tag, first)) {
         let message = "the list has changed since the first page; hint: begin again, or use newest_first=true, which stays with one version";
         return Err(Failure::from(Rejection::new(RejectionKind::Conflict, message)).into());

@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::variables::{Variable, VariableQuery, Written};
 use crate::api::Result;
 use crate::api::caller::Caller;
+use crate::api::etag::Tags;
 use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, Tagged, page};
 use crate::api::sse::{Event, Events, parse_id};
@@ -144,7 +145,7 @@ pub(super) async fn roll_back(
     query: VariableQuery,
     Body(target): Body<Rollback>,
 ) -> Result<Tagged<Written>> {
-    let seen = caller.condition(&query.name)?;
+    let (seen, tags) = (caller.condition(&query.name)?, caller.tags);
     let (variable_identifier, expected_version) =
         seen.map_or((query.name, 0), |seen| (seen.variable_id, seen.version));
     let request = RollbackVariableRequest {
@@ -158,7 +159,7 @@ pub(super) async fn roll_back(
         .write(&query.session, request, rollback_variable::handle)
         .await?;
     let variable = response.variable.unwrap_or_default();
-    Ok(Written::new(&variable.id, variable.version).tagged())
+    Ok(Written::new(&variable.id, variable.version, tags).tagged())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -188,14 +189,14 @@ pub(super) struct Update {
 }
 
 /// An id has a position and a log index. By the index, a restored cluster notices that the client has seen undone changes.
-fn event(update: VariableUpdate, index: u64) -> Result<Event<Update>> {
+fn event(update: VariableUpdate, index: u64, tags: Tags) -> Result<Event<Update>> {
     let id = some(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
     let mut variable = update.variable.unwrap_or_default();
     let update = Update {
         kind: update.update_type,
         list_change: ListStep::take(update.list_step, &mut variable.value)?,
-        variable: variable.try_into()?,
+        variable: Variable::new(variable, tags)?,
         author: update.cause.map(Author::from),
     };
     Ok(Event::Message(id, update))
@@ -216,7 +217,7 @@ pub(super) async fn watch(caller: Caller, query: WatchQuery, (): ()) -> Result<E
     let start =
         |scope, request| async move { Ok((0, services::watch::watch(scope, request).await?)) };
     let (index, started) = caller.read(request, start).await?;
-    let (count, position) = (started.initial_count, started.position);
+    let (count, position, tags) = (started.initial_count, started.position, caller.tags);
     let ready_after =
         move |sent| (sent == count).then(|| Ok(Event::Ready(format!("{position}.{index}"))));
     let updates =
@@ -225,7 +226,7 @@ pub(super) async fn watch(caller: Caller, query: WatchQuery, (): ()) -> Result<E
             .flat_map(move |(number, update)| {
                 let event = update
                     .map_err(Into::into)
-                    .and_then(|update| event(update, index));
+                    .and_then(|update| event(update, index, tags));
                 stream::iter([event].into_iter().chain(ready_after(number + 1)))
             });
     Ok(Events::of_read(

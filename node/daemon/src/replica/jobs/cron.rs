@@ -60,6 +60,26 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     Ok(next.timestamp().as_millisecond().unsigned_abs())
 }
 
+/// Like [`next_ms`], for a new job. A step begins again with each hour, day or month, so `*/90` would mean every 60 minutes.
+pub(super) fn first_ms(text: &str, now_ms: u64) -> Result<u64, Failure> {
+    let first = next_ms(text, now_ms)?;
+    for ((word, (name, _)), step_max) in text
+        .split_whitespace()
+        .zip(ALLOWED)
+        .zip([60, 24, 31, 12, 7])
+    {
+        let mut steps = word
+            .split(',')
+            .filter_map(|part| part.split_once('/')?.1.parse().ok());
+        if steps.any(|step: u32| step > step_max) {
+            return Err(Failure::Invalid(format!(
+                "cron is {text:?}: a step of the {name} can be at most {step_max}; hint: for other intervals, let each job submit the next one with a delay"
+            )));
+        }
+    }
+    Ok(first)
+}
+
 fn wrong_count(words: &[&str]) -> String {
     let first = words.first().copied().unwrap_or_default();
     let short = SHORT_FORMS.iter().find(|(name, _)| *name == first);
@@ -67,6 +87,7 @@ fn wrong_count(words: &[&str]) -> String {
         Some((name, fields)) => {
             format!("it needs {FIELDS} fields, so write \"{fields}\" for {name}")
         }
+        None if first.contains("TZ=") => "the time zone comes last, without TZ=".to_owned(),
         None if words.len() > FIELDS => {
             format!("it needs {FIELDS} fields, and has none for seconds or years")
         }
@@ -189,11 +210,14 @@ mod tests {
             ),
             ("0 0 30 2 *", "no such time"),
             ("61 * * * *", "61 * * * *"),
+            ("*/90 * * * *", "minute can be at most 60"),
+            ("0 1,2-9/48 * * *", "hour can be at most 24"),
+            ("CRON_TZ=UTC 0 9 * * *", "comes last"),
             ("*/0 * * * *", "*/0"),
             ("é * * é é", "é"),
             (&"1,".repeat(200), "the limit is 256"),
         ] {
-            let failure = next_ms(text, ms("2027-01-01T00:00Z")).unwrap_err();
+            let failure = first_ms(text, ms("2027-01-01T00:00Z")).unwrap_err();
             let is_explained = failure.to_string().contains(problem);
             assert!(
                 matches!(failure, Failure::Invalid(_)) && is_explained,

@@ -310,7 +310,7 @@ impl Replica {
             delay_ms: submit.delay_ms,
             start_ms: match submit.cron.as_str() {
                 "" => submit.start_at_ms,
-                text => cron::next_ms(text, now_ms)?,
+                text => cron::first_ms(text, now_ms)?,
             },
             tool: submit.tool,
             pool: submit.pool,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use snakepit_machine::{Rejection, RejectionKind};
 use snakepit_pool::{Affinity, CallError, Load, Provider, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::session::Submit;
@@ -89,12 +90,46 @@ impl Router {
         {
             return Ok(true);
         }
+        Err(self.no_such_tool(tool))
+    }
+
+    fn no_such_tool(&self, tool: &str) -> Failure {
         let name = |spec: &ToolSpec| ToolSpec {
             name: spec.name.clone(),
             ..ToolSpec::default()
         };
         let tools = self.tools(name).into_iter().map(|tool| tool.spec.name);
-        Err(CallError::no_such_tool(tool, tools).into())
+        CallError::no_such_tool(tool, tools).into()
+    }
+
+    /// The description by which plain JSON becomes the arguments of a tool. It is empty for an adapter that accepts any name.
+    /// Without one, a tool that comes later would get texts in place of bytes.
+    pub(crate) async fn spec_for_json(
+        &self,
+        tool: &str,
+        pool: &str,
+        deadline: Option<Instant>,
+    ) -> Result<ToolSpec, Failure> {
+        self.wait_for_tool(tool, pool, deadline).await?;
+        if let Some(spec) = self
+            .read_providers(tool, pool, |provider| provider.spec.cloned())
+            .next()
+        {
+            return Ok(spec.unwrap_or_default());
+        }
+        if self.has_pool_without_workers().await? || self.tool_spec(tool, pool).is_some() {
+            return Err(Failure::Unavailable(format!(
+                "tool {tool} is not known, but a pool without workers may have it; hint: check its name and `snakepit pool ls`, and retry"
+            )));
+        }
+        Err(match pool {
+            "" => self.no_such_tool(tool),
+            _ => Rejection::new(
+                RejectionKind::NotFound,
+                format!("no pool {pool} has a tool {tool}; hint: see `snakepit pool ls`"),
+            )
+            .into(),
+        })
     }
 
     /// Whether any pool that can get a call marks its tool as serial. `None` if no pool has the tool now.

@@ -92,7 +92,9 @@ impl Pool {
                 wake_at = wake_at.min(deadline);
                 // A worker with a free slot may still let it wait, for example for its only thread.
                 let recall_at = deadline - job.time_limit + job.time_limit / RECALL_DIVISOR;
-                if now < recall_at {
+                if job.is_wanted_back() {
+                    self.update(|state| state.recall_job(key));
+                } else if now < recall_at {
                     wake_at = wake_at.min(recall_at);
                 } else if recalled_for.replace(deadline) != Some(deadline) {
                     self.update(|state| state.recall_job(key));

@@ -57,7 +57,7 @@ impl JobAttempt {
         *self.deadline.lock() = None;
     }
 
-    /// Let the pool refuse the attempt if it waits for a worker. A tool that has begun goes on.
+    /// Let the pool refuse the attempt if it waits for a worker, or inside one. A tool that has begun goes on.
     pub fn ask_back(&self) {
         self.is_wanted_back.store(true, Ordering::Relaxed);
         self.changed.notify_one();

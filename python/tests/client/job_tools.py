@@ -191,3 +191,26 @@ def turn(session: Transaction, text: str, fails_once: bool = False) -> int:
         raise ValueError("once")
     session.append("chat", text)
     return len(session["chat"])
+
+
+@tool
+def lazy_expression(is_async: bool) -> Any:
+    return (item async for item in _Endless()) if is_async else (item for item in [1, 2, 3])
+
+
+@tool
+async def wrapped_generator() -> Any:
+    def steps() -> Any:
+        yield "progress"
+        return "result"
+
+    return steps()
+
+
+@tool
+async def catches_its_end() -> str:
+    try:
+        await asyncio.Event().wait()
+    except asyncio.CancelledError:
+        return "partial"
+    return "whole"

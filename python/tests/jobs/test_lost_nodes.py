@@ -58,6 +58,7 @@ def test_long_jobs_start_once(nodes: Nodes, client: Client, session: Session, ou
         world.open()
         states = {state_at_end(job) for job in (*jobs, delayed)}
         runs = sorted(world.texts())
+        assert runs.count("once") <= 1
         return states == {"succeeded"} and runs == ["blocking", "delayed", "once", "repeatable"]
 
     # A busy machine can really silence the node for a short timeout. A fault would show with each timeout.

@@ -90,6 +90,25 @@ def test_waiting_for_the_thread_of_a_worker_does_not_count(
             break
 
 
+def test_jobs_leave_a_worker_whose_only_thread_is_busy(
+    nodes: Nodes, client: Client, outside: Outside
+) -> None:
+    nodes.put_pool("loop", waiting_tools, 1, concurrency="asyncio", slots=4)
+    client.submit("hold", pool="loop", outside=outside.path, text="first")
+    try:
+        wait_until(outside.visits)
+        for text in "012345":
+            assert client.submit("echo", pool="loop", text=text).result(WAIT_S) == text
+    finally:
+        outside.open()
+
+
+def test_large_values_are_read_like_small_ones(client: Client) -> None:
+    """Only small events are read without another thread."""
+    for text in ("x", "x" * 100_000):
+        assert client.submit("echo", text=text).result(WAIT_S) == text
+
+
 def test_requests_of_a_job_outlast_an_outage(
     nodes: Nodes, client: Client, session: Session, outside: Outside
 ) -> None:

@@ -86,12 +86,21 @@ def test_a_cancelled_generator_ends_at_its_next_item(link: Link, tool: str, tmp_
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("tool", ["lazy", "lazy_async"])
+@pytest.mark.parametrize("tool", ["lazy", "lazy_async", "lazy_expression"])
 def test_an_iterator_that_is_no_generator_fails_for_good(link: Link, tool: str, is_async: bool) -> None:
     sequence = start(link, tool, ATTEMPT, is_async=is_async)
     error = link.error(sequence)
     assert (error.type, error.no_retry, progress(link, sequence)) == ("Invalid", True, [])
     assert "return a list" in error.hint
+
+
+def test_a_generator_from_an_async_tool_keeps_its_result(link: Link) -> None:
+    assert link.value(start(link, "wrapped_generator", ATTEMPT)) == "result"
+
+
+def test_a_tool_that_catches_its_deadline_does_not_succeed(link: Link) -> None:
+    [sequence] = link.call_many([("catches_its_end", {})], deadline_ms=200, fields=[ATTEMPT])
+    assert link.result(sequence).deadline_passed
 
 
 def test_a_generator_ends_at_its_deadline(link: Link, tmp_path: Path) -> None:

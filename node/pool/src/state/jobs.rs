@@ -13,6 +13,8 @@ use crate::stream::connection::WorkerKey;
 
 /// How long after its last result a worker is offered to jobs although calls have its slots.
 pub(super) const TURNOVER: Duration = Duration::from_secs(1);
+/// How long the free slots of a worker are not offered after it has returned a job. Another node can then claim this job.
+const RETURN_PAUSE: Duration = Duration::from_secs(2);
 
 impl State {
     /// Number of slots that jobs may use. A single slot is shared.
@@ -29,6 +31,12 @@ impl State {
     /// the jobs. But they count for a moment after each result. Otherwise, a steady stream of calls would starve jobs.
     pub(crate) fn offered_job_slots(&self, now: Instant) -> usize {
         let offered = |worker: &Worker| match worker.last_result {
+            _ if worker
+                .returned_job_at
+                .is_some_and(|time| now < time + RETURN_PAUSE) =>
+            {
+                worker.jobs.min(worker.slots)
+            }
             Some(time) if now < time + TURNOVER => worker.slots,
             _ => worker.slots.saturating_sub(worker.running() - worker.jobs),
         };

@@ -67,7 +67,12 @@ impl State {
         }
         if result.not_begun && !result.deadline_passed {
             let error = lost(&worker_id, RETURNED, false);
-            self.requeue_or_fail(result.sequence, running, error, now);
+            if call.job.as_ref().is_some_and(|job| job.is_wanted_back()) {
+                worker.returned_job_at = Some(now);
+                self.refuse(running.ticket, error);
+            } else {
+                self.requeue_or_fail(result.sequence, running, error, now);
+            }
             return;
         }
         let ticket = running.ticket;

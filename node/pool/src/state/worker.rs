@@ -90,6 +90,8 @@ pub(crate) struct Worker {
     pub(super) stalled: bool,
     /// Time of the last result, or of the first call after the worker was idle.
     pub(super) last_progress: Instant,
+    /// When it has last returned a job that waited inside it, for example for its only thread.
+    pub(super) returned_job_at: Option<Instant>,
     pub(super) last_result: Option<Instant>,
     pub(crate) last_message: Instant,
     connected_at: Instant,
@@ -137,6 +139,7 @@ impl Worker {
             telemetry_enabled: false,
             stalled: false,
             last_progress: now,
+            returned_job_at: None,
             last_result: None,
             last_message: now,
             connected_at: now,

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from google.protobuf.any_pb2 import Any as WireAny
 
@@ -44,8 +44,17 @@ def require_job(invocation: Invocation) -> None:
 
 
 def is_other_iterator(value: object) -> bool:
-    """Whether a result is an iterator, such as a `map`, but no generator. Its items are no progress."""
-    return isinstance(value, Iterator | AsyncIterator) and not isinstance(value, Generator | AsyncGenerator)
+    """Whether a result is an iterator without `yield`, such as a `map`. Its items are no progress."""
+    if isinstance(value, Generator | AsyncGenerator):
+        return getattr(value, "__name__", "") == "<genexpr>"
+    return isinstance(value, Iterator | AsyncIterator)
+
+
+def keep_result(items: Iterator[Any], results: list[Any]) -> Iterator[Any]:
+    """The same items. If their generator returns a value, it is added to `results`."""
+    result = yield from cast("Generator[Any, None, Any]", items)
+    if result is not None:
+        results.append(result)
 
 
 def iterator_error(value: object) -> Invalid:

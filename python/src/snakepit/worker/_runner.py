@@ -204,7 +204,11 @@ class Runner:
         self._begin(invocation, chain)
         try:
             value = await self._run_with_instance_async(invocation, self._interface.context(invocation))
-            result = self._value_result(invocation, value, start_ns)
+            if invocation.job is not None and invocation.stop_reason is not None:
+                # The tool has caught its cancellation, so its value may be incomplete.
+                result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
+            else:
+                result = self._value_result(invocation, value, start_ns)
         except asyncio.CancelledError as error:
             _children.end_if_child(error)
             if invocation.stop_reason is None:
@@ -241,7 +245,10 @@ class Runner:
         if isinstance(value, AsyncIterator):
             return await self._stream_async(invocation, value)
         if isinstance(value, Iterator):
-            return await self._stream_async(invocation, _iterate_in_thread(value, self._to_thread))
+            results: list[Any] = []
+            items = value if invocation.job is None else _jobs.keep_result(value, results)
+            last = await self._stream_async(invocation, _iterate_in_thread(items, self._to_thread))
+            return results[0] if results else last
         if invocation.call.stream:
             return await self._stream_async(invocation, _iterate_in_thread(iter((value,)), self._to_thread))
         return value

@@ -93,11 +93,11 @@ impl Router {
     }
 
     /// Asks the pool for the attempt if it waits while another node could run it. Otherwise, it keeps its place before later
-    /// calls.
+    /// calls. It may also wait inside a worker, and only this worker knows whether it has begun.
     async fn look_for_idle_node(&self, attempt: &Attempt, job: Option<&JobAttempt>) -> Infallible {
         while let Some(job) = job {
             tokio::time::sleep(MOVE_INTERVAL).await;
-            if job.deadline().is_none() && self.has_idle_peer(attempt) {
+            if self.has_idle_peer(attempt) {
                 if self.returns(attempt).await < MOVES_MAX {
                     job.ask_back();
                 }

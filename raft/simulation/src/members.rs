@@ -171,6 +171,19 @@ pub async fn lose_disk(world: &World) -> Result<(), String> {
     let Some(lost) = random_machines(world, 1).first().copied() else {
         return Ok(());
     };
+    // A cluster that grows from one or two voters needs each of them, until the others know that the change is complete.
+    let is_needed = |machine: &Machine| {
+        let mut sets = machine
+            .running
+            .iter()
+            .flat_map(|(_, group)| group.status().voter_sets);
+        sets.any(|voters| voters.len() < 3 && voters.contains(&lost))
+    };
+    world
+        .eventually("the cluster can lose a machine", || {
+            !world.machines().values().any(is_needed)
+        })
+        .await?;
     if world.random(2) == 0 {
         restart_empty(world, lost).await?;
     }

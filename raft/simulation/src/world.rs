@@ -411,14 +411,15 @@ impl World {
             Some((_, group)) => {
                 let status = group.status();
                 format!(
-                    "node {id}: {} of term {}, leader {:?}, log {:?} ({} bytes), applied {:?}, snapshot {:?}",
+                    "node {id}: {} of term {}, leader {:?}, log {:?} ({} bytes), applied {:?}, snapshot {:?}, voters {:?}",
                     status.role.name(),
                     status.term,
                     status.leader,
                     status.last_log,
                     machine.log_bytes(),
                     status.applied,
-                    status.snapshot
+                    status.snapshot,
+                    status.voter_sets
                 )
             }
             None => format!("node {id}: down"),

@@ -159,6 +159,14 @@ impl Group {
                     "leaves: it waits until most other voters respond, and have all keys and archived events"
                 }
                 None => "leaves",
+                // Until the second step, the cluster still needs a majority of the old voters.
+                Some(node)
+                    if node.voter
+                        && member.voter
+                        && !status.voter_sets.iter().all(|set| set.contains(&member.id)) =>
+                {
+                    "joins"
+                }
                 Some(node) if node.voter == member.voter => "",
                 Some(node) if !node.voter => "loses its vote",
                 Some(_) if !is_leader => "joins",

@@ -57,7 +57,7 @@ settings_struct! {
         http: SocketAddr = local(7201);
         /// Address for the HTTP API, MCP clients and the console; empty for none. Range: IP:port.
         web: String = String::new();
-        /// Origins whose web pages may use the HTTP API, separated by commas. See docs/http.md#web-pages.
+        /// Origins whose web pages may use the HTTP API. See docs/http.md#web-pages. Range: origins, separated by commas.
         web_origins: String = String::new();
         /// File with a certificate of your own, for clients that do not know the node key. See
         /// docs/remote.md#your-own-certificate.

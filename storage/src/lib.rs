@@ -34,6 +34,7 @@ mod stored_event;
 mod sync;
 pub mod traits;
 pub mod tree;
+mod write_buffers;
 
 pub use backup::Backup;
 pub use error::CodecError;

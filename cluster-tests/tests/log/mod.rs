@@ -3,6 +3,7 @@
 mod agreement;
 mod archive;
 mod evidence;
+mod idle;
 mod journal;
 mod recorded_calls;
 mod recorded_reads;

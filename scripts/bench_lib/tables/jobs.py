@@ -29,8 +29,12 @@ START, SET, RATE = Cell("start", 1), Cell("set", 1), Cell("job", 64)
 WITHOUT_JOBS = (Cell("set", 64), Cell("call", 64))
 # The cluster with many waiting jobs is compared with one that has this number.
 FEW = 1000
-# Time in which a node may finish its work in the background, in units of --duration.
-SETTLING = 3
+BUSY = ", at the end of the submits"
+# At the end, both get this number of further jobs, in transactions.
+FURTHER = 8000
+# Time in which a node may finish its work in the background, and time that is then measured, in units of
+# --duration.
+SETTLING, IDLE = 15, 5
 
 
 def measure(binary: Path, flags: argparse.Namespace, results: Results) -> None:
@@ -102,10 +106,10 @@ def _measure_waiting(binary: Path, flags: argparse.Namespace, results: Results) 
         systems = [SnakepitJobs(name, binary, flags.base_port + 10 * n) for n, name in enumerate(counts)]
         for system in systems:
             stack.enter_context(running(system, results.folder, flags.keep))
-            assert system.driver is not None
             began = time.monotonic()
-            system.driver.ask({"do": "add_waiting", "count": counts[system.name]}, PREPARE_TIMEOUT_S)
+            _add_waiting(system, counts[system.name])
             say(f"{counts[system.name]:,} jobs wait, after {time.monotonic() - began:.1f} s")
+            _add_figure(results, system.name, f"MB{BUSY}", max(map(_resident_mb, system.cluster.pids())))
         _measure_idle(systems, "", flags, results)
         for number in range(flags.rounds):
             for cell in (START, RATE):
@@ -120,6 +124,18 @@ def _measure_waiting(binary: Path, flags: argparse.Namespace, results: Results) 
         for system in systems:
             found = max(system.cluster.metric("snakepit_jobs", number) for number in range(3))
             _add_figure(results, system.name, "lost waiting jobs", counts[system.name] - found)
+        # Single submits mostly wait for the disk, which would hide the cost of searching their names.
+        for system in systems:
+            pids = system.cluster.pids()
+            before_s = processes.used_s(pids)
+            _add_waiting(system, FURTHER)
+            used_s = (processes.used_s(pids) - before_s) / len(pids)
+            _add_figure(results, system.name, "µs", 1e6 * used_s / FURTHER)
+
+
+def _add_waiting(system: SnakepitJobs, count: int) -> None:
+    assert system.driver is not None
+    system.driver.ask({"do": "add_waiting", "count": count}, PREPARE_TIMEOUT_S)
 
 
 def _measure_idle(
@@ -128,7 +144,7 @@ def _measure_idle(
     """Measure the largest node, and the mean processor time of the nodes with their workers."""
     time.sleep(SETTLING * flags.duration)
     began, before = time.monotonic(), [processes.used_s(system.cluster.pids()) for system in systems]
-    time.sleep(SETTLING * flags.duration)
+    time.sleep(IDLE * flags.duration)
     for system, used_s in zip(systems, before, strict=True):
         pids = system.cluster.pids()
         share = (processes.used_s(pids) - used_s) / (time.monotonic() - began) / len(pids)

@@ -8,7 +8,7 @@ from statistics import median
 from typing import Any
 
 from bench_lib.cells import Cell
-from bench_lib.tables.jobs import FEW, RATE, SET, START, WITHOUT_JOBS
+from bench_lib.tables.jobs import BUSY, FEW, RATE, SET, START, WITHOUT_JOBS
 from bench_lib.tables.ratios import ratio
 from bench_lib.tables.report import Results
 
@@ -92,8 +92,9 @@ def _rate_row(results: Results, system: str) -> Row:
 
 
 def _waiting(results: Results) -> Iterable[Row]:
-    for state in ("", ", restarted"):
-        for title, unit in (("memory of a node", "MB"), ("idle node", "% of a core")):
+    units = {"memory of a node": "MB", "idle node": "% of a core", "a node's CPU for a submit": "µs"}
+    for state in (BUSY, "", ", restarted"):
+        for title, unit in units.items():
             pairs = (_figures(results, system, unit + state) for system in ("few", "many"))
             for few, many in zip(*pairs, strict=False):
                 yield [title + state, f"{few:.1f} {unit}", f"{many:.1f} {unit}", f"{many - few:+.1f} {unit}"]

@@ -10,6 +10,8 @@ pub const BATCH_BYTES_MAX: usize = 16 << 20;
 /// entry is used soon or not at all. Memory that is reused quickly also stays mapped, and partly in the processor's
 /// cache.
 pub const TAIL_BYTES_MAX: usize = 16 << 20;
+/// The same for a log without writes.
+pub(super) const IDLE_TAIL_BYTES_MAX: usize = 1 << 20;
 /// Memory that an entry uses besides its payload, in bytes; a high estimate.
 pub const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Maximum number of entries that are deleted one by one. A longer range is deleted with one range tombstone.

@@ -28,6 +28,7 @@ use crate::identity::DataDir;
 use crate::records::{EntryId, LogEntry, VoteRecord};
 use crate::sync::lock;
 use crate::traits::{Flushed, LogStorage};
+use crate::write_buffers;
 
 /// Shared by the callers and the writer thread.
 struct Shared {
@@ -82,6 +83,20 @@ impl LogStore {
             shared,
             writer: Some(writer),
         })
+    }
+
+    /// Free the memory that many writes have filled. Returns whether RocksDB had much.
+    pub fn release_memory(&self) -> io::Result<bool> {
+        let mut state = lock(&self.shared.state);
+        // Otherwise some entries are only in memory.
+        if state.is_writer_idle && !state.has_work() {
+            let flushed = state.writes;
+            state.tail.evict(flushed, limits::IDLE_TAIL_BYTES_MAX);
+        }
+        drop(state);
+        let db = &self.shared.db;
+        let column = |name| columns::handle(db, name);
+        write_buffers::release(db, &[column(columns::LOG)?, column(columns::META)?])
     }
 }
 

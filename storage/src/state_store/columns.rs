@@ -3,7 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBCompressionType, Options};
+use rocksdb::{
+    BlockBasedIndexType, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, LruCacheOptions,
+    Options,
+};
 use rustix::process::{Resource, getrlimit};
 
 use crate::codec::keys::RowColumn;
@@ -18,6 +21,9 @@ pub(super) const SESSION_POINTS: &str = "session_points";
 pub(super) const META: &str = "meta";
 
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
+/// A block that is larger than one shard of the cache is read again for each key. Tables of earlier releases have their
+/// whole filter in one block, so the shards must be large.
+const BLOCK_CACHE_SHARD_BITS: i32 = 4;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const WRITE_BUFFERS_BYTES_MAX: usize = 64 << 20;
 const WAL_BYTES_MAX: u64 = 256 << 20;
@@ -63,7 +69,10 @@ pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
 }
 
 fn columns<'a>(names: impl Iterator<Item = &'a str>) -> io::Result<Vec<ColumnFamilyDescriptor>> {
-    let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(BLOCK_CACHE_BYTES);
+    options.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
+    let cache = Cache::new_lru_cache_opts(&options);
     names
         .map(|name| Ok(ColumnFamilyDescriptor::new(name, column(name, &cache)?)))
         .collect()
@@ -87,6 +96,9 @@ fn column(name: &str, cache: &Cache) -> io::Result<Options> {
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Indexes and filters have small parts. So a search reads a few KiB, also if they do not fit into the cache.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
     if name == EVENTS {
         table.set_block_size(EVENT_BLOCK_BYTES);
     }
@@ -126,6 +138,38 @@ mod tests {
     use super::*;
     use crate::codec::meta;
     use crate::segment::SegmentFolder;
+
+    #[test]
+    fn a_search_in_a_large_table_reads_only_small_blocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(dir.path()).unwrap();
+        let column = db.cf_handle(RowColumn::Requests.family()).unwrap();
+        // The filter of these keys is larger than a shard of the cache.
+        let count = (BLOCK_CACHE_BYTES >> BLOCK_CACHE_SHARD_BITS) as u32;
+        for first in (0..count).step_by(1 << 16) {
+            let mut batch = rocksdb::WriteBatch::default();
+            for number in first..first + (1 << 16) {
+                batch.put_cf(column, (2 * number).to_be_bytes(), []);
+            }
+            db.write_without_wal(batch).unwrap();
+        }
+        let mut options = rocksdb::CompactOptions::default();
+        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+        db.compact_range_cf_opt(column, None::<&[u8]>, None::<&[u8]>, &options);
+
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+        let mut counters = rocksdb::PerfContext::default();
+        for key in [count, count + 1] {
+            counters.reset();
+            let found = db.get_cf(column, key.to_be_bytes()).unwrap();
+            assert_eq!(found.is_some(), key == count);
+            let bytes = counters.metric(rocksdb::PerfMetric::BlockReadByte);
+            assert!(
+                bytes < 32 << 10 && (bytes > 0 || found.is_none()),
+                "{bytes} bytes"
+            );
+        }
+    }
 
     #[test]
     fn a_column_of_a_newer_release_is_kept() {

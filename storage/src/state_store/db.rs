@@ -121,6 +121,10 @@ impl StateDb {
             .ok_or_else(|| damaged(format_args!("the state has no column {name}")))
     }
 
+    pub(super) fn columns(&self) -> io::Result<Vec<&ColumnFamily>> {
+        columns::names().map(|name| self.column(name)).collect()
+    }
+
     /// Write a batch to the WAL without a sync. After a power failure, lost entries are applied again from the Raft
     /// log. If RocksDB delays writes and `may_wait` is false, this writes nothing and returns false.
     pub(crate) fn write(&self, batch: WriteBatch, may_wait: bool) -> io::Result<bool> {
@@ -135,11 +139,8 @@ impl StateDb {
 
     /// Flush all columns to disk, together.
     pub(crate) fn flush(&self) -> io::Result<()> {
-        let columns = columns::names()
-            .map(|name| self.column(name))
-            .collect::<io::Result<Vec<_>>>()?;
         self.db
-            .flush_cfs_opt(&columns, &rocksdb::FlushOptions::default())
+            .flush_cfs_opt(&self.columns()?, &rocksdb::FlushOptions::default())
             .map_err(rocksdb_error("flush the state"))
     }
 

@@ -48,6 +48,7 @@ use crate::segment::SegmentFolder;
 use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
 use crate::sync::{lock, read};
 use crate::traits::{JobListener, StateStorage};
+use crate::write_buffers;
 
 pub use self::archive::{ArchivedSegment, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
@@ -187,6 +188,12 @@ impl StateStore {
         let db = self.db();
         db.flush()?;
         db.compact()
+    }
+
+    /// Free the memory that many writes have filled. Caches for reads stay. Returns whether there was much.
+    pub fn release_memory(&self) -> io::Result<bool> {
+        let db = self.db();
+        write_buffers::release(db.raw(), &db.columns()?)
     }
 
     pub(crate) fn db(&self) -> Arc<StateDb> {

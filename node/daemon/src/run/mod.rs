@@ -4,6 +4,7 @@
 mod departure;
 mod founding;
 mod heal;
+mod idle;
 mod joining;
 mod servers;
 
@@ -220,6 +221,8 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
     tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
     tokio::spawn(replica.clone().run_monitor(stop.clone()));
+    let release_memory = idle::release_memory(replica.clone(), stores.log.clone());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(release_memory));
     tokio::spawn(router.clone().run_pool_updates(stop.clone()));
     tokio::spawn(replica.clone().run_integrity_checks(stop.clone()));
     tokio::spawn(replica.clone().run_archiver(stop.clone()));

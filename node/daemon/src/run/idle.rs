@@ -1,0 +1,35 @@
+//! Frees the buffers of both stores when writes have stopped. Otherwise a node would keep the memory of its busiest time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use snakepit_storage::LogStore;
+
+use crate::replica::{DiskSpace, Replica};
+
+/// A node is idle after this time without a log entry.
+const IDLE_TIME: Duration = Duration::from_secs(5);
+
+/// Never returns.
+pub(super) async fn release_memory(replica: Arc<Replica>, log: Arc<LogStore>) {
+    let applied = || replica.state.head().applied;
+    let mut released = None;
+    loop {
+        let before = applied();
+        tokio::time::sleep(IDLE_TIME).await;
+        // The buffers go to new files, which need space.
+        if applied() != before || released == before || replica.space().0 >= DiskSpace::Reserve {
+            continue;
+        }
+        released = before;
+        let log = log.clone();
+        let release = replica
+            .read_blocking(move |state| Ok([log.release_memory()?, state.release_memory()?]));
+        match release.await {
+            Ok([log, state]) => {
+                tracing::debug!(log, state, "the idle node has freed its write buffers")
+            }
+            Err(failure) => tracing::warn!(%failure, "the write buffers cannot be freed"),
+        }
+    }
+}

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use snakepit_client::{Moment, Registration};
+use snakepit_client::{JobRequest, Moment, Registration};
+use snakepit_cluster_tests::deadline::TIMEOUT;
 use snakepit_cluster_tests::{Cluster, Spec, eventually, programs};
 
 const CONCURRENT_WRITES: usize = 20;
@@ -137,6 +138,69 @@ async fn a_leader_with_changed_rows_steps_down_and_heals() {
         .value
         .value;
     assert_eq!(value, json!(5));
+}
+
+/// The leader still hears from such a node, and so would wait for its attempt for ever.
+#[tokio::test]
+async fn a_job_leaves_a_node_that_stays_out_of_service() {
+    let spec = spec().workers(1).adapter("private_jobs");
+    let mut cluster = start(spec.set("jobs.node_timeout_ms", 600_000)).await;
+    let id = cluster.follower().await;
+    // It must have the variable that it will lose.
+    cluster.verify().await;
+    cluster.node(id).stop();
+    tamper(&cluster, id, &["variable"]);
+    // A node that has just healed does not try it again.
+    let data = cluster.node_ref(id).data();
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    std::fs::write(
+        data.join("heal.json"),
+        json!({"healed_ms": now_ms}).to_string(),
+    )
+    .unwrap();
+    let gate = data.with_file_name("gate");
+    cluster.restart(&[id]).await;
+    let others = cluster.others(id);
+    let client = cluster.client_of(others[0]);
+    for other in others {
+        client.pause_jobs(other).await.unwrap();
+    }
+    let request = JobRequest {
+        tool: "hold".into(),
+        parameters: [("text".into(), json!("t")), ("gate".into(), json!(gate))].into(),
+        idempotent: Some(true),
+        ..JobRequest::default()
+    };
+    let job = client.submit_job(request).await.unwrap();
+    eventually("the job runs", || async {
+        let job = client.job_status(&job).await.unwrap();
+        job.progress
+            .as_ref()
+            .map(drop)
+            .ok_or_else(|| format!("{job:?}"))
+    })
+    .await;
+
+    client
+        .set_variable("s", "a", &json!(5), None)
+        .await
+        .unwrap();
+    client.resume_jobs(0).await.unwrap();
+    eventually("the node is out of service", || async {
+        let log = cluster.node_ref(id).log();
+        log.contains("stays out of service")
+            .then_some(())
+            .ok_or(log)
+    })
+    .await;
+    std::fs::write(gate, "").unwrap();
+    let ended = client.wait_for_job(&job, Some(TIMEOUT)).await.unwrap();
+    assert_eq!(
+        (&*ended.state, ended.attempt),
+        ("succeeded", 2),
+        "{ended:?}"
+    );
+    assert_ne!(ended.node, id);
 }
 
 #[tokio::test]

@@ -139,45 +139,8 @@ impl Group {
         let Some(row) = self.inner.store.nodes() else {
             return;
         };
-        let is_leader = status.role == Role::Leader;
         let responds = self.responding(status.members.iter().map(|member| member.id));
-        let last_log = status.last_log.unwrap_or(0);
-        let present = status.members.iter().filter(|member| member.voter);
-        let counted =
-            &voters(&row.nodes) & &(&present.map(|member| member.id).collect() | &responds);
-        let has_vote = |id: &u64| status.voter_sets.iter().any(|set| set.contains(id));
-        let has_joiners = !voters(&row.nodes).iter().all(has_vote);
-        for member in &mut status.members {
-            let has_log = member
-                .matched
-                .is_some_and(|index| index + LAG_MAX >= last_log);
-            member.change = match row.nodes.get(&member.id) {
-                None if is_leader && member.voter && has_joiners => {
-                    "leaves: it waits for a new node"
-                }
-                None if is_leader && member.voter && status.voter_sets.len() == 1 => {
-                    "leaves: it waits until most other voters respond, and have all keys and archived events"
-                }
-                None => "leaves",
-                // Until the second step, the cluster still needs a majority of the old voters.
-                Some(node)
-                    if node.voter
-                        && member.voter
-                        && !status.voter_sets.iter().all(|set| set.contains(&member.id)) =>
-                {
-                    "joins"
-                }
-                Some(node) if node.voter == member.voter => "",
-                Some(node) if !node.voter => "loses its vote",
-                Some(_) if !is_leader => "joins",
-                Some(_) if !responds.contains(&member.id) => "joins: it does not respond",
-                Some(_) if !is_majority(&counted, &responds) => {
-                    "joins: too few of the voters respond"
-                }
-                Some(_) if has_log => "joins: it still copies keys and archived events",
-                Some(_) => "joins: it still copies data",
-            };
-        }
+        name_changes(status, &row.nodes, &responds);
     }
 
     /// Change which nodes the cluster shall have. Only the leader can do this. The members then change in the background.
@@ -310,5 +273,90 @@ impl Group {
         planted!(StopEarly => return true);
         let applied = self.inner.store.applied();
         applied.is_ok_and(|state| !state.membership.configs.iter().any(|set| set.contains(&id)))
+    }
+}
+
+fn name_changes(status: &mut GroupStatus, goal: &BTreeMap<u64, NodeRow>, responds: &BTreeSet<u64>) {
+    let is_leader = status.role == Role::Leader;
+    let last_log = status.last_log.unwrap_or(0);
+    let present = status.members.iter().filter(|member| member.voter);
+    let counted = &voters(goal) & &(&present.map(|member| member.id).collect() | responds);
+    let has_vote = |id: &u64| status.voter_sets.iter().any(|set| set.contains(id));
+    let has_joiners = !voters(goal).iter().all(has_vote);
+    for member in &mut status.members {
+        let has_log = member
+            .matched
+            .is_some_and(|index| index + LAG_MAX >= last_log);
+        member.change = match goal.get(&member.id) {
+            None if is_leader && member.voter && has_joiners => "leaves: it waits for a new node",
+            None if is_leader && member.voter && status.voter_sets.len() == 1 => {
+                "leaves: it waits until most other voters respond, and have all keys and archived events"
+            }
+            None => "leaves",
+            // Until the second step, the cluster still needs a majority of the old voters.
+            Some(node)
+                if node.voter
+                    && member.voter
+                    && !status.voter_sets.iter().all(|set| set.contains(&member.id)) =>
+            {
+                "joins"
+            }
+            Some(node) if node.voter == member.voter => "",
+            Some(node) if !node.voter => "loses its vote",
+            Some(_) if !is_leader => "joins",
+            Some(_) if !responds.contains(&member.id) => "joins: it does not respond",
+            Some(_) if !is_majority(&counted, responds) => "joins: too few of the voters respond",
+            Some(_) if has_log => "joins: it still copies keys and archived events",
+            Some(_) => "joins: it still copies data",
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::MemberStatus;
+
+    #[test]
+    fn a_new_voter_joins_until_the_second_step() {
+        let member = |id| MemberStatus {
+            id,
+            address: Default::default(),
+            voter: true,
+            matched: None,
+            silence: None,
+            change: "",
+        };
+        let goal = [1, 2]
+            .map(|id| {
+                (
+                    id,
+                    NodeRow {
+                        voter: true,
+                        ..NodeRow::default()
+                    },
+                )
+            })
+            .into();
+        let changes = |voter_sets| {
+            let mut status = GroupStatus {
+                node_id: 1,
+                role: Role::Leader,
+                term: 1,
+                leader: Some(1),
+                last_log: None,
+                committed: None,
+                applied: None,
+                snapshot: None,
+                purged: None,
+                members: vec![member(1), member(2)],
+                voter_sets,
+                clock_offset_ms: 0,
+            };
+            name_changes(&mut status, &goal, &[1, 2].into());
+            Vec::from_iter(status.members.iter().map(|member| member.change))
+        };
+        assert_eq!(changes(vec![[1].into(), [1, 2].into()]), ["", "joins"]);
+        assert_eq!(changes(vec![[1, 2].into()]), ["", ""]);
     }
 }

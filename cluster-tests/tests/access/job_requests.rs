@@ -41,12 +41,15 @@ async fn requests_about_jobs_are_checked_and_take_effect_once() {
         .set("limits.jobs_per_session_max", 600);
     let cluster = Cluster::start(spec).await;
     let caller = Caller::of(&cluster, 1).await;
-    for session in ["checks", "once", "lists", "waits", "deleted"] {
+    for session in ["checks", "once", "reused", "lists", "waits", "deleted"] {
         cluster.session(session).await;
     }
     wrong_submits_change_nothing(&cluster, &caller).await;
     repeated_requests_get_their_first_answer(&caller).await;
     lists_have_filters_and_pages(&caller).await;
+    a_reused_id_reports_nothing_that_has_not_happened(&caller, "reused").await;
+    super::erasure::open_session(&cluster, "sealed:reused", "ada").await;
+    a_reused_id_reports_nothing_that_has_not_happened(&caller, "sealed:reused").await;
     waiting_requests_count_as_watches(&caller).await;
     pauses_are_in_the_status(&cluster, &caller).await;
     a_deletion_cancels_the_jobs_of_its_session(&cluster, &caller).await;
@@ -180,7 +183,69 @@ async fn repeated_requests_get_their_first_answer(caller: &Caller) {
         .with(REQUEST_ID, "submit")
         .submit("", [idle("b")])
         .await;
-    assert_refused(reused, Code::InvalidArgument, "without job b");
+    assert_refused(reused, Code::InvalidArgument, "differs in job b");
+}
+
+async fn a_reused_id_reports_nothing_that_has_not_happened(caller: &Caller, session: &str) {
+    let with = |id| caller.with(REQUEST_ID, id);
+    let replacing = |name, delay_ms| Submit {
+        replace: true,
+        delay_ms,
+        ..idle(name)
+    };
+    caller
+        .submit(session, [idle("a"), idle("b"), idle("c")])
+        .await
+        .unwrap();
+    caller.cancel(session, &["b"]).await.unwrap();
+    // Each request is repeated after the others. Some of their jobs need no change.
+    for _ in 0..2 {
+        with("submit")
+            .submit(session, [idle("a"), replacing("d", 0)])
+            .await
+            .unwrap();
+        assert_eq!(
+            with("cancel").cancel(session, &["b", "d"]).await.unwrap(),
+            ["d"]
+        );
+        with("retry").retry(session, "d").await.unwrap();
+    }
+    let before = caller.pages(in_states(session, &[])).await.unwrap();
+    let later = Submit {
+        delay_ms: 1,
+        ..idle("c")
+    };
+    let reused = [
+        with("submit")
+            .submit(session, [replacing("a", 0)])
+            .await
+            .map(drop),
+        with("submit")
+            .submit(session, [replacing("d", 1)])
+            .await
+            .map(drop),
+        with("submit").submit(session, [later]).await.map(drop),
+        with("retry")
+            .submit(session, [replacing("d", 0)])
+            .await
+            .map(drop),
+        with("submit").retry(session, "d").await,
+        with("retry").retry(session, "b").await,
+        with("cancel").retry(session, "b").await,
+        with("cancel").cancel(session, &["b"]).await.map(drop),
+        with("cancel").cancel(session, &["c", "d"]).await.map(drop),
+    ];
+    for result in reused {
+        assert_refused(result, Code::InvalidArgument, "already used");
+    }
+    assert_eq!(caller.pages(in_states(session, &[])).await.unwrap(), before);
+
+    // The row no longer shows whether this job was equal at the first request.
+    caller.submit(session, [replacing("a", 1)]).await.unwrap();
+    let repeated = with("submit")
+        .submit(session, [idle("a"), replacing("d", 0)])
+        .await;
+    assert_refused(repeated, Code::Unknown, "job a has changed");
 }
 
 async fn lists_have_filters_and_pages(caller: &Caller) {
@@ -199,6 +264,7 @@ async fn lists_have_filters_and_pages(caller: &Caller) {
         names(in_states("lists", &["waiting", "ready"])).await,
         "bde"
     );
+    assert_eq!(names(in_states("lists", &["open"])).await, "bde");
     assert_eq!(names(in_states("lists", &["running", "failed"])).await, "");
     let by_tool = ListJobsRequest {
         tool: "other".into(),

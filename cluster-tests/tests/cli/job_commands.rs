@@ -189,6 +189,7 @@ fn waiting_jobs_are_replaced_and_cancelled(node: &Node) {
         .succeed(&[&nightly[..], &["30 2 * * * Europe/Berlin"]].concat());
     let waiting = node.column("job ls --state waiting,ready", "name");
     assert_eq!(waiting, json!(["nightly", "timed", "then", "later"]));
+    assert_eq!(node.column("job ls --state open", "name"), waiting);
     let (table, note) = node.say("job ls --state waiting --limit 3");
     assert_eq!(table.lines().count(), 4, "{table}");
     assert_has(&note, &["there are more"]);
@@ -217,6 +218,18 @@ fn waiting_jobs_are_replaced_and_cancelled(node: &Node) {
 fn a_failed_job_is_retried(node: &Node) {
     let submit = "job submit needs name=data --name load --retries 1 --retry-delay 1ms --wait";
     assert_has(&node.fail(submit), &["load@jobs:local", "ValueError: no "]);
+    assert_has(
+        &node.fail(submit),
+        &["exists already in the state failed", "--replace"],
+    );
+    assert_has(
+        &node.fail("job submit needs name=a max_retries=1"),
+        &["--retries"],
+    );
+    assert_has(
+        &node.fail("job submit count"),
+        &["needs a session", "--session"],
+    );
     let job = node.json("job show load");
     assert_eq!(job["error"]["type"], "ValueError");
     assert_eq!(job["attempts"][1]["outcome"], "raised");

@@ -64,6 +64,20 @@ def test_unknown_arguments_are_refused_with_the_right_name(session: Any) -> None
     assert list(session.jobs()) == []
 
 
+def test_a_submit_without_a_needed_session_is_refused(client: Any) -> None:
+    with pytest.raises(errors.Invalid, match="tool fetch needs a session, so no job"):
+        client.submit("fetch", job_name="alone", region="eu")
+    with pytest.raises(errors.NotFound):
+        client.job("alone").status()
+
+
+def test_open_stands_for_its_three_states(session: Any) -> None:
+    session.submit("nothing").result(WAIT_S)
+    later = session.submit("nothing", delay_s=3600)
+    assert [job.name for job in session.jobs(state="open")] == [later.name]
+    assert len(list(session.jobs(state=["open", "succeeded"]))) == 2
+
+
 def test_a_wrong_submit_refuses_the_changes_of_its_transaction(client: Any, session: Any) -> None:
     for request in (
         lambda: session.transact(submit_tools.plan),

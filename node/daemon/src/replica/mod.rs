@@ -68,6 +68,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::disk_space::{DiskSpace, too_full};
 pub use self::integrity::{Integrity, Standing};
+use self::jobs::effects::JobEffect;
 pub(crate) use self::jobs::{MarkedSubmit, cron, job_state, response_of, submit_of};
 pub use self::options::VerifiedUser;
 pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
@@ -225,12 +226,6 @@ impl Replica {
             Box::pin(self.check_knows_jobs(context)).await?;
         }
         let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
-        let job_names = match &body {
-            Body::CommitJobs(body) if has_callers_id => {
-                body.submit.iter().map(|job| job.name.clone()).collect()
-            }
-            _ => Vec::new(),
-        };
         let mut command = Command { origin, body };
         let mut copy = prepare::copy_for_retry(&command, has_callers_id);
         // The copy has the origin of nearly all commands.
@@ -238,6 +233,7 @@ impl Replica {
         let mut is_personal = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
+            let effects = JobEffect::all_of(&prepared.body);
             // The group queues the command when it is polled for the first time.
             let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = join(self.group.propose(prepared, context.deadline), queued)
@@ -245,19 +241,19 @@ impl Replica {
                 .0?;
             if let (true, Ok(answer)) = (proposed.is_stored && has_callers_id, &proposed.outcome)
                 && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
-                && !Box::pin(self.is_own_answer(
-                    context,
-                    &session_id,
-                    origin,
-                    (proposed.index, answer),
-                ))
-                .await?
             {
-                let copy = copy.as_mut().filter(|_| !is_personal);
-                let copy = copy.ok_or_else(repeats::id_of_another)?;
-                copy.origin.request_id = copy.origin.personal_request_id();
-                (command, is_personal) = (copy.clone(), true);
-                continue;
+                let stored = (proposed.index, answer);
+                if !Box::pin(self.is_own_answer(context, &session_id, origin, stored)).await? {
+                    let copy = copy.as_mut().filter(|_| !is_personal);
+                    let copy = copy.ok_or_else(repeats::id_of_another)?;
+                    copy.origin.request_id = copy.origin.personal_request_id();
+                    (command, is_personal) = (copy.clone(), true);
+                    continue;
+                }
+                if !effects.is_empty() {
+                    Box::pin(self.check_job_effects(&session_id, (origin, answer), effects))
+                        .await?;
+                }
             }
             match (&proposed.outcome, &copy) {
                 // This node checked the command by old rules of a variable. Apply the change of the rules, then try again.
@@ -268,10 +264,6 @@ impl Replica {
                 _ => break proposed,
             }
         };
-        if proposed.is_stored && !job_names.is_empty() {
-            // The search for the author of the answer has waited for its entry.
-            Box::pin(self.check_were_submitted(&session_id, job_names)).await?;
-        }
         if is_sealed(&session_id) {
             self.last_sealed_write
                 .fetch_max(proposed.index, Ordering::Relaxed);

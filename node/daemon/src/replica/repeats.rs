@@ -4,7 +4,7 @@
 
 use std::io;
 
-use snakepit_machine::{Answer, Body, Origin, Principal};
+use snakepit_machine::{Answer, Body, Event, Origin, Principal};
 use snakepit_proto::events;
 use snakepit_raft::ProposeError;
 use snakepit_storage::StateStore;
@@ -46,38 +46,51 @@ impl Replica {
         let search = async {
             self.wait_until_applied(context, index).await?;
             let (session_id, answer) = (session_id.to_owned(), answer.clone());
-            let ids = [origin.request_id.clone(), origin.personal_request_id()];
-            self.read_blocking(move |state| author(state, &session_id, &ids, &answer))
+            let origin = origin.clone();
+            self.read_blocking(move |state| answering_event(state, &session_id, &origin, &answer))
                 .await
         };
-        match search.await {
-            Ok(author) => Ok(is_same(&author, &origin.principal)),
-            Err(failure) => Err(ProposeError::Unknown(format!(
-                "its first attempt was not found: {failure}"
-            ))
-            .into()),
-        }
+        let event = search.await.map_err(|failure| not_found(&failure))?;
+        Ok(is_same(&event.principal, &origin.principal))
     }
 }
 
-/// Who has got this answer last, to a request with one of these ids.
-fn author(
+/// The error for a repeated request that cannot be compared with its first attempt.
+pub(super) fn not_found(failure: &Failure) -> Failure {
+    ProposeError::Unknown(format!("its first attempt was not found: {failure}")).into()
+}
+
+/// The last event that has given this answer to a request with the id of `origin`.
+pub(super) fn answering_event(
     state: &StateStore,
     session_id: &str,
-    ids: &[String],
+    origin: &Origin,
     answer: &Answer,
-) -> io::Result<Principal> {
-    let mut position = u64::MAX;
+) -> io::Result<Event> {
+    let ids = [origin.request_id.clone(), origin.personal_request_id()];
+    let found = find_back(state, session_id, u64::MAX, |event| {
+        ids.contains(&event.cause.request_id) && event.answer.as_ref() == Some(answer)
+    });
+    found?.ok_or_else(|| io::Error::other("no event has the stored answer"))
+}
+
+/// The last event of a session up to a position that is wanted. `is_wanted` sees the newest event first.
+pub(super) fn find_back(
+    state: &StateStore,
+    session_id: &str,
+    mut position: u64,
+    mut is_wanted: impl FnMut(&Event) -> bool,
+) -> io::Result<Option<Event>> {
     loop {
         let stored = state.session_events_back(session_id, position, READ_EVENTS, READ_BYTES)?;
         if stored.is_empty() {
-            return Err(io::Error::other("no event has the stored answer"));
+            return Ok(None);
         }
         for event in stored {
             position = event.position - 1;
             let event = events::decode(&event.bytes).map_err(invalid_data)?;
-            if ids.contains(&event.cause.request_id) && event.answer.as_ref() == Some(answer) {
-                return Ok(event.principal);
+            if is_wanted(&event) {
+                return Ok(Some(event));
             }
         }
     }

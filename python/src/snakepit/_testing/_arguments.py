@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from snakepit._proto.session_v1_pb2 import Submit
-from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
+from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_REQUIRED, ToolSpec
 from snakepit.errors import Invalid
 
 # The options of a submit, and what other queues call them. Nodes have the same table.
@@ -29,14 +29,16 @@ _TOOL_OPTIONS: Final = ("serial", "running_max")
 _SIMILARITY_MIN: Final = 0.7
 
 
-def check_arguments(submit: Submit, spec: ToolSpec) -> None:
-    """Raise Invalid for an unknown or missing argument, unless the tool may take other arguments."""
+def check_arguments(submit: Submit, spec: ToolSpec, *, has_session: bool) -> None:
+    """Raise Invalid for wrong arguments or a missing session, unless the tool may take other arguments."""
     schema = json.loads(spec.input_schema_json or "{}")
     if not spec.exact_arguments or schema.get("additionalProperties") is not False:
         return
     names, given = sorted(schema["properties"]), {*submit.parameters, *submit.binary_parameters}
     missing = [name for name in schema["required"] if name not in {*given, *submit.parameters_if_declared}]
-    if unknown := given.difference(names):
+    if spec.session_use == SESSION_USE_REQUIRED and not has_session:
+        problem, hint = "needs a session", "submit it in a session, with session.submit or --session"
+    elif unknown := given.difference(names):
         problem, hint = f"has no parameter {min(unknown)}", _hint(min(unknown), names)
     elif missing:
         problem, hint = f"needs an argument for {', '.join(missing)}", "give arguments by name"

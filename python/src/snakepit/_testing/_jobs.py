@@ -89,7 +89,7 @@ class Jobs:
                 case sessions.CommitRequest():
                     for submit in request.submits:
                         if not submit.pool and (spec := self._find_tool(submit.tool)) is not None:
-                            check_arguments(submit, spec)
+                            check_arguments(submit, spec, has_session=bool(request.session_id))
                     return self.commit(request, cause)
                 case sessions.GetJobRequest():
                     return self._show(self._find(request.session_id, request.name))

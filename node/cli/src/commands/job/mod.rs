@@ -77,7 +77,7 @@ impl Target {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     /// Only jobs in one of these states, separated by commas
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES), value_name = "STATE")]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES.into_iter().chain(["open"])), value_name = "STATE")]
     state: Vec<String>,
     /// Only jobs of this tool
     #[arg(long, value_name = "TOOL")]

@@ -3,10 +3,25 @@
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_client::{Client, JobRequest};
+use snakepit_client::{Client, ClientError, JobId, JobRequest};
 
 use crate::input::{Parameters, duration, pair, start_time_ms};
-use crate::{Context, Result, note};
+use crate::{Context, Error, Result, note};
+
+/// The flags for the options that the hints of nodes name.
+const FLAGS: &[(&str, &str)] = &[
+    ("job_name", "name"),
+    ("replace_job", "replace"),
+    ("delay_s", "delay"),
+    ("start_at", "at"),
+    ("when_ended", "when-ended"),
+    ("cron", "cron"),
+    ("idempotent", "idempotent"),
+    ("retries", "retries"),
+    ("retry_delay_s", "retry-delay"),
+    ("timeout_s", "deadline"),
+    ("pool", "pool"),
+];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -84,7 +99,18 @@ pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Resul
         retry_delay: args.retry_delay,
         timeout: args.deadline,
     };
-    let id = client.submit_job(job).await?;
+    let earlier = JobId::new(&job.name, &job.session);
+    let earlier = match job.name.is_empty() || job.replace {
+        true => None,
+        false => client.job_status(&earlier).await.ok(),
+    };
+    let id = client.submit_job(job).await.map_err(with_flag)?;
+    if let Some(job) = earlier.filter(|job| !job.is_open()) {
+        note!(
+            "job {id} exists already in the state {}, and does not run again\nhint: use --replace to run it again",
+            job.state
+        );
+    }
     if args.wait {
         note!("waiting for job {id}");
         return super::wait(context, client, &id, None).await;
@@ -94,4 +120,13 @@ pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Resul
         &text,
         &json!({ "id": text, "name": id.name, "session": id.session }),
     )
+}
+
+fn with_flag(error: ClientError) -> Error {
+    let text = error.to_string();
+    let is_named = |option: &str| text.ends_with(&format!("the option {option}?"));
+    match FLAGS.iter().find(|(option, _)| is_named(option)) {
+        Some((_, flag)) => Error::from(error).further_hint(&format!("its flag is --{flag}")),
+        None => error.into(),
+    }
 }

@@ -9,6 +9,7 @@ use snakepit_machine::{
 };
 use snakepit_raft::Consistency;
 
+use super::effects::id_reused;
 use super::read::check_has_session;
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::{Replica, RequestContext};
@@ -51,9 +52,15 @@ impl Replica {
             "" => "it was cancelled".to_owned(),
             name => format!("it was cancelled by {name}"),
         };
-        let body = cancellation(session_id, known.await??, submitted, reason);
+        let asked = known.await??;
+        let body = cancellation(session_id, asked.clone(), submitted, reason);
         match self.propose(context, body).await? {
-            (index, Answer::JobsStopped { names }) => Ok((index, names)),
+            (index, Answer::JobsStopped { names }) => {
+                match names.iter().find(|name| !asked.contains(name)) {
+                    Some(other) => Err(id_reused(other)),
+                    None => Ok((index, names)),
+                }
+            }
             _ => Err(request_id_reused()),
         }
     }

@@ -12,6 +12,7 @@
 
 mod cancel;
 pub(crate) mod cron;
+pub(super) mod effects;
 mod ends;
 mod read;
 mod rights;

@@ -14,6 +14,7 @@ use snakepit_proto::session::Submit;
 use snakepit_raft::{Consistency, ProposeError};
 
 use super::cron;
+use super::effects::JobEffect;
 use super::read::submitted_at;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
@@ -122,28 +123,6 @@ impl Replica {
             true => Ok(()),
             false => Err(id_is_taken(session_id)),
         }
-    }
-
-    /// Fails if the stored answer to a submit cannot be its own. It would report jobs that do not exist.
-    pub(in crate::replica) async fn check_were_submitted(
-        &self,
-        session_id: &str,
-        names: Vec<String>,
-    ) -> Result<(), Failure> {
-        let id = session_id.to_owned();
-        let read = self.read_blocking(move |state| {
-            Ok(state.with_view(|rows| {
-                for name in &names {
-                    if rows.job(&id, name)?.is_none() && rows.session(&id)?.is_some() {
-                        return Err(Failure::Invalid(format!(
-                            "the request id was already used for a request without job {name}; hint: use a new id for each request, and the same job_name when you repeat one"
-                        )));
-                    }
-                }
-                Ok(())
-            }))
-        });
-        read.await?
     }
 
     /// Fails while a member knows no jobs. If it is the leader, it could not even read their commands.
@@ -331,8 +310,10 @@ impl Replica {
         check_job_name(name)?;
         // An earlier attempt of the request has opened the job, which would refuse this one.
         if let Some((index, answer)) = self.stored_answer(context, session_id).await? {
-            let is_own = matches!(answer, Answer::Committed { .. });
-            return is_own.then_some(index).ok_or_else(request_id_reused);
+            let effects = vec![JobEffect::retry(name)];
+            self.check_job_effects(session_id, (&context.origin, &answer), effects)
+                .await?;
+            return Ok(index);
         }
         let (id, name) = (session_id.to_owned(), name.to_owned());
         let read = self.read_session(context, session_id, move |state, _, _| {

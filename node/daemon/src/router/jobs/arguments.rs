@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::bridge::{SessionUse, ToolSpec};
 use snakepit_proto::session::Submit;
 
 use crate::failure::Failure;
@@ -36,6 +36,7 @@ const TOOL_OPTIONS: &[&str] = &["serial", "running_max"];
 pub(super) struct Parameters {
     names: BTreeSet<String>,
     required: Vec<String>,
+    needs_session: bool,
 }
 
 impl Parameters {
@@ -53,11 +54,16 @@ impl Parameters {
         Some(Self {
             names: schema["properties"].as_object()?.keys().cloned().collect(),
             required: required.collect(),
+            needs_session: spec.session_use() == SessionUse::Required,
         })
     }
 
     /// What is wrong with the arguments, and a hint. It quotes no values.
-    fn problem(&self, submit: &Submit) -> Option<(String, String)> {
+    fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
+        if self.needs_session && !has_session {
+            let hint = "submit it in a session, with session.submit or --session";
+            return Some(("needs a session".to_owned(), hint.to_owned()));
+        }
         let given = submit.parameters.keys();
         let given = given.chain(submit.binary_parameters.keys());
         if let Some(name) = given.filter(|name| !self.names.contains(*name)).min() {
@@ -97,8 +103,14 @@ impl Parameters {
 }
 
 /// Fails if no version of the tool takes the arguments. Without versions, nothing is known, and all arguments pass.
-pub(super) fn check(submit: &Submit, versions: &[Parameters]) -> Result<(), Failure> {
-    let problems = versions.iter().map(|version| version.problem(submit));
+pub(super) fn check(
+    submit: &Submit,
+    has_session: bool,
+    versions: &[Parameters],
+) -> Result<(), Failure> {
+    let problems = versions
+        .iter()
+        .map(|version| version.problem(submit, has_session));
     let problems: Option<Vec<_>> = problems.collect();
     match problems.as_deref() {
         Some([(problem, hint), ..]) => Err(Failure::Invalid(format!(

@@ -33,7 +33,7 @@ impl Router {
         for submit in submits.filter(|submit| submit.pool.is_empty()) {
             let versions = known.entry(&submit.tool);
             let versions = versions.or_insert_with(|| self.parameters_of(&submit.tool));
-            arguments::check(submit, versions)?;
+            arguments::check(submit, has_session, versions)?;
         }
         Ok(marked)
     }

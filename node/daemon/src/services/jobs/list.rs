@@ -17,6 +17,8 @@ use crate::services::room::Room;
 use crate::services::rows::page_size;
 use crate::services::{Reply, Scope};
 
+/// In a filter, this stands for all states of open jobs.
+const OPEN: &str = "open";
 /// Number of jobs on a page, unless the request says otherwise.
 const PAGE_SIZE: usize = 100;
 /// Maximum number of jobs that are read for one page.
@@ -65,14 +67,19 @@ fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
             let all: Vec<_> = JobState::ALL.iter().map(|state| state.name()).collect();
             let all = all.join(", ");
             Failure::Invalid(format!(
-                "{name:?} is no state of a job; hint: use one of {all}"
+                "{name:?} is no state of a job; hint: use one of {all}, or {OPEN}"
             ))
         })
     };
-    let named: Vec<_> = names.iter().map(state).collect::<Result<_, _>>()?;
+    let named: Vec<_> = names
+        .iter()
+        .filter(|name| *name != OPEN)
+        .map(state)
+        .collect::<Result<_, _>>()?;
+    let has_open = names.iter().any(|name| name == OPEN);
     let all = JobState::ALL.iter().copied();
     Ok(all
-        .filter(|state| named.is_empty() || named.contains(state))
+        .filter(|state| names.is_empty() || named.contains(state) || (has_open && state.is_open()))
         .collect())
 }
 

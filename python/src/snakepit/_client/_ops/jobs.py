@@ -149,8 +149,9 @@ def pause(node: int, *, paused: bool) -> Call[None]:
 def list_jobs(scope: Scope, state: str | Sequence[str], tool: str, page_size: int) -> Call[Page[JobStatus]]:
     """The jobs of the scope's session, or of all sessions."""
     states = ([state] if state else []) if isinstance(state, str) else list(state)
+    states = [each for name in states for each in (OPEN if name == "open" else [name])]
     if unknown := [name for name in states if name not in STATES]:
-        hint = f"use one of {', '.join(STATES)}"
+        hint = f"use one of {', '.join(STATES)}, or open"
         raise Invalid(f"{unknown[0]!r} is no state of a job; {hint}", hint=hint)
     request = pb.ListJobsRequest(session_id=scope.session_id, states=states, tool=tool, page_size=page_size)
     return scope.pages(_methods.LIST_JOBS, request, lambda page: [_listed(job) for job in page.jobs])

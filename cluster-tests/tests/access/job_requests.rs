@@ -240,12 +240,45 @@ async fn a_reused_id_reports_nothing_that_has_not_happened(caller: &Caller, sess
     }
     assert_eq!(caller.pages(in_states(session, &[])).await.unwrap(), before);
 
-    // The row no longer shows whether this job was equal at the first request.
-    caller.submit(session, [replacing("a", 1)]).await.unwrap();
-    let repeated = with("submit")
+    // This job is newer than the first requests.
+    let (session_id, position) = (session.to_owned(), caller.get(session, "d").await.position);
+    let cancel = with("cancel").request(CancelJobsRequest {
+        session_id: session_id.clone(),
+        names: vec!["d".into()],
+        position,
+    });
+    assert_refused(
+        caller.jobs().cancel_jobs(cancel).await,
+        Code::InvalidArgument,
+        "already used",
+    );
+    let retry = with("retry").request(RetryJobRequest {
+        session_id,
+        name: "d".into(),
+        position,
+    });
+    assert_refused(
+        caller.jobs().retry_job(retry).await,
+        Code::InvalidArgument,
+        "already used",
+    );
+
+    // Correct repeats succeed, whatever has happened to the jobs that they left alone.
+    caller.retry(session, "b").await.unwrap();
+    for _ in 0..2 {
+        with("twice")
+            .submit(session, [idle("a"), replacing("a", 1)])
+            .await
+            .unwrap();
+    }
+    with("submit")
         .submit(session, [idle("a"), replacing("d", 0)])
-        .await;
-    assert_refused(repeated, Code::Unknown, "job a has changed");
+        .await
+        .unwrap();
+    assert_eq!(
+        with("cancel").cancel(session, &["b", "d"]).await.unwrap(),
+        ["d"]
+    );
 }
 
 async fn lists_have_filters_and_pages(caller: &Caller) {

@@ -193,6 +193,7 @@ fn waiting_jobs_are_replaced_and_cancelled(node: &Node) {
     let (table, note) = node.say("job ls --state waiting --limit 3");
     assert_eq!(table.lines().count(), 4, "{table}");
     assert_has(&note, &["there are more"]);
+    assert_has(&table, &[":00Z"]);
 
     assert_has(
         &fail(

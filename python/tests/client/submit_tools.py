@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
-from snakepit import Session, Transaction, durable, tool
+from snakepit import Session, Transaction, current_job, durable, tool
 
 
 def with_database(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -54,3 +55,30 @@ def plan(session: Transaction) -> None:
 @tool
 def merge(session: Transaction, names: list[str]) -> list[str]:
     return [session.job(name).result() for name in names]
+
+
+@tool
+def poll(session: Session, left: int, take_name: bool) -> None:
+    if left:
+        session.submit("poll", job_name="poll", replace_job=take_name, left=left - 1, take_name=take_name)
+    session.append("polls", left)
+
+
+@tool
+def poll_atomic(session: Transaction, left: int, take_name: bool) -> None:
+    if left:
+        session.submit("poll_atomic", job_name="poll", replace_job=take_name, left=left - 1, take_name=take_name)
+    session.append("polls", left)
+
+
+@tool
+def throttled(header: str) -> None:
+    if current_job().attempt == 1:
+        error = ConnectionError("too many requests")
+        vars(error)["retry_after_s"] = header or timedelta()
+        raise error
+
+
+@tool
+def return_job(session: Session) -> Any:
+    return session.submit("nothing")

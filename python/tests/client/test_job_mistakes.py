@@ -132,3 +132,26 @@ def test_the_error_of_a_fan_in_names_the_failed_part(session: Any) -> None:
     assert str(raised.value) == str(pickle.loads(pickle.dumps(raised.value))) == text
     error = parts[1].status().error
     assert (error.type, error.tool_message, error.job_id) == ("ConnectionError", "down", parts[1].id)
+
+
+def test_only_the_end_of_a_job_passes_its_name_on(session: Any) -> None:
+    def poll(name: str, take_name: bool) -> None:
+        session.submit(name, job_name="poll", replace_job=True, left=2, take_name=take_name).result(WAIT_S)
+
+    for name, take_name in (("poll", True), ("poll", False), ("poll_atomic", False)):
+        with pytest.raises(errors.SnakepitError, match="cannot submit its own name"):
+            poll(name, take_name)
+    poll("poll_atomic", True)
+    assert session["polls"] == [2, 1, 0]
+
+
+@pytest.mark.parametrize("header", ["0", "Wed, 21 Oct 2015 07:28:00 GMT", ""])
+def test_a_pause_can_be_a_header_or_a_timedelta(session: Any, header: str) -> None:
+    job = session.submit("throttled", header=header, retries=1, retry_delay_s=600)
+    job.result(WAIT_S)
+    assert job.status().attempt == 2
+
+
+def test_a_job_is_no_result(client: Any, session: Any) -> None:
+    with pytest.raises(errors.ToolError, match="use its id"):
+        client.call("return_job", session)

@@ -376,6 +376,8 @@ def test_paused_jobs_do_not_start(client: Any, session: Any) -> None:
         ({"start_at": datetime(2030, 1, 1)}, "no time zone"),
         ({"delay_s": 1, "start_at": datetime(2030, 1, 1, tzinfo=UTC)}, "only one of"),
         ({"cron": "* * * * *"}, "cron needs a job_name"),
+        ({"cron": "", "job_name": "nightly"}, "cron is empty"),
+        ({"job_name": ""}, "job_name is empty"),
         ({"replace_job": True}, "replace_job needs a job_name"),
         ({"job_name": 7}, "job_name must be a str, not int"),
         ({"when_ended": ["a@other"]}, "another session"),
@@ -486,6 +488,8 @@ def test_a_cron_job_waits_for_its_next_time(session: Any) -> None:
     assert submit(first.cron) == first
     with pytest.raises(errors.Invalid, match="Europe/Atlantis is no time zone"):
         submit("30 2 * * * Europe/Atlantis")
+    with pytest.raises(errors.Refused, match="ends only if it is cancelled"):
+        session.job("yearly").result()
     assert session.job("yearly").cancel()
 
 

@@ -153,7 +153,8 @@ def _measure_idle(
 
 
 def _resident_mb(pid: int) -> float:
-    [kib] = re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+    """Without the pages of the program's file, which the system drops and loads when it likes."""
+    [kib] = re.findall(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
     return int(kib) * 1024 / 1e6
 
 

@@ -57,6 +57,14 @@ class Stored:
         """Whether it has not ended."""
         return self.shown.state in ops.OPEN
 
+    def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
+        """Raise Invalid if the job submits its own name. Only the commit that ends it can pass it on."""
+        for submit in request.submits:
+            if f"{submit.name}@{request.session_id}" == self.id and not (submit.replace and ends_job):
+                hint = "give the next job another name, or use replace_job in an atomic tool"
+                problem = f"job {submit.name} cannot submit its own name while it runs"
+                raise errors.Invalid(f"{problem}; hint: {hint}", hint=hint)
+
 
 # Runs one attempt for a principal, and returns the answer of its tool.
 Run = Callable[[pb.ExecuteToolRequest, str, str, JobAttempt], pb.ExecuteToolResponse]

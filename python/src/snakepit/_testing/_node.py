@@ -78,6 +78,9 @@ class Node:
             job = self.jobs.running(invocation.job, invocation.call.call_id)
             if isinstance(request, pb.CleanupSessionRequest) and request.session_id == job.shown.session_id:
                 raise errors.Refused("a job cannot delete its own session")
+            if isinstance(request, CommitRequest):
+                ends_job = invocation.entry.is_atomic and invocation.call.HasField("job")
+                job.check_own_name(request, ends_job=ends_job)
             return self._answer_about_state(method, request, cause)
 
     def _answer_about_state(self, method: Method[Q, A], request: Q, cause: pb.ChangeCause) -> Any:

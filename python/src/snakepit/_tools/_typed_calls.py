@@ -129,7 +129,7 @@ def _arguments(
         raise Invalid(f"{name} got the argument {min(twice)} twice")
     if not shape.takes_others and (unknown := named.keys() - shape.names):
         hint = f"if it is an option, use {options.__name__}(...).bind"
-        raise Invalid(f"{name} takes no argument {min(unknown)}", hint=hint)
+        raise Invalid(f"{name} takes no argument {min(unknown)}; {hint}", hint=hint)
     if "session" in shape.names and "session" not in placed | named:
         # The client has taken `session=` for itself, so the tool would silently get its default.
         raise Invalid(f"{name} has an argument named session", hint="give it by position, or use call_with")

@@ -95,6 +95,8 @@ def _prediction(value: Any) -> dict[str, Any]:
 def _advice(kind: type) -> str:
     if issubclass(kind, Iterator):
         return "put it into list()"
+    if kind.__module__.startswith("snakepit") and hasattr(kind, "id"):
+        return "use its id"
     if callable(getattr(kind, "get_secret_value", None)):
         return "leave it out, for example with Field(exclude=True), or use its get_secret_value()"
     for name in _CONVERTERS:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
+from datetime import timedelta
 from typing import Any, Final, NamedTuple, cast
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -142,6 +143,20 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
         message.no_retry |= getattr(error, "retry", None) is False
     with contextlib.suppress(Exception):
         after_s = getattr(error, "retry_after_s", None)
+        if isinstance(after_s, timedelta):
+            after_s = after_s.total_seconds()
+        elif isinstance(after_s, str):
+            after_s = _seconds_in_header(after_s)
         # For an open circuit, 0 means that the time is not known.
         if after_s is not None and (after_s or not isinstance(error, CircuitOpen)):
             message.retry_after_ms = to_ms("retry_after_s", after_s)
+
+
+def _seconds_in_header(text: str) -> float:
+    """The pause that the value of a header Retry-After asks for. It is a number or a date."""
+    with contextlib.suppress(ValueError):
+        return float(text)
+    # Workers start sooner without this module.
+    from email.utils import parsedate_to_datetime
+
+    return max(0.0, parsedate_to_datetime(text).timestamp() - time.time())

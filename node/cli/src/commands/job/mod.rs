@@ -30,7 +30,8 @@ pub(crate) enum Verb {
     Submit(Box<submit::Args>),
     /// List jobs: first the open ones, and then those that have ended
     ///
-    /// In both groups, the newest job comes first. Its time is that of its end, or of its submit if it is open.
+    /// In both groups, the newest job comes first. Its time is that of its end, or of its submit if it is open. A waiting
+    /// job shows when it is due.
     Ls(ListArgs),
     /// Show a job with its arguments, its progress or result, and its attempts
     Show(Target),

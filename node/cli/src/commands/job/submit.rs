@@ -126,7 +126,10 @@ fn with_flag(error: ClientError) -> Error {
     let text = error.to_string();
     let is_named = |option: &str| text.ends_with(&format!("the option {option}?"));
     match FLAGS.iter().find(|(option, _)| is_named(option)) {
-        Some((_, flag)) => Error::from(error).further_hint(&format!("its flag is --{flag}")),
+        Some((option, flag)) => Error::from(ClientError::Invalid(
+            text.replace(&format!("the option {option}?"), &format!("--{flag}?"))
+                .into(),
+        )),
         None => error.into(),
     }
 }

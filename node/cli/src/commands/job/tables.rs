@@ -26,7 +26,10 @@ const COLUMNS: &[Column<Job>] = &[
     ("duration", "duration_ms", |j| {
         j.duration_ms().map_or_else(Cell::none, Cell::duration)
     }),
-    ("time", "", |j| Cell::time(time_ms(j))),
+    ("time", "", |j| match j.state.as_str() {
+        "waiting" => Cell::time(j.due_ms.max(j.submitted_ms)),
+        _ => Cell::time(time_ms(j)),
+    }),
     ("who", "principal", |j| {
         Cell::who(&j.principal, j.principal_verified)
     }),

@@ -1,13 +1,12 @@
 //! Compares a request about jobs with the first request that had its id. If a caller uses an id twice, the stored answer
 //! would otherwise report a submit, a retry or a cancellation that has not happened.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use snakepit_machine::{
     Answer, Body, Event, JobRow, JobRows as _, Origin, Payload, Replace, RowsExt as _, SubmitJob,
 };
-use snakepit_raft::ProposeError;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data};
@@ -18,6 +17,8 @@ use crate::replica::{Replica, repeats};
 pub(in crate::replica) struct JobEffect {
     change: Change,
     unless: Unless,
+    /// The position of the only job that the request means, or 0.
+    position: u64,
 }
 
 /// The name of a job, and what happens to it.
@@ -37,8 +38,7 @@ enum Unless {
     Never,
     Equal,
     EqualAndOpen,
-    /// Also a job with another position than this one, if it is not 0.
-    Ended(u64),
+    EndedOrOther,
 }
 
 impl JobEffect {
@@ -48,7 +48,8 @@ impl JobEffect {
             Body::CommitJobs(body) => body.submit.iter().map(Self::of_submit).collect(),
             Body::StopJobs(body) => Vec::from_iter(body.jobs.iter().map(|job| Self {
                 change: (job.name.clone(), Action::Cancel),
-                unless: Unless::Ended(job.submitted),
+                unless: Unless::EndedOrOther,
+                position: job.submitted,
             })),
             _ => Vec::new(),
         }
@@ -56,7 +57,7 @@ impl JobEffect {
 
     fn of_submit(job: &SubmitJob) -> Self {
         let unless = match job.replace {
-            Replace::EndedAt(_) => return Self::retry(&job.name),
+            Replace::EndedAt(_) => return Self::retry(&job.name, 0),
             Replace::Never => Unless::Equal,
             Replace::Always if job.cron.is_empty() => Unless::Never,
             Replace::Always => Unless::EqualAndOpen,
@@ -65,42 +66,30 @@ impl JobEffect {
         Self {
             change: (job.name.clone(), action),
             unless,
+            position: 0,
         }
     }
 
-    pub(super) fn retry(name: &str) -> Self {
+    pub(super) fn retry(name: &str, position: u64) -> Self {
         Self {
             change: (name.to_owned(), Action::Retry),
             unless: Unless::Never,
+            position,
         }
     }
 
-    /// Why the first request, which has not made this change, does not stand for it. `answered` is its last event.
-    fn problem(&self, job: Option<&JobRow>, answered: u64) -> Option<Failure> {
-        let (name, action) = &self.change;
-        let Some(job) = job else {
-            return Some(id_reused(name));
-        };
-        let is_equal = *action == Action::Submit(job.tool.clone(), job.digest.clone());
+    /// Whether the first request may have had no need for this change. `answered` is the position of its last event. If the
+    /// job has changed too much since then, the id is trusted: a correct repeat must get its first answer.
+    fn was_needless(&self, job: &JobRow, answered: u64) -> bool {
+        let is_equal = self.change.1 == Action::Submit(job.tool.clone(), job.digest.clone());
         let is_open = job.state().is_open();
-        let (is_needless, changed) = match self.unless {
-            Unless::Never => (false, 0),
-            Unless::Equal => (is_equal, job.submitted),
-            Unless::EqualAndOpen if is_equal => (is_open, job.position),
-            Unless::EqualAndOpen => (false, job.submitted),
-            Unless::Ended(only) => (
-                !is_open || ![0, job.submitted].contains(&only),
-                job.submitted,
-            ),
-        };
-        (!is_needless).then(|| match changed > answered {
-            // The first request may have needed no change at its time.
-            true => ProposeError::Unknown(format!(
-                "job {name} has changed since the first request with this id"
-            ))
-            .into(),
-            false => id_reused(name),
-        })
+        match self.unless {
+            Unless::Never => false,
+            _ if job.submitted > answered => true,
+            Unless::Equal => is_equal,
+            Unless::EqualAndOpen => is_equal && (is_open || job.position > answered),
+            Unless::EndedOrOther => !is_open || ![0, job.submitted].contains(&self.position),
+        }
     }
 }
 
@@ -123,14 +112,17 @@ impl Replica {
         let read = self.read_blocking(move |state| {
             let last = repeats::answering_event(state, &id, &origin, &answer)?;
             let made = changes_up_to(state, &last)?;
+            // Of several submits with one name, the last one counts.
+            let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
             state.with_view(|rows| {
-                for effect in effects.iter().filter(|it| !made.contains(&it.change)) {
-                    if rows.session(&id).map_err(invalid_data)?.is_none() {
-                        return Err(io::Error::other("its session has ended"));
-                    }
-                    let job = rows.job(&id, &effect.change.0).map_err(invalid_data)?;
-                    if let Some(failure) = effect.problem(job.as_deref(), last.position) {
-                        return Ok(Err(failure));
+                for (name, effect) in effects {
+                    let is_done = made.contains(&effect.change)
+                        || match rows.job(&id, name).map_err(invalid_data)? {
+                            Some(job) => effect.was_needless(&job, last.position),
+                            None => rows.session(&id).map_err(invalid_data)?.is_none(),
+                        };
+                    if !is_done || effect.position >= last.position {
+                        return Ok(Err(id_reused(name)));
                     }
                 }
                 Ok(Ok(()))

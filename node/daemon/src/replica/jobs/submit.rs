@@ -7,7 +7,7 @@ use prost::Message as _;
 use snakepit_machine::{
     Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession, JOBS_SINCE,
     JobOptions, JobRow, JobRows as _, JobState, Origin, Rejection, RejectionKind, Replace,
-    RowsExt as _, SubmitJob, TouchSession, check_job_name,
+    RowsExt as _, SubmitJob, TouchSession, attempt_of, check_job_name,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -174,6 +174,37 @@ impl Replica {
         submits.into_iter().map(new_job).collect()
     }
 
+    /// Fails if a job submits its own name, which would add no job, or would cancel it before its remaining writes. Only
+    /// the commit that also ends the job can pass the name on.
+    pub(crate) fn check_own_name(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        submits: &[Submit],
+        is_of_atomic_tool: bool,
+    ) -> Result<(), Failure> {
+        let call_id = &context.origin.call_id;
+        let Some(id) = attempt_of(call_id) else {
+            return Ok(());
+        };
+        let attempt = self.state.rows().attempt(id)?;
+        let Some(own) = attempt.filter(|attempt| attempt.session_id == session_id) else {
+            return Ok(());
+        };
+        let ends_job = is_of_atomic_tool && id == call_id;
+        // A cron job may repeat its own submit, because it goes on anyway.
+        let is_fine = |submit: &Submit| {
+            submit.name != own.name || !submit.cron.is_empty() || (submit.replace && ends_job)
+        };
+        if submits.iter().all(is_fine) {
+            return Ok(());
+        }
+        Err(Failure::Invalid(format!(
+            "job {} cannot submit its own name while it runs; hint: give the next job another name, or use replace_job in an atomic tool",
+            own.name
+        )))
+    }
+
     /// What all jobs of a request have in common.
     async fn common_fields(
         &self,
@@ -310,7 +341,7 @@ impl Replica {
         check_job_name(name)?;
         // An earlier attempt of the request has opened the job, which would refuse this one.
         if let Some((index, answer)) = self.stored_answer(context, session_id).await? {
-            let effects = vec![JobEffect::retry(name)];
+            let effects = vec![JobEffect::retry(name, position)];
             self.check_job_effects(session_id, (&context.origin, &answer), effects)
                 .await?;
             return Ok(index);

@@ -219,6 +219,8 @@ impl Router {
         if submits.is_empty() {
             return Ok(Vec::new());
         }
+        self.replica
+            .check_own_name(context, session_id, &submits, true)?;
         let marked = self.mark_submits(submits, true).await?;
         self.replica.new_jobs(context, session_id, marked).await
     }

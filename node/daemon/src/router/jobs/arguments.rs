@@ -61,7 +61,7 @@ impl Parameters {
     /// What is wrong with the arguments, and a hint. It quotes no values.
     fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
         if self.needs_session && !has_session {
-            let hint = "submit it in a session, with session.submit or --session";
+            let hint = "use session.submit or --session, or let the tool take Session | None";
             return Some(("needs a session".to_owned(), hint.to_owned()));
         }
         let given = submit.parameters.keys();

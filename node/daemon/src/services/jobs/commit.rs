@@ -19,6 +19,7 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
             "a request without a session can only submit jobs; hint: name the session, or send only submits".into(),
         ));
     }
+    replica.check_own_name(context, &session_id, &submits, false)?;
     let submits = scope.node.router.mark_submits(submits, has_session).await?;
     let mut response = CommitJobsResponse {
         session_id,

@@ -187,6 +187,9 @@ class Waiting:
             return _whole(job)
         if self._is_in_tool and remaining_s:
             raise waiting_in_tool(_id(job))
+        if job.cron and math.isinf(self._deadline):
+            hint = "status() has its last run"
+            raise Refused(f"the cron job {_id(job)} ends only if it is cancelled; {hint}", hint=hint)
         if not self._remaining_s():
             raise still_running(job)
         if self._clock() - began < min(wait_s, _POLL_S):
@@ -244,6 +247,7 @@ def error_of(job: pb.Job) -> SnakepitError | None:
     why = f": {reason}" if reason else ""
     error: SnakepitError
     if job.state == "cancelled":
+        why = why.removeprefix(": it was cancelled")
         error = JobCancelled(f"{subject} was cancelled{why}", maybe_done=job.attempt > 0, hint=hint)
     elif is_open and not job.outcome:
         return None

@@ -116,6 +116,10 @@ def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[Jo
     if options is not DEFAULT_JOB_OPTIONS or _BY_NAME.isdisjoint(arguments):
         return options, arguments
     named = {name: value for name, value in arguments.items() if name in _BY_NAME and value is not None}
+    for name in ("job_name", "cron"):
+        # A missing setting must not start a job at once, or twice.
+        if isinstance(named.get(name), str) and not named[name]:
+            raise Invalid(f"{name} is empty; give None for a job without it", hint=_OR_ARGUMENT)
     separated = tools.Arguments({name: value for name, value in arguments.items() if name not in _BY_NAME})
     separated.if_declared = {name: value for name, value in named.items() if name != "when_ended"}
     return JobOptions(**named), separated

@@ -67,7 +67,9 @@ def poll(session: Session, left: int, take_name: bool) -> None:
 @tool
 def poll_atomic(session: Transaction, left: int, take_name: bool) -> None:
     if left:
-        session.submit("poll_atomic", job_name="poll", replace_job=take_name, left=left - 1, take_name=take_name)
+        session.submit(
+            "poll_atomic", job_name="poll", replace_job=take_name, left=left - 1, take_name=take_name
+        )
     session.append("polls", left)
 
 

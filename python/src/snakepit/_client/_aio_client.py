@@ -241,8 +241,8 @@ class AsyncClient:
     ) -> AsyncIterator[JobStatus]:
         """The jobs of all sessions or of one, read in pages while you iterate. The open ones come first.
 
-        `state` is one state or several. A job that ends meanwhile can occur twice. `value` and `error` are
-        None here: `reason` says why a job has failed, and `client.job(id).status()` has both.
+        `state` is a state, "open", or several. A job that ends meanwhile can occur twice. `value` and `error`
+        are None here: `reason` says why a job has failed, and `client.job(id).status()` has both.
         """
         return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
 

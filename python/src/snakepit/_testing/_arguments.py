@@ -37,7 +37,8 @@ def check_arguments(submit: Submit, spec: ToolSpec, *, has_session: bool) -> Non
     names, given = sorted(schema["properties"]), {*submit.parameters, *submit.binary_parameters}
     missing = [name for name in schema["required"] if name not in {*given, *submit.parameters_if_declared}]
     if spec.session == SESSION_USE_REQUIRED and not has_session:
-        problem, hint = "needs a session", "use session.submit or --session, or let the tool take Session | None"
+        problem = "needs a session"
+        hint = "use session.submit or --session, or let the tool take Session | None"
     elif unknown := given.difference(names):
         problem, hint = f"has no parameter {min(unknown)}", _hint(min(unknown), names)
     elif missing:

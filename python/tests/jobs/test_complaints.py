@@ -90,7 +90,8 @@ def test_a_tool_cannot_deadlock_its_line(session: Session) -> None:
 
 
 def test_timers_take_no_worker_and_delay_no_job(client: Client, session: Session) -> None:
-    submit_many(session, 2000 * ROUNDS, "fail", delay_s=100 * FOREVER_S)
+    # With the next job, the long form reaches the limit of a session.
+    submit_many(session, 2000 * ROUNDS - 1, "fail", delay_s=100 * FOREVER_S)
     soon = session.submit("echo", delay_s=0.2)
     soon.result(WAIT_S)
     status = soon.status()

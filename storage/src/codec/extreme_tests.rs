@@ -15,6 +15,8 @@ use crate::{ApplyEntry, EntryId, EntryPayload, StateStorage as _, StateStore};
 const SEED: &str = "SNAKEPIT_SEED";
 const COMMANDS: &str = "SNAKEPIT_FUZZ_COMMANDS";
 const COMMANDS_DEFAULT: u64 = 4_000;
+/// How far one change lets a list grow, as JSON. Several changes can hit the same list, and their factors would multiply.
+const LIST_BYTES_MAX: usize = 16 << 20;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
@@ -52,14 +54,10 @@ fn extreme(random: &mut StdRng, value: &Json, texts: &[Json]) -> Json {
             ],
         ),
         Json::Bool(value) => json!(!value),
-        Json::Array(value) if random.random_bool(0.5) => {
-            json!(
-                value
-                    .iter()
-                    .cycle()
-                    .take(300 * value.len())
-                    .collect::<Vec<_>>()
-            )
+        Json::Array(items) if random.random_bool(0.5) => {
+            let copies = (LIST_BYTES_MAX / value.to_string().len()).clamp(1, 300);
+            let length = copies * items.len();
+            items.iter().cycle().take(length).cloned().collect()
         }
         Json::Array(_) => json!([]),
         other => other.clone(),

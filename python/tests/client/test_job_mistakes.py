@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import queue
 import uuid
 from collections.abc import Iterator
 from typing import Any
@@ -132,6 +133,41 @@ def test_the_error_of_a_fan_in_names_the_failed_part(session: Any) -> None:
     assert str(raised.value) == str(pickle.loads(pickle.dumps(raised.value))) == text
     error = parts[1].status().error
     assert (error.type, error.tool_message, error.job_id) == ("ConnectionError", "down", parts[1].id)
+
+
+def test_the_status_names_an_awaited_job(session: Any) -> None:
+    names = ["north", "south", "west"]
+    parts = [session.submit("nothing", job_name=name, delay_s=3600) for name in names]
+    job = session.submit("nothing", when_ended=parts)
+    for expected, part in zip(names, parts, strict=True):
+        assert [name for name in names if name in job.status().reason] == [expected]
+        session.submit("nothing", job_name=part.name, replace_job=True, delay_s=3600)
+    job.result(WAIT_S)
+
+
+@needs_nodes
+def test_a_plain_tool_that_replaces_its_schedule_cannot_write_afterwards(local: LocalCluster) -> None:
+    writes: queue.Queue[str] = queue.Queue()
+
+    @tool
+    def reschedule(session: snakepit.Session) -> None:
+        session["before"] = True
+        try:
+            session.submit("nothing", job_name="report", replace_job=True, cron="0 0 29 2 *")
+            session["after"] = True
+            writes.put("accepted")
+        except BaseException:  # The node refuses the write, or stops the tool first.
+            writes.put("stopped")
+            raise
+
+    with (
+        snakepit.connect(local.endpoints) as client,
+        snakepit.serve([reschedule], local.endpoints, name="own"),
+    ):
+        session = client.create_session("rescheduled")
+        job = session.submit("reschedule", job_name="report")
+        assert writes.get(timeout=WAIT_S) == "stopped"
+        assert (job.status().tool, job.status().state, session.names()) == ("nothing", "waiting", ["before"])
 
 
 def test_only_the_end_of_a_job_passes_its_name_on(session: Any) -> None:

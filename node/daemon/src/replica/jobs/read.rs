@@ -86,6 +86,37 @@ fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
     format!("its last run has failed: {why}; {wait}{hint}")
 }
 
+/// What the row of a waiting job does not say: why a node has returned it, or which job it awaits.
+fn reason_from_events(
+    state: &StateStore,
+    rows: &impl Rows,
+    row: &JobRow,
+) -> Result<Option<String>, Failure> {
+    match rows.job_wait(row)? {
+        Some(wait @ JobWait::NextAttempt(_)) => {
+            if let Payload::JobPostponed(last) = event_at(state, row.last_event)?.payload
+                && last.why == Postponement::Returned.name()
+            {
+                return Ok(Some(format!("{wait}: {}", last.reason)));
+            }
+        }
+        Some(wait @ JobWait::Jobs(count)) => {
+            for name in submitted_at(state, row.submitted)?.when_ended {
+                // A later job with this name is not awaited.
+                let open = rows.open_job(&row.session_id, &name)?;
+                if open.is_some_and(|open| open.submitted < row.submitted) {
+                    return Ok(Some(match count {
+                        1 => format!("{wait}: {name}"),
+                        _ => format!("{wait}: {name} and {} more", count - 1),
+                    }));
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
 /// The session of a job. Callers do not create the sessions for jobs without one, so then the error names the job.
 pub(super) fn check_has_session(
     rows: &impl Rows,
@@ -143,12 +174,8 @@ impl Replica {
                 let row = rows.job(&id, &name)?;
                 let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
                 let mut job = job_state(rows, &row)?;
-                // The row does not say why a node has returned the job.
-                if let Some(wait @ JobWait::NextAttempt(_)) = rows.job_wait(&row)?
-                    && let Payload::JobPostponed(last) = event_at(state, row.last_event)?.payload
-                    && last.why == Postponement::Returned.name()
-                {
-                    job.reason = format!("{wait}: {}", last.reason);
+                if let Some(reason) = reason_from_events(state, rows, &row)? {
+                    job.reason = reason;
                 }
                 Ok::<_, Failure>((session, job, row))
             }))

@@ -4,27 +4,27 @@ use snakepit_cluster_tests::calls::{clean_up, commit, get};
 use snakepit_cluster_tests::raw::{assert_refused, header_of};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
 use snakepit_machine::{JOBS_SINCE, JOBS_STOPPED_MAX, Payload};
-use snakepit_proto::headers::{LIMIT, MISSING, REQUEST_ID};
+use snakepit_proto::headers::{LIMIT, MISSING};
 use snakepit_proto::session::*;
 use tonic::Code;
 
 use super::jobs::{Caller, job};
 
 /// A job that nobody runs.
-fn idle(name: &str) -> Submit {
+pub(super) fn idle(name: &str) -> Submit {
     Submit {
         pool: "absent".into(),
         ..job(name, "t", "")
     }
 }
 
-fn changed(change: impl FnOnce(&mut Submit)) -> Submit {
+pub(super) fn changed(change: impl FnOnce(&mut Submit)) -> Submit {
     let mut submit = idle("a");
     change(&mut submit);
     submit
 }
 
-fn in_states(session: &str, states: &[&str]) -> ListJobsRequest {
+pub(super) fn in_states(session: &str, states: &[&str]) -> ListJobsRequest {
     ListJobsRequest {
         session_id: session.into(),
         states: states.iter().map(|state| (*state).to_owned()).collect(),
@@ -34,22 +34,18 @@ fn in_states(session: &str, states: &[&str]) -> ListJobsRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_about_jobs_are_checked_and_take_effect_once() {
+async fn requests_about_jobs_are_checked() {
     let spec = Spec::nodes(1).set("limits.value_bytes_max", 1_024);
     let spec = spec
         .set("limits.watches_max", 1)
         .set("limits.jobs_per_session_max", 600);
     let cluster = Cluster::start(spec).await;
     let caller = Caller::of(&cluster, 1).await;
-    for session in ["checks", "once", "reused", "lists", "waits", "deleted"] {
+    for session in ["checks", "lists", "waits", "deleted"] {
         cluster.session(session).await;
     }
     wrong_submits_change_nothing(&cluster, &caller).await;
-    repeated_requests_get_their_first_answer(&caller).await;
     lists_have_filters_and_pages(&caller).await;
-    a_reused_id_reports_nothing_that_has_not_happened(&caller, "reused").await;
-    super::erasure::open_session(&cluster, "sealed:reused", "ada").await;
-    a_reused_id_reports_nothing_that_has_not_happened(&caller, "sealed:reused").await;
     waiting_requests_count_as_watches(&caller).await;
     pauses_are_in_the_status(&cluster, &caller).await;
     a_deletion_cancels_the_jobs_of_its_session(&cluster, &caller).await;
@@ -124,160 +120,6 @@ async fn wrong_submits_change_nothing(cluster: &Cluster, caller: &Caller) {
     assert!(
         job.state == "ready" && job.reason.contains("absent"),
         "{job:?}"
-    );
-}
-
-async fn repeated_requests_get_their_first_answer(caller: &Caller) {
-    let nightly =
-        changed(|job| (job.cron, job.replace) = ("30 2 29 2 * Europe/Berlin".into(), true));
-    caller.submit("once", [nightly.clone()]).await.unwrap();
-    let first = caller.get("once", "a").await;
-    assert_eq!(
-        (&*first.state, first.due_ms % 86_400_000),
-        ("waiting", 90 * 60_000)
-    );
-    caller.submit("once", [nightly]).await.unwrap();
-    assert_eq!(caller.get("once", "a").await, first);
-    assert_refused(
-        caller.retry("once", "a").await,
-        Code::FailedPrecondition,
-        "has not ended",
-    );
-
-    assert_refused(
-        caller.cancel("once", &["a", "b"]).await,
-        Code::NotFound,
-        "b@once",
-    );
-    for _ in 0..2 {
-        let cancelled = caller
-            .with(REQUEST_ID, "cancel")
-            .cancel("once", &["a"])
-            .await;
-        assert_eq!(cancelled.unwrap(), ["a"]);
-    }
-    assert!(caller.cancel("once", &["a"]).await.unwrap().is_empty());
-    for _ in 0..2 {
-        caller
-            .with(REQUEST_ID, "retry")
-            .retry("once", "a")
-            .await
-            .unwrap();
-    }
-    let again = caller.get("once", "a").await;
-    assert_eq!((again.due_ms, again.submit), (first.due_ms, first.submit));
-
-    // The first submit also creates the session.
-    let replace = changed(|job| job.replace = true);
-    let mut positions = Vec::new();
-    for _ in 0..2 {
-        let keeper = caller
-            .with(REQUEST_ID, "submit")
-            .submit("", [replace.clone()])
-            .await;
-        assert_eq!(keeper.unwrap(), "jobs:local");
-        positions.push(caller.get("", "a").await.position);
-    }
-    assert_eq!(positions[0], positions[1]);
-    let reused = caller
-        .with(REQUEST_ID, "submit")
-        .submit("", [idle("b")])
-        .await;
-    assert_refused(reused, Code::InvalidArgument, "differs in job b");
-}
-
-async fn a_reused_id_reports_nothing_that_has_not_happened(caller: &Caller, session: &str) {
-    let with = |id| caller.with(REQUEST_ID, id);
-    let replacing = |name, delay_ms| Submit {
-        replace: true,
-        delay_ms,
-        ..idle(name)
-    };
-    caller
-        .submit(session, [idle("a"), idle("b"), idle("c")])
-        .await
-        .unwrap();
-    caller.cancel(session, &["b"]).await.unwrap();
-    // Each request is repeated after the others. Some of their jobs need no change.
-    for _ in 0..2 {
-        with("submit")
-            .submit(session, [idle("a"), replacing("d", 0)])
-            .await
-            .unwrap();
-        assert_eq!(
-            with("cancel").cancel(session, &["b", "d"]).await.unwrap(),
-            ["d"]
-        );
-        with("retry").retry(session, "d").await.unwrap();
-    }
-    let before = caller.pages(in_states(session, &[])).await.unwrap();
-    let later = Submit {
-        delay_ms: 1,
-        ..idle("c")
-    };
-    let reused = [
-        with("submit")
-            .submit(session, [replacing("a", 0)])
-            .await
-            .map(drop),
-        with("submit")
-            .submit(session, [replacing("d", 1)])
-            .await
-            .map(drop),
-        with("submit").submit(session, [later]).await.map(drop),
-        with("retry")
-            .submit(session, [replacing("d", 0)])
-            .await
-            .map(drop),
-        with("submit").retry(session, "d").await,
-        with("retry").retry(session, "b").await,
-        with("cancel").retry(session, "b").await,
-        with("cancel").cancel(session, &["b"]).await.map(drop),
-        with("cancel").cancel(session, &["c", "d"]).await.map(drop),
-    ];
-    for result in reused {
-        assert_refused(result, Code::InvalidArgument, "already used");
-    }
-    assert_eq!(caller.pages(in_states(session, &[])).await.unwrap(), before);
-
-    // This job is newer than the first requests.
-    let (session_id, position) = (session.to_owned(), caller.get(session, "d").await.position);
-    let cancel = with("cancel").request(CancelJobsRequest {
-        session_id: session_id.clone(),
-        names: vec!["d".into()],
-        position,
-    });
-    assert_refused(
-        caller.jobs().cancel_jobs(cancel).await,
-        Code::InvalidArgument,
-        "already used",
-    );
-    let retry = with("retry").request(RetryJobRequest {
-        session_id,
-        name: "d".into(),
-        position,
-    });
-    assert_refused(
-        caller.jobs().retry_job(retry).await,
-        Code::InvalidArgument,
-        "already used",
-    );
-
-    // Correct repeats succeed, whatever has happened to the jobs that they left alone.
-    caller.retry(session, "b").await.unwrap();
-    for _ in 0..2 {
-        with("twice")
-            .submit(session, [idle("a"), replacing("a", 1)])
-            .await
-            .unwrap();
-    }
-    with("submit")
-        .submit(session, [idle("a"), replacing("d", 0)])
-        .await
-        .unwrap();
-    assert_eq!(
-        with("cancel").cancel(session, &["b", "d"]).await.unwrap(),
-        ["d"]
     );
 }
 

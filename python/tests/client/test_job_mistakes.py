@@ -8,15 +8,17 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+import grpc
 import numpy as np
 import pytest
 
 import snakepit
 from snakepit import LocalCluster, errors, testing, tool
+from snakepit._proto.session_v1_pb2 import CommitRequest, Submit
 from snakepit._testing._arguments import OPTIONS
 from tests.client import submit_tools
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S
+from tests.support.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -122,6 +124,46 @@ def test_one_version_of_a_tool_is_enough(local: LocalCluster) -> None:
             assert client.submit_with("versioned", {name: 1}, delay_s=3600).cancel()
         with pytest.raises(errors.Invalid, match="has no parameter"):
             client.submit("versioned", a=1, b=1)
+
+
+@needs_nodes
+def test_a_repeated_submit_gets_its_answer_after_its_tool_has_changed(local: LocalCluster) -> None:
+    @tool(name="deployed")
+    def old() -> None: ...
+
+    @tool(name="deployed")
+    def new(added: int) -> None: ...
+
+    def submit(request_id: str, name: str) -> str:
+        request = CommitRequest(submits=[Submit(name=name, tool="deployed", delay_ms=3_600_000)])
+        with grpc.insecure_channel(local.endpoints[0]) as channel:
+            send = channel.unary_unary("/snakepit.session.v1.Jobs/CommitJobs")
+            try:
+                send(request.SerializeToString(), WAIT_S, [("x-snakepit-request-id", request_id)])
+            except grpc.RpcError as error:
+                return str(error.details())
+        return "submitted"
+
+    with snakepit.serve([old], local.endpoints, name="before"):
+        assert submit("first", "a") == "submitted"
+    with snakepit.serve([new], local.endpoints, name="after"):
+        wait_until(lambda: "needs an argument" in submit(uuid.uuid4().hex, "a"))
+        assert submit("first", "a") == "submitted"
+        assert "already used" in submit("first", "b")
+    assert submit("first", "a") == "submitted"
+
+
+@pytest.mark.parametrize("option", ["job_name", "cron"])
+def test_an_empty_setting_submits_nothing(session: Any, option: str) -> None:
+    named: Any = {"job_name": "nightly", option: ""}
+    for submit in (
+        lambda: session.submit_with("nothing", {}, **named),
+        lambda: session.submit("nothing", options=snakepit.JobOptions(**named)),
+    ):
+        with pytest.raises(errors.Invalid, match=f"{option} is empty"):
+            submit()
+    assert list(session.jobs()) == []
+    session.submit_with("nothing", {}, **{option: None}).result(WAIT_S)
 
 
 def test_the_error_of_a_fan_in_names_the_failed_part(session: Any) -> None:

@@ -283,27 +283,6 @@ impl Replica {
         Ok((proposed.index, proposed.outcome?))
     }
 
-    /// The stored answer to an earlier attempt of the same request on a session. Needed by requests that read data
-    /// before they propose a change: the data may be different at the second attempt.
-    pub(crate) async fn stored_answer(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-    ) -> Result<Option<(u64, Answer)>, Failure> {
-        if context.origin.request_id.is_empty() {
-            return Ok(None);
-        }
-        let (id, origin) = (session_id.to_owned(), context.origin.clone());
-        let read = self.read_rows(context, session_id, move |rows, session, _| {
-            Ok(rows.kept_answer(&id, session.answers, &origin.request_id)?)
-        });
-        let (index, Some(answer)) = read.await? else {
-            return Ok(None);
-        };
-        let is_own = self.is_own_answer(context, session_id, &context.origin, (index, &answer));
-        Ok(is_own.await?.then_some((index, answer)))
-    }
-
     /// Refuse requests while this node has no data of a cluster. Otherwise, it would answer that nothing exists.
     pub(crate) async fn check_has_joined(&self, context: &RequestContext) -> Result<(), Failure> {
         let mut applied = self.group.applied_index();

@@ -4,9 +4,12 @@
 
 use std::io;
 
-use snakepit_machine::{Answer, Body, Event, Origin, Principal};
+use snakepit_machine::evolve::ended_session;
+use snakepit_machine::{
+    Answer, Body, Event, Origin, Principal, Rejection, RowsError, RowsExt as _,
+};
 use snakepit_proto::events;
-use snakepit_raft::ProposeError;
+use snakepit_raft::{Consistency, ProposeError};
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data};
@@ -35,6 +38,56 @@ pub(super) fn id_of_another() -> Failure {
 }
 
 impl Replica {
+    /// The stored answer to an earlier attempt of a request on a session. Requests need it if they check something before
+    /// they propose a change, because this may be different at the second attempt. Like the state machine, it fails if the
+    /// answer may have ended with its session.
+    pub(crate) async fn stored_answer(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+    ) -> Result<Option<(u64, Answer)>, Failure> {
+        let origin = &context.origin;
+        if origin.request_id.is_empty() {
+            return Ok(None);
+        }
+        context.check_session(session_id)?;
+        let barrier = self
+            .group
+            .barrier(Consistency::Linearizable, context.deadline);
+        let barrier = barrier.await?;
+        let (id, now_ms) = (session_id.to_owned(), barrier.time_ms);
+        let request_ids = [origin.request_id.clone(), origin.personal_request_id()];
+        let read = self.read_blocking(move |state| {
+            Ok(state.with_view(|rows| {
+                let mut answers = Vec::new();
+                if let Some(session) = rows.session(&id)?
+                    && rows.is_alive(&*session, now_ms)?
+                {
+                    for request_id in &request_ids {
+                        answers.extend(rows.kept_answer(&id, session.answers, request_id)?);
+                    }
+                }
+                let end = rows.kept_answer("", rows.head()?.answers, &ended_session(&id))?;
+                Ok::<_, RowsError>((answers, end.is_some()))
+            }))
+        });
+        let (answers, has_ended) = read.await??;
+        for answer in answers {
+            let stored = (barrier.index, &answer);
+            if self
+                .is_own_answer(context, session_id, origin, stored)
+                .await?
+            {
+                // The first attempt may have taken effect after the barrier.
+                return Ok(Some((self.group.applied_index().get(), answer)));
+            }
+        }
+        match origin.is_repeat && has_ended {
+            true => Err(Rejection::lost(session_id).into()),
+            false => Ok(None),
+        }
+    }
+
     /// Whether the answer that was stored at a log index belongs to the sender of a request.
     pub(super) async fn is_own_answer(
         &self,

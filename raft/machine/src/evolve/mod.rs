@@ -18,7 +18,7 @@ mod variable;
 mod worker;
 
 pub use job::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
-pub(crate) use requests::ended_session;
+pub use requests::ended_session;
 pub use requests::{REQUESTS_KEPT_MAX, REQUESTS_KEPT_MIN, REQUESTS_KEPT_MS};
 
 use std::sync::Arc;

@@ -75,7 +75,7 @@ pub(super) fn session_ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), Ro
 }
 
 /// Key for the end of a session among the answers that outlive sessions. No request has an empty id.
-pub(crate) fn ended_session(session_id: &str) -> String {
+pub fn ended_session(session_id: &str) -> String {
     outliving_request(session_id, "")
 }
 

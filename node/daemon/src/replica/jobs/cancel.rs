@@ -38,6 +38,7 @@ impl Replica {
             .group
             .barrier(Consistency::Linearizable, context.deadline);
         let (id, now_ms) = (session_id.to_owned(), barrier.await?.time_ms);
+        let asked = names.clone();
         let known = self.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
                 for name in &names {
@@ -45,14 +46,19 @@ impl Replica {
                     rows.job(&id, name)?
                         .ok_or_else(|| Rejection::no_job(&id, name))?;
                 }
-                Ok::<_, Failure>(names)
+                Ok::<_, Failure>(())
             }))
         });
         let reason = match context.origin.principal.name.as_str() {
             "" => "it was cancelled".to_owned(),
             name => format!("it was cancelled by {name}"),
         };
-        let asked = known.await??;
+        if let Err(unknown) = known.await? {
+            // An earlier attempt of the request may have found the job.
+            self.stored_answer(context, session_id)
+                .await?
+                .ok_or(unknown)?;
+        }
         let body = cancellation(session_id, asked.clone(), submitted, reason);
         match self.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use snakepit_machine::{
-    Answer, Body, Event, JobRow, JobRows as _, Origin, Payload, Replace, RowsExt as _, SubmitJob,
+    Answer, Body, Event, JobRows as _, Origin, Payload, Replace, RowsExt as _, SubmitJob,
 };
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, invalid_data};
 use crate::replica::{Replica, repeats};
+
+/// How many earlier events of a session are searched for jobs whose rows are gone.
+const SEARCHED_EVENTS_MAX: usize = 100_000;
 
 /// What the success of a request promises about one job.
 #[derive(Debug)]
@@ -39,6 +42,14 @@ enum Unless {
     Equal,
     EqualAndOpen,
     EndedOrOther,
+}
+
+/// A job as the first request has found it.
+struct Found {
+    submit: Action,
+    /// The position of its submit.
+    position: u64,
+    is_open: bool,
 }
 
 impl JobEffect {
@@ -78,17 +89,14 @@ impl JobEffect {
         }
     }
 
-    /// Whether the first request may have had no need for this change. `answered` is the position of its last event. If the
-    /// job has changed too much since then, the id is trusted: a correct repeat must get its first answer.
-    fn was_needless(&self, job: &JobRow, answered: u64) -> bool {
-        let is_equal = self.change.1 == Action::Submit(job.tool.clone(), job.digest.clone());
-        let is_open = job.state().is_open();
+    /// Whether a request that has found this job had no need for the change.
+    fn was_needless(&self, job: &Found) -> bool {
+        let is_equal = self.change.1 == job.submit;
         match self.unless {
             Unless::Never => false,
-            _ if job.submitted > answered => true,
             Unless::Equal => is_equal,
-            Unless::EqualAndOpen => is_equal && (is_open || job.position > answered),
-            Unless::EndedOrOther => !is_open || ![0, job.submitted].contains(&self.position),
+            Unless::EqualAndOpen => is_equal && job.is_open,
+            Unless::EndedOrOther => !job.is_open || ![0, job.position].contains(&self.position),
         }
     }
 }
@@ -114,19 +122,18 @@ impl Replica {
             let made = changes_up_to(state, &last)?;
             // Of several submits with one name, the last one counts.
             let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
-            state.with_view(|rows| {
-                for (name, effect) in effects {
-                    let is_done = made.contains(&effect.change)
-                        || match rows.job(&id, name).map_err(invalid_data)? {
-                            Some(job) => effect.was_needless(&job, last.position),
-                            None => rows.session(&id).map_err(invalid_data)?.is_none(),
-                        };
-                    if !is_done || effect.position >= last.position {
-                        return Ok(Err(id_reused(name)));
-                    }
+            let unchanged = effects
+                .values()
+                .filter(|it| it.unless != Unless::Never && !made.contains(&it.change));
+            let found = jobs_at(state, &last, unchanged.map(|it| &*it.change.0))?;
+            for (name, effect) in effects {
+                let is_done = made.contains(&effect.change)
+                    || found.get(name).is_some_and(|job| effect.was_needless(job));
+                if !is_done || effect.position >= last.position {
+                    return Ok(Err(id_reused(name)));
                 }
-                Ok(Ok(()))
-            })
+            }
+            Ok(Ok(()))
         });
         read.await.map_err(|failure| repeats::not_found(&failure))?
     }
@@ -151,4 +158,68 @@ fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change
         !is_own
     })?;
     Ok(changes)
+}
+
+/// The jobs that had these names after the event `last`.
+fn jobs_at<'a>(
+    state: &StateStore,
+    last: &Event,
+    names: impl Iterator<Item = &'a str>,
+) -> io::Result<BTreeMap<String, Found>> {
+    let (id, mut found) = (&last.session_id, BTreeMap::new());
+    // The names that only the log can tell about, and whether their jobs seem open.
+    let mut wanted = BTreeMap::new();
+    for name in names {
+        match state
+            .with_view(|rows| rows.job(id, name))
+            .map_err(invalid_data)?
+        {
+            Some(row) if row.submitted <= last.position => {
+                let job = Found {
+                    submit: Action::Submit(row.tool.clone(), row.digest.clone()),
+                    position: row.submitted,
+                    is_open: row.state().is_open() || row.position > last.position,
+                };
+                found.insert(name.to_owned(), job);
+            }
+            // A new request would not find this job either.
+            None if state.rows().session(id).map_err(invalid_data)?.is_some() => {}
+            _ => {
+                wanted.insert(name, true);
+            }
+        }
+    }
+    if wanted.is_empty() {
+        return Ok(found);
+    }
+    let mut searched = 0;
+    repeats::find_back(state, id, last.position, |event| {
+        match &event.payload {
+            Payload::SessionCreated(_) => wanted.clear(),
+            Payload::JobEnded(ended) => {
+                if let Some(is_open) = wanted.get_mut(&*ended.name) {
+                    *is_open = false;
+                }
+            }
+            Payload::JobSubmitted(submitted) => {
+                if let Some(is_open) = wanted.remove(&*submitted.name) {
+                    let job = Found {
+                        submit: Action::Submit(submitted.tool.clone(), submitted.digest.clone()),
+                        position: event.position,
+                        is_open,
+                    };
+                    found.insert(submitted.name.clone(), job);
+                }
+            }
+            _ => {}
+        }
+        searched += 1;
+        wanted.is_empty() || searched == SEARCHED_EVENTS_MAX
+    })?;
+    match wanted.keys().next() {
+        None => Ok(found),
+        Some(name) => Err(io::Error::other(format!(
+            "job {name} is not in the {searched} events before it"
+        ))),
+    }
 }

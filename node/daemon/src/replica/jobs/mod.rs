@@ -8,6 +8,7 @@
 //! | `cancel` | ends open jobs |
 //! | `read` | reads a job from its row and its events |
 //! | `ends` | tells waiting requests when a job has ended |
+//! | `retry` | submits an ended job again |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
 
 mod cancel;
@@ -15,6 +16,7 @@ pub(crate) mod cron;
 pub(super) mod effects;
 mod ends;
 mod read;
+mod retry;
 mod rights;
 mod submit;
 mod wait;

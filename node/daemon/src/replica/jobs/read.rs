@@ -174,7 +174,8 @@ impl Replica {
                 let row = rows.job(&id, &name)?;
                 let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
                 let mut job = job_state(rows, &row)?;
-                if let Some(reason) = reason_from_events(state, rows, &row)? {
+                // The state is known also if these events are in a segment that this node lacks.
+                if let Ok(Some(reason)) = reason_from_events(state, rows, &row) {
                     job.reason = reason;
                 }
                 Ok::<_, Failure>((session, job, row))

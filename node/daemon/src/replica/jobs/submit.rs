@@ -6,16 +6,14 @@ use std::mem::take;
 use prost::Message as _;
 use snakepit_machine::{
     Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession, JOBS_SINCE,
-    JobOptions, JobRow, JobRows as _, JobState, Origin, Rejection, RejectionKind, Replace,
-    RowsExt as _, SubmitJob, TouchSession, attempt_of, check_job_name,
+    JobOptions, JobRows as _, Origin, Rejection, Replace, RowsExt as _, SubmitJob, TouchSession,
+    attempt_of, check_job_name,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
 use snakepit_raft::{Consistency, ProposeError};
 
 use super::cron;
-use super::effects::JobEffect;
-use super::read::submitted_at;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::options::{JOBS_CONFIG, has_jobs_mark};
@@ -206,7 +204,7 @@ impl Replica {
     }
 
     /// What all jobs of a request have in common.
-    async fn common_fields(
+    pub(super) async fn common_fields(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -251,7 +249,7 @@ impl Replica {
     }
 
     /// The cluster's time, as far as this node knows it.
-    async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
+    pub(super) async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
         let barrier = self.group.barrier(Consistency::Stale, context.deadline);
         Ok(barrier.await?.time_ms)
     }
@@ -329,88 +327,6 @@ impl Replica {
             ..job
         })
     }
-
-    /// Submit a failed or cancelled job again, for the caller. Unless `position` is 0, it must be the job of this event.
-    pub(crate) async fn retry_job(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        name: &str,
-        position: u64,
-    ) -> Result<u64, Failure> {
-        check_job_name(name)?;
-        // An earlier attempt of the request has opened the job, which would refuse this one.
-        if let Some((index, answer)) = self.stored_answer(context, session_id).await? {
-            let effects = vec![JobEffect::retry(name, position)];
-            self.check_job_effects(session_id, (&context.origin, &answer), effects)
-                .await?;
-            return Ok(index);
-        }
-        let (id, name) = (session_id.to_owned(), name.to_owned());
-        let read = self.read_session(context, session_id, move |state, _, _| {
-            let job = state.with_view(|rows| rows.job(&id, &name))?;
-            let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
-            Ok((submitted_at(state, job.submitted)?, job))
-        });
-        let (_, (submitted, job)) = read.await?;
-        // The new job is the caller's, who can then see its arguments.
-        self.check_sees_values(context, &job)?;
-        if ![0, job.submitted].contains(&position) {
-            return Err(Rejection::new(RejectionKind::Conflict, format!(
-                "job {} was submitted again meanwhile, so nothing was changed; hint: look at it again",
-                job.id()
-            ))
-            .into());
-        }
-        check_can_retry(&job)?;
-        let (common, principal) = (
-            self.common_fields(context, session_id).await?,
-            &context.origin.principal.name,
-        );
-        let is_same_caller = common.user == job.user && *principal == job.principal.name;
-        let again = SubmitJob {
-            name: submitted.name,
-            replace: Replace::EndedAt(job.position),
-            tool: submitted.tool,
-            pool: submitted.pool,
-            key: submitted.key,
-            arguments: submitted.arguments,
-            digest: match job.cron.is_empty() || is_same_caller {
-                true => submitted.digest,
-                false => digest_for(&submitted.digest, &common.user, principal),
-            },
-            options: job.options,
-            serial: job.serial,
-            without_session: job.without_session,
-            start_ms: match job.cron.as_str() {
-                "" => 0,
-                text => cron::next_ms(text, self.now_ms(context).await?)?,
-            },
-            cron: submitted.cron,
-            ..common
-        };
-        let body = CommitJobs {
-            commit: Commit {
-                session_id: session_id.to_owned(),
-                ..Commit::default()
-            },
-            submit: vec![again],
-            end: None,
-        };
-        Ok(self.commit_jobs(context, body).await?.0)
-    }
-}
-
-fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
-    let (state, hint) = match job.state() {
-        JobState::Failed | JobState::Cancelled => return Ok(()),
-        JobState::Succeeded => ("has succeeded", "submit a new job"),
-        _ => ("has not ended", "wait for its end, or cancel it first"),
-    };
-    Err(Rejection::refused(format!(
-        "job {} {state}, so it cannot be retried; hint: {hint}",
-        job.id()
-    )))
 }
 
 fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
@@ -446,7 +362,7 @@ fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
 
 /// Cron jobs are equal only if they act for the same caller. Otherwise, the submit of a service with a new user would leave
 /// the job of its old user, which ends with that user.
-fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
+pub(super) fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(digest);
     // No name of a user has a slash.

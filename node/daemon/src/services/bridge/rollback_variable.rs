@@ -32,7 +32,11 @@ pub(crate) async fn handle(
         }
     };
     let answer = match replica.stored_answer(context, &session_id).await? {
-        Some(answer) => answer,
+        Some(answer) => {
+            // The response has a value, so the session must still be readable.
+            scope.read_session(&session_id, |_, _, _| Ok(())).await?;
+            answer
+        }
         None => {
             let decryptor = replica.decryptor();
             let read = scope.read_session(&session_id, move |state, session, view| {

@@ -5,6 +5,7 @@ use snakepit_proto::session::{CommitJobsResponse, CommitRequest};
 
 use crate::failure::Failure;
 use crate::messages::requests;
+use crate::replica::MarkedSubmit;
 use crate::services::sessions::commit::respond;
 use crate::services::{Reply, Scope};
 
@@ -20,7 +21,23 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
         ));
     }
     replica.check_own_name(context, &session_id, &submits, false)?;
-    let submits = scope.node.router.mark_submits(submits, has_session).await?;
+    let marked = scope.node.router.mark_submits(submits.clone(), has_session);
+    let submits = match marked.await {
+        Ok(marked) => marked,
+        Err(refusal) => {
+            // The tool may have changed since an earlier attempt of the request. Then the proposal gets its answer.
+            replica
+                .stored_answer(context, &session_id)
+                .await?
+                .ok_or(refusal)?;
+            let serial = has_session;
+            Vec::from_iter(
+                submits
+                    .into_iter()
+                    .map(|submit| MarkedSubmit { submit, serial }),
+            )
+        }
+    };
     let mut response = CommitJobsResponse {
         session_id,
         ..CommitJobsResponse::default()

@@ -208,7 +208,7 @@ async fn a_reused_id_does_not_answer_for_later_jobs() {
             assert_refused(
                 result,
                 Code::InvalidArgument,
-                &format!("differs in job {name}"),
+                format!("differs in job {name}"),
             );
         }
     }

@@ -155,15 +155,9 @@ def test_a_repeated_submit_gets_its_answer_after_its_tool_has_changed(local: Loc
 
 @pytest.mark.parametrize("option", ["job_name", "cron"])
 def test_an_empty_setting_submits_nothing(session: Any, option: str) -> None:
-    named: Any = {"job_name": "nightly", option: ""}
-    for submit in (
-        lambda: session.submit_with("nothing", {}, **named),
-        lambda: session.submit("nothing", options=snakepit.JobOptions(**named)),
-    ):
-        with pytest.raises(errors.Invalid, match=f"{option} is empty"):
-            submit()
+    with pytest.raises(errors.Invalid, match=f"{option} is empty"):
+        session.submit_with("nothing", {}, **{"job_name": "nightly", option: ""})
     assert list(session.jobs()) == []
-    session.submit_with("nothing", {}, **{option: None}).result(WAIT_S)
 
 
 def test_the_error_of_a_fan_in_names_the_failed_part(session: Any) -> None:

@@ -51,12 +51,12 @@ class JobOptions:
     Only `pool` may run the tool. `principal` is for whom the job acts, instead of the client's own.
     """
 
-    job_name: str | None = None
+    job_name: str = ""
     replace_job: bool = False
     delay_s: float | None = None
     start_at: datetime | None = None
     when_ended: Sequence[Identified | str] = ()
-    cron: str | None = None
+    cron: str = ""
     idempotent: bool | None = None
     retries: int | None = None
     retry_delay_s: float | None = None
@@ -72,12 +72,12 @@ class JobOptions:
 class NamedJobOptions(TypedDict, total=False):
     """The options of `JobOptions`, as arguments of `submit_with`."""
 
-    job_name: str | None
+    job_name: str
     replace_job: bool
     delay_s: float | None
     start_at: datetime | None
     when_ended: Sequence[Identified | str]
-    cron: str | None
+    cron: str
     idempotent: bool | None
     retries: int | None
     retry_delay_s: float | None
@@ -116,6 +116,7 @@ def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[Jo
     if options is not DEFAULT_JOB_OPTIONS or _BY_NAME.isdisjoint(arguments):
         return options, arguments
     named = {name: value for name, value in arguments.items() if name in _BY_NAME and value is not None}
+    _refuse_empty(named)
     separated = tools.Arguments({name: value for name, value in arguments.items() if name not in _BY_NAME})
     separated.if_declared = {name: value for name, value in named.items() if name != "when_ended"}
     return JobOptions(**named), separated
@@ -124,7 +125,15 @@ def separate_options(options: JobOptions, arguments: dict[str, Any]) -> tuple[Jo
 def merge(options: JobOptions, named: NamedJobOptions) -> JobOptions:
     """The options, with those that are given by name."""
     _require("options", options, JobOptions)
+    _refuse_empty(named)
     return replace(options, **named) if named else options
+
+
+def _refuse_empty(named: Mapping[str, object]) -> None:
+    """A missing setting must not start a job at once, or twice. In `JobOptions`, empty is the default."""
+    for name in ("job_name", "cron"):
+        if isinstance(named.get(name), str) and not named[name]:
+            raise Invalid(f"{name} is empty", hint="give a value, or leave this option out")
 
 
 def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Submit:
@@ -146,14 +155,8 @@ def random_name() -> str:
 
 
 def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
-    for name, text in (("job_name", options.job_name), ("cron", options.cron)):
-        if text is not None:
-            _require(name, text, str)
-            # A missing setting must not start a job at once, or twice.
-            if not text:
-                raise Invalid(f"{name} is empty; give None for a job without it", hint=_OR_ARGUMENT)
-    _require("pool", options.pool, str)
-    _require("replace_job", options.replace_job, bool)
+    for name, kind in (("job_name", str), ("cron", str), ("pool", str), ("replace_job", bool)):
+        _require(name, getattr(options, name), kind)
     if not options.job_name and (options.cron or options.replace_job):
         raise Invalid(
             f"{'cron' if options.cron else 'replace_job'} needs a job_name",
@@ -161,8 +164,8 @@ def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
         )
     if (options.delay_s is not None) + (options.start_at is not None) + bool(options.cron) > 1:
         raise Invalid("only one of delay_s, start_at and cron can say when a job starts")
-    submit.name, submit.replace = options.job_name or "", options.replace_job
-    submit.cron, submit.pool = options.cron or "", options.pool
+    submit.name, submit.replace = options.job_name, options.replace_job
+    submit.cron, submit.pool = options.cron, options.pool
     submit.when_ended.extend(_names(options.when_ended, session_id))
     if options.delay_s is not None:
         submit.delay_ms = to_ms("delay_s", options.delay_s)

@@ -162,7 +162,9 @@ impl Worker {
     /// Whether the worker may get new calls. While a cancelled call runs, the worker may have to be killed.
     pub(super) fn accepts_calls(&self) -> bool {
         let may_be_killed = self.blocking_calls > 0 && !self.is_external();
-        !self.draining && !self.reconnecting && !may_be_killed
+        // The order to kill stays, also if the cancelled call ends a moment later.
+        let will_be_killed = self.connection.kill_reason.initialized();
+        !self.draining && !self.reconnecting && !may_be_killed && !will_be_killed
     }
 
     /// Whether a call of this size fits into a message to the worker.

@@ -207,6 +207,24 @@ fn a_cancelled_call_that_does_not_end_costs_no_other_call() {
 }
 
 #[test]
+fn a_worker_gets_no_call_between_the_order_to_kill_it_and_its_end() {
+    for slots in [1, 4] {
+        let mut bench = Bench::new(1, slots, 8);
+        let stuck = bench.call().0;
+        bench.next_calls(1).unwrap();
+        let cancelled = |maybe| CallError::Cancelled { maybe };
+        bench.update(|state, now| state.cancel_call(stuck, "", false, cancelled, now));
+        let _waiting = bench.call();
+        bench.update(|state, _| state.give_up_cancelled(stuck));
+        assert_eq!(bench.kill_reason(1), Some(KillReason::Stuck));
+        // The result was on its way already.
+        bench.send_result(1, stuck, 5, None);
+        let _new = bench.call();
+        assert_eq!(bench.state.queued(), 2);
+    }
+}
+
+#[test]
 fn a_cancelled_call_of_an_external_process_uses_only_its_own_slot() {
     let mut bench = Bench::new(0, 1, 1);
     let hello = worker_proto::Hello {

@@ -251,20 +251,23 @@ def test_slow_link(
     routes = {"direct": nodes[0]}
     for example in both(examples):
         routes[example.language] = stack.enter_context(site.proxy(example, reserve_port(), nodes))
-    threads = stack.enter_context(ThreadPoolExecutor(4 * len(routes) * len(CLIENTS)))
+    threads = stack.enter_context(ThreadPoolExecutor(4 * len(CLIENTS)))
     stack.enter_context(written_once(site, [f"slow-{route}-{kind}" for route in routes for kind in CLIENTS]))
     reads, writes, calls = {}, {}, {}
     for route, address in routes.items():
         relay = stack.enter_context(contextlib.closing(Relay(address, bytes_per_s=len(LARGE) / 10)))
         string = site.string(route, relay.address)
-        for kind in CLIENTS:
+        # The relay runs in this process, and looks like a dead node if it stands still. So the routes take
+        # turns, and no client is made during a transfer.
+        callers = {kind: [caller(kind, string) for _ in range(4)] for kind in CLIENTS}
+        for kind, (reader, writer, sender, receiver) in callers.items():
             name = f"slow-{route}-{kind}"
-            reads[f"read {name}"] = threads.submit(caller(kind, string).get, "large")
-            writes[name] = threads.submit(caller(kind, string).put, name, LARGE)
+            reads[f"read {name}"] = threads.submit(reader.get, "large")
+            writes[name] = threads.submit(writer.put, name, LARGE)
             up, down = f"up {name}", f"down {name}"
-            calls[up] = threads.submit(caller(kind, string).call, "measure", name=up, text=LARGE)
-            calls[down] = threads.submit(caller(kind, string).call, "produce", name=down)
-    assert_success(reads | writes | calls)
+            calls[up] = threads.submit(sender.call, "measure", name=up, text=LARGE)
+            calls[down] = threads.submit(receiver.call, "produce", name=down)
+        assert_success(reads | writes | calls)
     assert [name for name, done in reads.items() if done.result() != LARGE] == []
     assert [name for name, done in calls.items() if done.result() not in (LARGE, len(LARGE))] == []
     assert sorted(RUNS) == sorted(calls)

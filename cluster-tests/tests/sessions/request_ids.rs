@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde_json::json;
-use snakepit_cluster_tests::calls::{register, set as set_variable, start_optimization};
+use snakepit_cluster_tests::calls::{register, roll_back, set as set_variable, start_optimization};
 use snakepit_cluster_tests::raw::with_metadata;
 use snakepit_cluster_tests::{Cluster, Spec, audit, raw};
 use snakepit_machine::Payload;
@@ -280,6 +280,24 @@ async fn a_repeated_request_does_not_change_a_later_session() {
     let x = client.get_variable("s", "x").await.unwrap().value;
     assert_eq!((x.version, x.value), (1, json!(0)));
     assert_eq!(events_of(&cluster, "one").await, 1);
+}
+
+#[tokio::test]
+async fn a_repeated_rollback_is_lost_with_its_session() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    create_session(&cluster).await;
+    set_through(&cluster, 1, 10, "one").await;
+    let send = async |metadata: &[(&'static str, &str)]| {
+        let request = with_metadata(roll_back("s", "x", 1), metadata);
+        cluster.bridge(1).await.rollback_variable(request).await
+    };
+    let id = (headers::REQUEST_ID, "two");
+    send(&[id]).await.unwrap();
+    cluster.client().delete_session("s").await.unwrap();
+    assert_eq!(send(&[id]).await.unwrap_err().code(), Code::NotFound);
+    let status = send(&[id, (headers::REPEAT, "yes")]).await.unwrap_err();
+    assert_eq!(raw::header_of(&status, headers::ERROR_KIND), "lost");
+    assert_eq!(raw::header_of(&status, headers::DONE), "maybe");
 }
 
 #[tokio::test]

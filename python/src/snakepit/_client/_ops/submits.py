@@ -133,7 +133,7 @@ def _refuse_empty(named: Mapping[str, object]) -> None:
     """A missing setting must not start a job at once, or twice. In `JobOptions`, empty is the default."""
     for name in ("job_name", "cron"):
         if isinstance(named.get(name), str) and not named[name]:
-            raise Invalid(f"{name} is empty", hint="give a value, or leave this option out")
+            raise Invalid(f"{name} is empty; give a value, or leave this option out", hint=_OR_ARGUMENT)
 
 
 def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Submit:

@@ -80,7 +80,7 @@ impl Router {
         F: Future<Output = Result<T, Failure>>,
     {
         let mut history = History::default();
-        let (mut moves, mut rebinds) = (0, 0);
+        let (mut moves, mut rebinds, mut first_bounce) = (0, 0, None);
         loop {
             let target = match first.take() {
                 Some(target) => target,
@@ -103,6 +103,9 @@ impl Router {
             match retry(&failure) {
                 Retry::AfterBounce => {
                     history.bounces += 1;
+                    let moving = first_bounce.get_or_insert_with(Instant::now).elapsed();
+                    let limit_ms = self.settings_of(call, &target).queue_timeout_ms;
+                    history.is_overdue = moving >= Duration::from_millis(limit_ms);
                     if let Some(node) = target.node {
                         self.peers.mark_full(node, &target.pool);
                     }

@@ -198,10 +198,13 @@ impl State {
                 continue;
             }
             calls_waiting = true;
-            if !worker.stalled && now.saturating_duration_since(worker.last_progress) >= STALL {
+            // At each check, because a call can be recalled only after it was sent.
+            if now.saturating_duration_since(worker.last_progress) >= STALL {
                 worker.stalled = true;
                 worker.recall_calls(worker.slots);
-                self.effects.wake.push(worker.connection.clone());
+                if !worker.control.is_empty() {
+                    self.effects.wake.push(worker.connection.clone());
+                }
             }
         }
         calls_waiting

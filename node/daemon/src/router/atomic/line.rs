@@ -245,12 +245,20 @@ impl OpenLine {
             reports.push(report);
         }
         if let Some(chain) = chain.filter(|_| !received.is_closed()) {
-            router.pools.recall_links(chain);
+            tokio::spawn(dissolve(router.clone(), chain, received));
         }
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);
         let had_rivals = is_shared || count > 1 || router.lines.has_waiters(session_id);
         self.pace.learn(reports, had_rivals);
         (!has_failed).then(|| last_commit.unwrap_or(0))
+    }
+}
+
+/// Recalls the links of a slow chain until all have ended. One that is still in the pool's queue reaches its worker later.
+async fn dissolve(router: Arc<Router>, chain: u64, mut reports: mpsc::Receiver<Report>) {
+    while !reports.is_closed() {
+        router.pools.recall_links(chain);
+        while let Ok(Some(_)) = timeout(PATIENCE, reports.recv()).await {}
     }
 }

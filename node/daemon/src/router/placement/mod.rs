@@ -8,7 +8,8 @@
 //! 4. A quick call stays here anyway if it would wait less than the way to another node costs, unless rule 2 applies.
 //!
 //! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
-//! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times.
+//! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times. After that it waits, but the balancer can
+//! still move it: the call ahead of it may be slow.
 
 mod balance;
 mod bindings;
@@ -21,7 +22,7 @@ use snakepit_pool::{Affinity, Load, ToolCall};
 
 use crate::peers::Busy;
 
-/// How often a call may return from busy nodes. Then it waits where it is.
+/// How often a call may return from busy nodes without waiting there.
 pub(super) const BOUNCES_MAX: usize = 2;
 
 /// About the time that the way to another node and back takes under load.
@@ -34,6 +35,8 @@ pub(super) struct History {
     pub(super) failed_nodes: Vec<u64>,
     /// How often a busy node sent the call back.
     pub(super) bounces: usize,
+    /// Whether it has moved for longer than the pool's queue timeout. Each queue measures only its own time.
+    pub(super) is_overdue: bool,
 }
 
 /// Where a call runs.
@@ -250,8 +253,10 @@ fn node_of_unknown_pool(directory: &impl WorkerDirectory, pool: &str) -> Option<
 
 /// Lets the call return from a node where it would wait while another node seems to have a free slot.
 fn allow_return(mut target: Target, loads: &[Load], history: &History) -> Target {
-    target.may_move = history.bounces < BOUNCES_MAX;
-    target.refuse_if_busy = target.may_move
+    let may_bounce = history.bounces < BOUNCES_MAX;
+    let has_several_nodes = || loads.iter().any(|load| load.node != loads[0].node);
+    target.may_move = may_bounce || (!history.is_overdue && has_several_nodes());
+    target.refuse_if_busy = may_bounce
         && target
             .node
             .is_some_and(|node| has_room_elsewhere(loads, node, &history.failed_nodes));
@@ -420,7 +425,7 @@ mod tests {
         };
         let failed = |nodes: &[u64]| History {
             failed_nodes: nodes.to_vec(),
-            bounces: 0,
+            ..History::default()
         };
         assert_eq!(target(&known, &call("", ""), &failed(&[1])).node, Some(2));
         assert_eq!(target(&known, &call("", ""), &failed(&[1, 2])).node, None);
@@ -466,6 +471,7 @@ mod tests {
             let history = History {
                 failed_nodes: failed_nodes.to_vec(),
                 bounces,
+                is_overdue: false,
             };
             allow_return(target, &loads, &history).refuse_if_busy
         };
@@ -477,6 +483,22 @@ mod tests {
             "it returned often enough"
         );
         assert!(!returns(Target::default(), &[], 0), "it waits on this node");
+    }
+
+    #[test]
+    fn a_waiting_call_moves_until_it_is_overdue() {
+        let loads = [load(1, 0, 0), load(2, 0, 0)];
+        let may_move = |loads, is_overdue| {
+            let history = History {
+                bounces: BOUNCES_MAX,
+                is_overdue,
+                ..History::default()
+            };
+            allow_return(Target::default(), loads, &history).may_move
+        };
+        assert!(may_move(&loads, false));
+        assert!(!may_move(&loads, true));
+        assert!(!may_move(&loads[..1], false), "no other node has its tool");
     }
 
     #[test]

@@ -22,6 +22,21 @@ fn waiting_calls_are_recalled_from_a_stalled_worker() {
 }
 
 #[test]
+fn a_call_that_is_sent_after_its_worker_has_stalled_is_recalled_once() {
+    let mut bench = Bench::new(1, 1, 4);
+    bench.make_quick(1);
+    let (first, _a) = bench.call();
+    let (second, _b) = bench.call();
+    bench.now += STALL;
+    bench.update(|state, now| state.recall_from_stalled(now));
+    assert_eq!(bench.next_calls(1), Some(vec![first, second]));
+    bench.update(|state, now| state.recall_from_stalled(now));
+    assert_eq!(bench.next_cancel(1), [second]);
+    assert!(bench.state.recall_from_stalled(bench.now));
+    assert!(bench.state.effects.wake.is_empty());
+}
+
+#[test]
 fn a_call_that_began_before_its_recall_continues() {
     let mut bench = Bench::new(1, 1, 4);
     bench.make_quick(1);

@@ -18,12 +18,12 @@ import pytest
 
 import snakepit
 from snakepit import CallOptions, LocalCluster, errors
-from snakepit._local import _keeper, _ports
+from snakepit._local import _cluster, _keeper, _ports
 from snakepit._local._cluster import path_of
 from snakepit.worker import _host
 from tests.cluster import local_script
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S, is_alive, still_running
+from tests.support.waiting import FOREVER_S, WAIT_S, is_alive, still_running
 
 UNGUARDED = """
 import snakepit
@@ -88,6 +88,34 @@ def test_local_cluster() -> None:
 
 
 @needs_nodes
+def test_leader_and_urls_wait_for_slow_nodes_but_not_for_dead_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    with LocalCluster(3) as cluster:
+        urls, status = cluster.mcp_urls, cluster.status
+        slow: list[int] = []
+
+        def status_with_slow_nodes() -> object:
+            for pid in slow:
+                os.kill(pid, signal.SIGSTOP)
+            try:
+                return status()
+            finally:
+                while slow:
+                    os.kill(slow.pop(), signal.SIGCONT)
+
+        monkeypatch.setattr(cluster, "status", status_with_slow_nodes)
+        slow += cluster.pids
+        assert cluster.leader() in (1, 2, 3)
+        slow += cluster.pids[:1]
+        assert cluster.mcp_urls == urls
+        monkeypatch.setattr(_cluster, "_ELECTION_S", FOREVER_S)
+        cluster.kill(3)
+        with pytest.raises(errors.Refused, match="no MCP endpoint on node 3"):
+            _ = cluster.mcp_urls
+        cluster.kill(2)
+        with pytest.raises(errors.Refused):
+            cluster.leader()
+
+
 def test_data_is_kept(tmp_path: Path, reserve_port: Callable[[], int]) -> None:
     # The test holds the ports, because no cluster does between the two starts.
     with snakepit.Node(dir=tmp_path, base_port=reserve_port()) as node, node.connect() as client:

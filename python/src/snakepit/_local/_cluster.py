@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, Self
@@ -105,12 +105,10 @@ class LocalCluster:
 
     def leader(self) -> int:
         """The number of the node that leads the cluster. Waits for an election."""
-        deadline = time.monotonic() + _ELECTION_S
-        while time.monotonic() < deadline:
-            for node in self.status():
+        for nodes in self._poll_status():
+            for node in nodes:
                 if node.get("role") == "leader":
                     return int(node["node"])
-            time.sleep(0.05)
         raise Unavailable("the nodes have no leader", hint="start more than half of them")
 
     def status(self) -> list[dict[str, Any]]:
@@ -126,7 +124,10 @@ class LocalCluster:
     @property
     def mcp_urls(self) -> list[str]:
         """The URL for MCP clients of each node. Raises Refused if a node has none."""
-        addresses = {node["node"]: node.get("web") for node in self.status()}
+        for nodes in self._poll_status():
+            if all(node.get("role") or not node.get("pid") for node in nodes):
+                break
+        addresses = {node["node"]: node.get("web") for node in nodes}
         if missing := [str(node) for node, address in addresses.items() if not address]:
             raise Refused(
                 f"there is no MCP endpoint on node {', '.join(missing)}",
@@ -161,6 +162,18 @@ class LocalCluster:
     def __repr__(self) -> str:
         state = ",".join(self._launch.endpoints) if self._launch is not None else "stopped"
         return f"<{type(self).__name__} {state}>"
+
+    def _poll_status(self) -> Iterator[list[dict[str, Any]]]:
+        """The status, again and again. There is none during an election, or while the machine is too busy."""
+        deadline, is_last = time.monotonic() + _ELECTION_S, False
+        while not is_last:
+            is_last = time.monotonic() >= deadline
+            try:
+                yield self.status()
+            except Refused:
+                if is_last or 2 * len(self.pids) <= len(self.endpoints):
+                    raise
+            time.sleep(0.05)
 
     @property
     def _running(self) -> Launch:

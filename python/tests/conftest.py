@@ -44,7 +44,8 @@ def gate(tmp_path: Path) -> Gate:
     return Gate(tmp_path / "gate")
 
 
-@pytest.fixture(scope="session")
+# Idle nodes of a development build need processor time, so they do not stay for the whole session.
+@pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     """Three real nodes without workers. A test that kills a node must start it again."""
     if not os.environ.get("SNAKEPIT_BIN"):

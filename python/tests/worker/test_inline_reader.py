@@ -5,6 +5,7 @@ Its answers must be the same as without this optimisation.
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -106,6 +107,20 @@ def test_results_are_sent_before_a_slow_call_ends(node: FakeNode, gate: Gate) ->
     assert slow not in link.results
     gate.open()
     assert link.value(last) == 2
+
+
+def test_results_are_not_held_back_if_a_recall_comes_with_their_calls(node: FakeNode, gate: Gate) -> None:
+    link, (worker,) = quick_until_now(node, gate), node.workers
+    # The pauses let the worker become idle, and then read all messages at once.
+    time.sleep(0.2)
+    worker.send_signal(signal.SIGSTOP)
+    calls: list[tuple[str, dict[str, Any]]] = [("echo", {"value": 1}), ("hold", {"gate": gate.path})]
+    first, slow = link.call_many(calls)
+    link.cancel(first - 1, unless_begun=True)
+    time.sleep(0.2)
+    worker.send_signal(signal.SIGCONT)
+    assert link.value(first) == 1
+    assert slow not in link.results
 
 
 def test_results_are_not_held_back_after_a_slow_call(node: FakeNode, gate: Gate) -> None:

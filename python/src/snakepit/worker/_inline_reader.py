@@ -130,6 +130,8 @@ class InlineReader:
             if messages or stream.ended:
                 self._active = False
                 self._loop.call_soon_threadsafe(stream.resume_reading)
+                # The results of the accepted calls now need the sweep, and the check starts it.
+                self._loop.call_soon_threadsafe(self._start_checks)
             elif not self._checks_running:
                 self._checks_running = True
                 self._loop.call_soon_threadsafe(self._start_checks)

@@ -1,5 +1,6 @@
 //! Status, load and control of all pools.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -166,13 +167,21 @@ impl Pools {
         self.all().iter().filter_map(load).collect()
     }
 
-    /// Refuse waiting calls, so that they run on other nodes. `free_slots` returns the number of a pool's free slots
-    /// there.
-    pub fn give_back(&self, free_slots: impl Fn(&str) -> usize) {
+    /// Refuse waiting calls, so that they run on other nodes. `free_slots` returns the number of free slots there for a
+    /// pool and a tool. It is called without the lock of the pool.
+    pub fn give_back(&self, free_slots: impl Fn(&str, &str) -> usize) {
         for pool in self.all().iter() {
-            if pool.state().queued() > 0 {
-                let limit = free_slots(&pool.name);
-                pool.update(|state| state.give_back(limit));
+            let mut free = HashMap::new();
+            for (_, tool) in pool.state().movable() {
+                if !free.contains_key(tool) {
+                    free.insert(tool.to_owned(), 0);
+                }
+            }
+            for (tool, slots) in &mut free {
+                *slots = free_slots(&pool.name, tool);
+            }
+            if free.values().any(|slots| *slots > 0) {
+                pool.update(|state| state.give_back(|tool| free.get(tool).copied().unwrap_or(0)));
             }
         }
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -19,7 +20,7 @@ from snakepit import CallOptions, Client, LocalCluster, Session, errors
 from tests.cluster import serializable
 from tests.support import mcp_node
 from tests.support.real_nodes import PATIENT, metric, needs_nodes
-from tests.support.waiting import WAIT_S, Gate, eventually, wait_until
+from tests.support.waiting import FOREVER_MS, FOREVER_S, WAIT_S, Gate, eventually, wait_until
 
 pytestmark = needs_nodes
 ADAPTER = "tests.support.linked_tools"
@@ -318,6 +319,42 @@ def test_a_slow_link_holds_up_no_others(
         slow.result()
     check_counts(session, results)
     assert session["count"] == len(results)
+
+
+def test_a_slow_link_holds_up_no_others_after_its_chain_has_waited(gate: Gate, tmp_path: Path) -> None:
+    free, has_queued = Gate(tmp_path / "free"), threading.Event()
+    pool = {"adapter": ADAPTER, "python": sys.executable, "size": 1, "concurrency": "thread", "slots": 4}
+    with LocalCluster() as cluster, cluster.connect(timeout_s=FOREVER_S) as client:
+        client.put_pool("threads", {**pool, "queue_timeout_ms": FOREVER_MS})
+        wait_until(lambda: [worker.state for worker in client.workers()] == ["ready"])
+        session = client.create_session("s")
+
+        def call(tool: str, *steps: list[Any]) -> None:
+            client.call_with(tool, {"steps": steps}, session.id)
+
+        def keep_busy() -> None:
+            while not has_queued.is_set():
+                call("step_and")
+
+        with ThreadPoolExecutor(CALLERS) as threads:
+            try:
+                others = [threads.submit(keep_busy) for _ in range(8)]
+                wait_until(lambda: metric(cluster, "snakepit_tool_links_total") > 50)
+                others += [threads.submit(call, "do", ["wait", free.path]) for _ in range(4)]
+                time.sleep(0.08)
+                has_queued.set()
+                slow = threads.submit(call, "step_and", ["wait", gate.path])
+                others += [threads.submit(call, "step_and") for _ in range(5)]
+                # The round of these calls ends while all slots are in use.
+                time.sleep(1)
+                free.open()
+                for other in others:
+                    other.result(WAIT_S)
+            finally:
+                has_queued.set()
+                free.open()
+                gate.open()
+            slow.result()
 
 
 def test_links_never_see_a_value_that_constraints_refuse(

@@ -116,6 +116,7 @@ def test_leader_and_urls_wait_for_slow_nodes_but_not_for_dead_ones(monkeypatch: 
             cluster.leader()
 
 
+@needs_nodes
 def test_data_is_kept(tmp_path: Path, reserve_port: Callable[[], int]) -> None:
     # The test holds the ports, because no cluster does between the two starts.
     with snakepit.Node(dir=tmp_path, base_port=reserve_port()) as node, node.connect() as client:

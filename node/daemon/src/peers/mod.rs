@@ -219,10 +219,13 @@ impl Peers {
         self.read_pools(read).into_iter().next()
     }
 
-    /// Number of free slots of a pool on the other nodes. Nodes where calls wait for the pool do not count.
-    pub fn free_slots(&self, name: &str) -> usize {
+    /// Number of free slots of a pool on the other nodes. Nodes where calls wait for the pool do not count, nor do
+    /// those that cannot run `tool`.
+    pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
         let free_slots = self.read_pools(|_, load, pool| {
-            let is_usable = pool.name == name && pool.queued == 0;
+            let runs =
+                |tool| offers(pool, tool) && pool.circuits_open.iter().all(|open| open != tool);
+            let is_usable = pool.name == name && pool.queued == 0 && tool.is_none_or(runs);
             is_usable.then(|| pool.free.saturating_sub(load.new_calls) as usize)
         });
         free_slots.into_iter().sum()

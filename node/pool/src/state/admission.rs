@@ -261,12 +261,22 @@ impl State {
         self.waiting.insert(String::new(), calls);
     }
 
-    /// Refuse the oldest waiting calls that may move to another node, at most `limit`.
-    pub(crate) fn give_back(&mut self, limit: usize) {
+    /// The waiting calls that may move to another node, oldest first, with their tools.
+    pub(crate) fn movable(&self) -> impl Iterator<Item = (CallKey, &str)> {
         let waiting = self.waiting.get("").into_iter().flatten();
-        let may_move = |ticket: &Ticket| ticket.call.may_move && !ticket.is_stream();
-        let keys = waiting.filter(|(_, ticket)| may_move(ticket));
-        let keys: Vec<_> = keys.map(|(key, _)| *key).take(limit).collect();
+        waiting
+            .filter(|(_, ticket)| ticket.call.may_move && !ticket.is_stream())
+            .map(|(key, ticket)| (*key, ticket.call.tool()))
+    }
+
+    /// Refuse the oldest waiting calls for whose tools other nodes have `free_slots`. Others would only lose their place.
+    pub(crate) fn give_back(&mut self, free_slots: impl Fn(&str) -> usize) {
+        let mut keys = Vec::new();
+        for (key, tool) in self.movable() {
+            if keys.len() < free_slots(tool) {
+                keys.push(key);
+            }
+        }
         for key in keys {
             let pool = self.settings.name.clone();
             let ticket = self.remove_waiting(key).expect("it was found");

@@ -106,7 +106,7 @@ impl Router {
     /// Whether a chain would wait here, while a single call could run on another node.
     pub(super) fn is_quicker_elsewhere(&self, pool: &str) -> bool {
         let workers = self.pools.serving_workers(pool);
-        !workers.iter().any(|(_, is_free)| *is_free) && self.peers.free_slots(pool) > 0
+        !workers.iter().any(|(_, is_free)| *is_free) && self.peers.free_slots(pool, None) > 0
     }
 
     /// A link for each of `count` calls of these tools, or none if they cannot form a chain.

@@ -18,7 +18,8 @@ impl Router {
             {
                 return;
             }
-            self.pools.give_back(|pool| self.peers.free_slots(pool));
+            self.pools
+                .give_back(|pool, tool| self.peers.free_slots(pool, Some(tool)));
         }
     }
 }

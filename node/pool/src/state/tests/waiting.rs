@@ -137,14 +137,30 @@ fn the_oldest_waiting_calls_are_given_back_first() {
     let (_, mut runs) = bench.call();
     let (_, mut first, _) = bench.call_worker("w1", Affinity::Hint);
     let (_, mut bound, _) = bench.call_worker("w1", Affinity::StrictQueue);
-    bench.update(|state, _| state.give_back(5));
+    bench.update(|state, _| state.give_back(|_| 5));
     let error = first.try_recv().unwrap().unwrap_err();
     assert!(matches!(error, CallError::NoneFree { .. }), "{error:?}");
     assert!(runs.try_recv().is_err() && bound.try_recv().is_err());
     let (_, mut second) = bench.call();
-    bench.update(|state, _| state.give_back(0));
+    bench.update(|state, _| state.give_back(|_| 0));
     assert!(second.try_recv().is_err(), "the limit is 0");
     assert_eq!(bench.state.queued(), 2);
+}
+
+#[test]
+fn a_call_keeps_its_place_if_no_free_slot_has_its_tool() {
+    let mut bench = Bench::new(1, 1, 1);
+    let [_, mut stays, mut moves] = ["echo", "echo", "other"].map(|tool| {
+        let call = ToolCall {
+            may_move: true,
+            ..call(tool)
+        };
+        bench.admit(call, Affinity::Hint).1
+    });
+    bench.update(|state, _| state.give_back(|tool| usize::from(tool == "other")));
+    assert!(stays.try_recv().is_err());
+    let error = moves.try_recv().unwrap().unwrap_err();
+    assert!(matches!(error, CallError::NoneFree { .. }), "{error:?}");
 }
 
 #[test]

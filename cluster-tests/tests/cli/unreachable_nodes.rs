@@ -4,9 +4,13 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::json;
 use snakepit_cluster_tests::command::{printed, run, snakepit, succeed};
+use snakepit_cluster_tests::processes::signal;
 use snakepit_cluster_tests::{Cluster, Sandbox, Spec};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 #[test]
 fn a_script_waits_for_its_cluster() {
@@ -82,6 +86,31 @@ async fn nodes_with_unknown_addresses_are_managed_through_the_given_ones() {
     let follower = cluster.follower().await;
     let transferred = run(&["cluster", "transfer", &follower.to_string()]);
     assert_eq!(transferred["leader"], json!(follower));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_of_the_machine_is_no_outage() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let mut command = snakepit(&["cluster", "status", "--endpoints", &address]);
+    let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.spawn().unwrap();
+    // The command stands still while it waits for its first answer.
+    let (mut client, _) = listener.accept().await.unwrap();
+    signal(child.id(), Signal::STOP);
+    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    signal(child.id(), Signal::CONT);
+    let endpoint = cluster.endpoint(1).to_string();
+    tokio::spawn(async move {
+        loop {
+            let mut node = TcpStream::connect(&endpoint).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
+            (client, _) = listener.accept().await.unwrap();
+        }
+    });
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", printed(&output));
 }
 
 /// A leader without a majority cannot serve, whatever its role says.

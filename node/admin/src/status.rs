@@ -1,6 +1,6 @@
 //! Asks all nodes of a cluster for their status.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use snakepit_client::{
@@ -61,6 +61,20 @@ impl NodeStatus {
 /// Check that the cluster serves reads and writes. A leader keeps its role when it loses the majority of the nodes, so
 /// only a read that the majority confirms gives the answer.
 pub async fn check_service(client: &Client) -> Result {
+    let began = Instant::now();
+    match read_anywhere(client).await {
+        Err(_) if may_ask_again(client, began) => read_anywhere(client).await,
+        result => result,
+    }
+}
+
+/// If no node has answered in time, this machine may have stood still. So they are asked once more, unless the user has
+/// set a shorter time limit.
+fn may_ask_again(client: &Client, began: Instant) -> bool {
+    began.elapsed() >= STATUS_TIMEOUT / 2 && client.options().timeout > STATUS_TIMEOUT
+}
+
+async fn read_anywhere(client: &Client) -> Result {
     let timeout = client.options().timeout.min(STATUS_TIMEOUT);
     let client = client.clone().with_timeout(timeout);
     let client = client.with_consistency(Consistency::Linearizable);
@@ -85,6 +99,15 @@ pub async fn check_service(client: &Client) -> Result {
 /// node may be reached at another address than its own. `known` are the recorded nodes. `are_named` says whether the
 /// user has named the endpoints.
 pub async fn fetch(client: &Client, known: &[NodeRecord], are_named: bool) -> Vec<NodeStatus> {
+    let began = Instant::now();
+    let nodes = fetch_once(client, known, are_named).await;
+    match nodes.iter().all(|node| node.status.is_none()) && may_ask_again(client, began) {
+        true => fetch_once(client, known, are_named).await,
+        false => nodes,
+    }
+}
+
+async fn fetch_once(client: &Client, known: &[NodeRecord], are_named: bool) -> Vec<NodeStatus> {
     let timeout = client.options().timeout.min(STATUS_TIMEOUT);
     let client = &client.clone().with_timeout(timeout);
     let mut answers = ask(client, client.endpoints()).await;

@@ -54,6 +54,12 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
     let service = check_service(&client).await;
     let is_serving = service.is_ok();
     match service {
+        // The read has waited for an election, so the first answers are outdated.
+        Ok(()) if leaders(&live).1.is_empty() => {
+            let nodes = fetch(&client, known, are_named).await;
+            let live: Vec<_> = nodes.iter().flat_map(|node| &node.status).collect();
+            leader(&mut checks, &live);
+        }
         Ok(()) => leader(&mut checks, &live),
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
@@ -113,11 +119,16 @@ fn versions(checks: &mut Checks, live: &[&StatusResponse]) {
     checks.warn("versions", found, remedy);
 }
 
-fn leader(checks: &mut Checks, live: &[&StatusResponse]) {
+/// The newest term, and the leaders that its nodes name.
+fn leaders(live: &[&StatusResponse]) -> (u64, Vec<u64>) {
     let term = live.iter().map(|status| status.term).max().unwrap_or(0);
     let newest = live.iter().filter(|status| status.term == term);
     let leaders: BTreeSet<_> = newest.map(|status| status.leader_id).collect();
-    let leaders: Vec<_> = leaders.into_iter().filter(|id| *id != 0).collect();
+    (term, leaders.into_iter().filter(|id| *id != 0).collect())
+}
+
+fn leader(checks: &mut Checks, live: &[&StatusResponse]) {
+    let (term, leaders) = leaders(live);
     match leaders[..] {
         [leader] => checks.ok("leader", format!("node {leader}, in term {term}")),
         [] => checks.fail(

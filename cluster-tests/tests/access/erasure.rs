@@ -26,7 +26,12 @@ fn snakepit(cluster: &Cluster, arguments: &[&str]) {
 }
 
 fn files(dir: &Path, paths: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
+    let entries = match std::fs::read_dir(dir) {
+        // A running node removes old snapshots.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+        entries => entries.unwrap(),
+    };
+    for entry in entries {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => files(&path, paths),
@@ -37,6 +42,7 @@ fn files(dir: &Path, paths: &mut Vec<PathBuf>) {
 
 /// The files in a folder that contain some bytes.
 pub(super) fn files_with(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
+    assert!(dir.is_dir(), "{dir:?} is no folder");
     let mut paths = Vec::new();
     files(dir, &mut paths);
     let contains_pattern = |path: &PathBuf| {

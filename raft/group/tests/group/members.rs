@@ -109,7 +109,8 @@ async fn a_lost_node_is_replaced_under_load() {
     assert!(voters.contains(&4) && !voters.contains(&lost) && voters.len() == 3);
     assert_eq!(cluster.version(4, "v").await, 201);
     // A repeated replacement succeeds without any change.
-    replace(group, change).await.unwrap();
+    let leader = cluster.leader_of(&voters).await;
+    replace(cluster.group(leader), change).await.unwrap();
 
     // The new node is a full member: the group still works if a different node fails.
     let other = voters.into_iter().find(|id| *id != leader && *id != 4);

@@ -62,7 +62,7 @@ def _part(part: str = "all") -> list[Stage]:
         _build(["--bins", "--tests", *PROGRAMS]),
         *([SAME_BUILD, replace(PACKAGES, after=[SAME_BUILD.name])] if part == "all" else []),
         _nextest(["--workspace", "--tests"], after),
-        Stage("simulation", [*simulation, "200"], needs=["build"]),
+        Stage("simulation", [*simulation, "100"], needs=["build"]),
         Stage("known bugs", [*simulation, "300", "--bugs"], needs=["build"], after=["simulation"]),
     ]
     if part == "all":

@@ -71,7 +71,8 @@ def test_both_projects_generate_code_with_the_same_tools() -> None:
 
 def test_debian_package(wheels: list[Path]) -> None:
     (package,) = wheels[0].parent.glob("*.deb")
-    output("lintian", "--fail-on", "error", "--allow-root", package)
+    # The check of the binary's spelling is slow, and its findings are never errors.
+    output("lintian", "--fail-on", "error", "--allow-root", "--dont-check-part=binaries/spelling", package)
     files = output("dpkg-deb", "--contents", package)
     for name in ("usr/bin/snakepit", "system/snakepit.service", "snakepit/settings.md", "man1/snakepit.1.gz"):
         assert f"/{name}\n" in files

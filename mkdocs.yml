@@ -43,49 +43,49 @@ markdown_extensions:
 nav:
   - Start:
       - Overview: README.md
-      - Installation: docs/install.md
-      - Tutorial: docs/tutorial.md
-      - Concepts: docs/concepts.md
-      - When to choose Snakepit: docs/choosing.md
+      - Installation: docs/start/install.md
+      - Tutorial: docs/start/tutorial.md
+      - Concepts: docs/start/concepts.md
+      - When to choose Snakepit: docs/start/choosing.md
   - Build:
       - The Python package: python/README.md
-      - Sessions: docs/sessions.md
-      - Tools and retries: docs/tools.md
-      - Jobs: docs/jobs.md
-      - Testing: docs/testing.md
-      - A web service: docs/web-service.md
-      - Frameworks for agents: docs/frameworks.md
-      - HTTP API: docs/http.md
-      - MCP: docs/mcp.md
+      - Sessions: docs/guides/sessions.md
+      - Tools and retries: docs/guides/tools.md
+      - Jobs: docs/guides/jobs.md
+      - Testing: docs/guides/testing.md
+      - A web service: docs/guides/web-service.md
+      - Frameworks for agents: docs/guides/frameworks.md
+      - HTTP API: docs/guides/http.md
+      - MCP: docs/guides/mcp.md
       - An example agent: python/examples/agent/README.md
-      - Tools of other processes: docs/offers.md
-      - The console: docs/console.md
+      - Tools of other processes: docs/guides/offers.md
+      - The console: docs/guides/console.md
   - Operate:
-      - Servers, containers and proxies: docs/remote.md
-      - Nodes and members: docs/cluster.md
-      - Pools of workers: docs/pools.md
-      - Security and users: docs/security.md
-      - Backup and restore: docs/backup.md
-      - Upgrades: docs/upgrade.md
-      - What to do in each situation: docs/operating.md
-      - Auditing the log: docs/evidence.md
-      - Data that can be erased: docs/sealed.md
+      - Servers, containers and proxies: docs/operations/remote.md
+      - Nodes and members: docs/operations/cluster.md
+      - Pools of workers: docs/operations/pools.md
+      - Security and users: docs/operations/security.md
+      - Backup and restore: docs/operations/backup.md
+      - Upgrades: docs/operations/upgrade.md
+      - What to do in each situation: docs/operations/operating.md
+      - Auditing the log: docs/operations/evidence.md
+      - Data that can be erased: docs/operations/sealed.md
   - Reference:
-      - Commands: docs/cli.md
-      - Conventions of commands: docs/commands.md
-      - Python API: docs/python-api.md
-      - Settings and limits: docs/settings.md
-      - Errors: docs/errors.md
-      - gRPC API: docs/bridge.md
-      - Worker protocol: docs/worker-protocol.md
-      - Values and types: docs/values.md
-      - Metrics and health checks: docs/metrics.md
-      - Telemetry: docs/telemetry.md
-      - Format of the log: docs/evidence-format.md
-      - Snakepit for Elixir: docs/compatibility.md
-      - Benchmarks: docs/benchmarks.md
+      - Commands: docs/reference/cli.md
+      - Conventions of commands: docs/reference/commands.md
+      - Python API: docs/reference/python-api.md
+      - Settings and limits: docs/reference/settings.md
+      - Errors: docs/reference/errors.md
+      - gRPC API: docs/reference/bridge.md
+      - Worker protocol: docs/reference/worker-protocol.md
+      - Values and types: docs/reference/values.md
+      - Metrics and health checks: docs/reference/metrics.md
+      - Telemetry: docs/reference/telemetry.md
+      - Format of the log: docs/reference/evidence-format.md
+      - Snakepit for Elixir: docs/reference/compatibility.md
+      - Benchmarks: docs/reference/benchmarks.md
   - Project:
-      - Design: docs/design.md
+      - Design: docs/project/design.md
       - Architecture: ARCHITECTURE.md
       - Contributing: CONTRIBUTING.md
       - Recordings of earlier releases: cluster-tests/earlier/README.md

@@ -1,4 +1,4 @@
-# A cluster of three nodes. docs/remote.md has the commands. Needs Kubernetes 1.28 or newer.
+# A cluster of three nodes. docs/operations/remote.md has the commands. Needs Kubernetes 1.28 or newer.
 apiVersion: v1
 kind: Service
 metadata:

@@ -30,7 +30,7 @@ use_build() {
     export SNAKEPIT_BIN=$target/${1/dev/debug}/snakepit
     export SNAKEPIT_PYTHON=$root/.venv/bin/python
 }
-# references: compare docs/cli.md and docs/settings.md with the code. With SNAKEPIT_RECORD=1, write them.
+# references: compare docs/reference/cli.md and docs/reference/settings.md with the code. With SNAKEPIT_RECORD=1, write them.
 # The crate of features lets Cargo reuse what scripts/test has built. The count shows that both tests still exist.
 references() {
     local output

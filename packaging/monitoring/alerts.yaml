@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/metrics.md explains the metrics.
+# Alerts for Prometheus. docs/reference/metrics.md explains the metrics.
 # All nodes of a cluster must have the same label `job`, and different clusters need different ones.
 groups:
   - name: snakepit
@@ -15,7 +15,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ or $labels.job "Snakepit" }} has no leader with a majority, so it serves no requests'
-          runbook: docs/operating.md#the-cluster-does-not-respond
+          runbook: docs/operations/operating.md#the-cluster-does-not-respond
 
       # May another node fail?
       - alert: SnakepitNoSpareVoter
@@ -24,7 +24,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} stops if another node fails"
-          runbook: docs/operating.md#a-machine-died
+          runbook: docs/operations/operating.md#a-machine-died
 
       # Does a node lag, or a change hang?
       - alert: SnakepitNodeLags
@@ -35,14 +35,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} of {{ $labels.job }} lacks more and more entries: {{ $value }} each second"
-          runbook: docs/operating.md#a-node-lags
+          runbook: docs/operations/operating.md#a-node-lags
 
       - alert: SnakepitChangeHangs
         expr: max by (job) (snakepit_change_seconds) > 3600
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has not finished a change of its members for {{ $value | humanizeDuration }}"
-          runbook: docs/operating.md#the-cluster-needs-more-nodes-or-fewer
+          runbook: docs/operations/operating.md#the-cluster-needs-more-nodes-or-fewer
 
       # Is there a backup?
       - alert: SnakepitBackupMissing
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has no backup of the last 26 hours"
-          runbook: docs/operating.md#back-up
+          runbook: docs/operations/operating.md#back-up
 
       # Will the disk fill up?
       - alert: SnakepitDiskFillsUp
@@ -60,14 +60,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          runbook: docs/operating.md#the-disk-is-full
+          runbook: docs/operations/operating.md#the-disk-is-full
       - alert: SnakepitDiskNearlyFull
         expr: snakepit_disk_free_bytes < 4 * 1024 ^ 3
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
-          runbook: docs/operating.md#the-disk-is-full
+          runbook: docs/operations/operating.md#the-disk-is-full
 
       # Is the data right?
       - alert: SnakepitDataDiffers
@@ -76,28 +76,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has other data than the other nodes, or has found an error in its own"
-          runbook: docs/operating.md#the-data-of-a-node-is-wrong
+          runbook: docs/operations/operating.md#the-data-of-a-node-is-wrong
       - alert: SnakepitDataMissing
         expr: snakepit_missing_keys > 0 or snakepit_missing_segments > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lacks keys of sealed sessions, or archived segments"
-          runbook: docs/operating.md#keys-or-segments-are-missing
+          runbook: docs/operations/operating.md#keys-or-segments-are-missing
       - alert: SnakepitDataLost
         expr: snakepit_lost_keys > 0 or snakepit_lost_segments > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} lacks keys or segments that no responding node of {{ $labels.job }} has"
-          runbook: docs/operating.md#keys-or-segments-are-missing
+          runbook: docs/operations/operating.md#keys-or-segments-are-missing
       - alert: SnakepitClockWrong
         expr: abs(snakepit_clock_offset_seconds) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
-          runbook: docs/operating.md#a-clock-is-wrong
+          runbook: docs/operations/operating.md#a-clock-is-wrong
 
       # Do requests and calls work?
       - alert: SnakepitRequestsFail
@@ -108,7 +108,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
-          runbook: docs/operating.md#requests-or-calls-fail
+          runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitCallsLost
         expr: >-
           sum by (job, pool) (rate(snakepit_call_total{result="lost"}[5m]))
@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls of pool {{ $labels.pool }} are lost"
-          runbook: docs/operating.md#requests-or-calls-fail
+          runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitPoolWithoutWorkers
         # A pool that was removed or has the size 0 has no workers either, but none of them fails.
         expr: >-
@@ -127,7 +127,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Pool {{ $labels.pool }} of {{ $labels.job }} has no workers, because they fail"
-          runbook: docs/operating.md#requests-or-calls-fail
+          runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitJobsStuck
         # Quick jobs can all begin and end between two samples.
         expr: >-
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} jobs of tool {{ $labels.tool }} in {{ $labels.job }} are ready, but none runs"
-          runbook: docs/operating.md#jobs-do-not-start
+          runbook: docs/operations/operating.md#jobs-do-not-start
 
       # Is the upgrade complete?
       - alert: SnakepitUpgradeIncomplete
@@ -147,4 +147,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has run two releases for a day"
-          runbook: docs/operating.md#upgrade
+          runbook: docs/operations/operating.md#upgrade

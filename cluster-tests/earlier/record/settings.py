@@ -1,6 +1,6 @@
 """Records the settings that a release accepts. Usage: SNAKEPIT_BIN=PROGRAM settings.py PAGE OUT
 
-PAGE is docs/settings.md of the same release. OUT is the folder of the recording, which gets `settings/`.
+PAGE is docs/reference/settings.md of the same release. OUT is the folder of the recording, which gets `settings/`.
 """
 
 import os

@@ -45,7 +45,7 @@ fn metrics_of_the_interface_stay() {
     for folder in ["node", "raft", "storage"] {
         read_sources(&repository().join(folder), &mut sources);
     }
-    let page = fs::read_to_string(repository().join("docs/metrics.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/reference/metrics.md")).unwrap();
     let mut metrics = BTreeSet::new();
     for row in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();

@@ -5,7 +5,7 @@ use snakepit_client::{Pauses, StatusResponse};
 use crate::status::NodeStatus;
 
 /// What to do about keys and segments that no responding member has.
-pub const LOST_HINT: &str = "start all members, and keep the directories of removed nodes; see docs/operating.md#keys-or-segments-are-missing";
+pub const LOST_HINT: &str = "start all members, and keep the directories of removed nodes; see docs/operations/operating.md#keys-or-segments-are-missing";
 /// What to do about two histories.
 pub const HISTORIES_HINT: &str =
     "stop the nodes of the one that was given up, and move their data directories away";

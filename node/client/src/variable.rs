@@ -80,7 +80,7 @@ impl TryFrom<bridge::Variable> for Variable {
 pub struct Registration {
     /// Name.
     pub name: String,
-    /// Name of the type, see `docs/values.md`. With `any`, the variable accepts values of all types.
+    /// Name of the type, see `docs/reference/values.md`. With `any`, the variable accepts values of all types.
     pub type_name: String,
     /// First value.
     pub value: Json,
@@ -316,7 +316,7 @@ impl Client {
         Ok(answer.map(|_| ()))
     }
 
-    /// Set the access rules of a variable: a JSON object as in `docs/security.md`, or an empty text for no rules.
+    /// Set the access rules of a variable: a JSON object as in `docs/operations/security.md`, or an empty text for no rules.
     ///
     /// # Errors
     ///

@@ -108,7 +108,7 @@ impl Serialize for CallsWithTimes<'_> {
     }
 }
 
-/// Serialize all fields of an event that docs/evidence-format.md defines, except `hash` and `bytes`.
+/// Serialize all fields of an event that docs/reference/evidence-format.md defines, except `hash` and `bytes`.
 pub fn put_fields<M: SerializeMap>(event: &Event, object: &mut M) -> Result<(), M::Error> {
     put_fields_with(event, &payload::Change(&event.payload), object)
 }

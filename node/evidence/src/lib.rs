@@ -12,7 +12,7 @@
 //! | `terminal` | the only way to standard output and standard error |
 //! | `error`, `notes`, `file` | how the operations of this and later crates fail, warn and write files |
 //!
-//! docs/evidence-format.md defines all formats that a verifier reads.
+//! docs/reference/evidence-format.md defines all formats that a verifier reads.
 
 pub mod checkpoint;
 mod error;

@@ -1,4 +1,4 @@
-//! Labels of nodes, which decide where a pool runs. `docs/pools.md` describes them.
+//! Labels of nodes, which decide where a pool runs. `docs/operations/pools.md` describes them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Metrics of a pool. All have the label `pool`; times are in seconds. docs/metrics.md has the other labels.
+//! Metrics of a pool. All have the label `pool`; times are in seconds. docs/reference/metrics.md has the other labels.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! Settings of a pool, with defaults and validation. The table in `docs/settings.md` is made from their comments.
+//! Settings of a pool, with defaults and validation. The table in `docs/reference/settings.md` is made from their comments.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -193,9 +193,9 @@ pool_settings! {
         command: Vec<String> = Vec::new();
         /// The workers' working directory, where adapters are searched first; empty: the node's. Range: a path.
         cwd: String = String::new();
-        /// Environment variables, added to the node's without its `SNAKEPIT_*` variables. See docs/pools.md#environment.
+        /// Environment variables, added to the node's without its `SNAKEPIT_*` variables. See docs/operations/pools.md#environment.
         env: BTreeMap<String, String> = BTreeMap::new();
-        /// How a worker runs calls at the same time. See docs/pools.md#several-calls-at-the-same-time.
+        /// How a worker runs calls at the same time. See docs/operations/pools.md#several-calls-at-the-same-time.
         concurrency: Concurrency = Concurrency::default();
         /// When the adapter's class is instantiated.
         instance: Instance = Instance::default();
@@ -223,9 +223,9 @@ pool_settings! {
         labels: BTreeMap<String, String> = BTreeMap::new();
         /// Labels that a node must have to run workers of the pool: a value, `*` for any value, or `>=N`. Range: 64 strings.
         placement: BTreeMap<String, String> = BTreeMap::new();
-        /// Which worker runs a session's calls. See docs/pools.md#affinity.
+        /// Which worker runs a session's calls. See docs/operations/pools.md#affinity.
         affinity: Affinity = Affinity::default();
-        /// What the log records about calls. See docs/pools.md#journal.
+        /// What the log records about calls. See docs/operations/pools.md#journal.
         journal: Journal = Journal::default();
         /// Maximum number of retries of an idempotent call that was lost.
         retries_max: u32 = 2, 0..=100;
@@ -234,13 +234,13 @@ pool_settings! {
         /// The longest pause before a retry. Range: `pool.retry_backoff_ms` to 86400000.
         retry_backoff_max_ms: u64 = 30_000;
         /// Calls of a tool that are lost or reach their deadline in a row, after which the pool refuses the tool for a
-        /// while; 0: never. See docs/pools.md#circuit-breaker.
+        /// while; 0: never. See docs/operations/pools.md#circuit-breaker.
         breaker_failures: u32 = 5, 0..=10_000;
         /// How long the pool refuses the tool.
         breaker_reset_ms: u64 = 30_000, 1..=DAY_MS;
         /// Number of calls that then test the tool.
         breaker_trials: u32 = 1, 1..=1_000;
-        /// Number of crashes within `taint_ms` that taint a worker's place; 0: never. See docs/pools.md#taint.
+        /// Number of crashes within `taint_ms` that taint a worker's place; 0: never. See docs/operations/pools.md#taint.
         taint_crashes: u32 = 3, 0..=1_000;
         /// How long a place stays tainted after its last crash.
         taint_ms: u64 = 60_000, 1..=DAY_MS;

@@ -15,7 +15,7 @@ from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import wait_until
 
-PAGE = "docs/http.md"
+PAGE = "docs/guides/http.md"
 PACKAGES = (
     "openapi-fetch@0.17.0",
     "eventsource-parser@4.1.3",

@@ -1,4 +1,4 @@
-"""Tests that export data from a real cluster, verify it, and read it with the tools in docs/evidence.md."""
+"""Tests that export data from a real cluster, verify it, and read it with the tools in docs/operations/evidence.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import snakepit
 from snakepit import LocalCluster
 from tests.manual.examples import Block, examples_of
 
-EVIDENCE = (Path(__file__).parents[3] / "docs" / "evidence.md").read_text(encoding="utf-8")
+EVIDENCE = (Path(__file__).parents[3] / "docs/operations/evidence.md").read_text(encoding="utf-8")
 
 TABLE_COLUMNS = [
     ("uint64", "position", False),
@@ -68,7 +68,7 @@ def is_valid(cluster: LocalCluster, file: Path) -> bool:
 
 
 def documented_example(language: str) -> str:
-    """The only example in docs/evidence.md in this language."""
+    """The only example in docs/operations/evidence.md in this language."""
     [example] = re.findall(rf"```{language}\n(.*?)```", EVIDENCE, re.DOTALL)
     return str(example)
 
@@ -109,7 +109,7 @@ def test_jq_reads_exports(export: Path, session_id: str) -> None:
     assert completed.stdout.split() == [str(value) for value in range(20)]
 
 
-@examples_of("docs/evidence.md", language="sql")
+@examples_of("docs/operations/evidence.md", language="sql")
 def test_duckdb_reads_exports_and_writes_parquet(
     export: Path, session_id: str, examples: list[Block]
 ) -> None:
@@ -130,7 +130,7 @@ def test_duckdb_reads_exports_and_writes_parquet(
 
 
 def test_pyarrow_reads_exports_and_writes_parquet(export: Path) -> None:
-    exec(compile(documented_example("python"), "docs/evidence.md", "exec"), {})
+    exec(compile(documented_example("python"), "docs/operations/evidence.md", "exec"), {})
     rows = pq.read_table("events.parquet").to_pylist()
     lines = [json.loads(line) for line in export.read_text(encoding="utf-8").splitlines()]
     assert len(rows) == len(lines) > 20

@@ -1,4 +1,4 @@
-"""Tests of sessions with real nodes: what docs/bridge.md, docs/values.md and docs/security.md promise."""
+"""Tests of sessions with real nodes: what docs/reference/bridge.md, docs/reference/values.md and docs/operations/security.md promise."""
 
 from __future__ import annotations
 

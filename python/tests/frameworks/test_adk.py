@@ -209,7 +209,7 @@ async def test_sessions_are_listed_at_the_same_time(
     assert most == 32
 
 
-@examples_of("docs/frameworks.md", language="yaml")
+@examples_of("docs/guides/frameworks.md", language="yaml")
 def test_services_yaml(
     examples: list[Block], cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,4 @@
-"""Tests of whole chats with the runners of all frameworks, of the examples, and of docs/frameworks.md."""
+"""Tests of whole chats with the runners of all frameworks, of the examples, and of docs/guides/frameworks.md."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ def test_example(
     assert capsys.readouterr().out == "You began with: My name is Ann.\n" * 2
 
 
-@examples_of("docs/frameworks.md", language="py")
+@examples_of("docs/guides/frameworks.md", language="py")
 def test_manual(
     examples: list[Block],
     cluster: LocalCluster,
@@ -191,7 +191,7 @@ def test_manual(
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
     assert len(examples) == 5
     for block in (example.text for example in examples):
-        exec(compile(block, "docs/frameworks.md", "exec"), {"__name__": "manual"})
+        exec(compile(block, "docs/guides/frameworks.md", "exec"), {"__name__": "manual"})
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)
 
 

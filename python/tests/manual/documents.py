@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.manual import examples, page_interpreter
 
 # They have tests of their own, because they begin without an installation.
-FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/install.md", "docs/tutorial.md")
+FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md", "docs/start/tutorial.md")
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
 _END = page_interpreter.END

@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[3]
 _PAGES = ("*.md", "docs/**/*.md", "python/README.md", "python/examples/**/*.md", "cluster-tests/*/README.md")
 # Their blocks show signatures and forms of commands, not examples.
-_GENERATED = {"docs/cli.md", "docs/python-api.md"}
+_GENERATED = {"docs/reference/cli.md", "docs/reference/python-api.md"}
 _BLOCK = re.compile(r"^( *)(```+|~~~+)([^\n]*)\n(.*?)^\1\2$", re.DOTALL | re.MULTILINE)
 _HEADING = re.compile(r"^## (.*)", re.MULTILINE)
 

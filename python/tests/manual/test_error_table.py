@@ -1,4 +1,4 @@
-"""Compares the errors in docs/errors.md, and the headers in docs/bridge.md, with the code."""
+"""Compares the errors in docs/reference/errors.md, and the headers in docs/reference/bridge.md, with the code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from snakepit import errors
 from snakepit._transport._status import from_status
 
 ROOT = Path(__file__).parents[3]
-PAGE = (ROOT / "docs/errors.md").read_text()
+PAGE = (ROOT / "docs/reference/errors.md").read_text()
 CLASSES = {
     name: value
     for name, value in vars(errors).items()
@@ -107,5 +107,5 @@ def test_the_page_has_all_base_classes() -> None:
 
 def test_the_api_has_a_row_for_each_header() -> None:
     recorded = set((ROOT / "cluster-tests/interface/headers.txt").read_text().split())
-    documented = re.findall(r"^\| `([\w-]+)` \|", (ROOT / "docs/bridge.md").read_text(), re.MULTILINE)
+    documented = re.findall(r"^\| `([\w-]+)` \|", (ROOT / "docs/reference/bridge.md").read_text(), re.MULTILINE)
     assert recorded - set(documented) == BETWEEN_NODES

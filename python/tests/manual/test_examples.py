@@ -13,9 +13,9 @@ NOT_RUN = [
     ("ARCHITECTURE.md", "", "it has only a diagram"),
     ("CONTRIBUTING.md", "", "these commands build the project and run these tests"),
     ("cluster-tests/earlier/README.md", "", "it builds an earlier release"),
-    ("docs/concepts.md", "client ──► node", "it is a diagram"),
-    ("docs/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
-    ("docs/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
+    ("docs/start/concepts.md", "client ──► node", "it is a diagram"),
+    ("docs/reference/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
+    ("docs/operations/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/agent/README.md", "pip install transformers", "it downloads a language model"),
 ]
 

@@ -1,4 +1,4 @@
-"""Runs packaging/kubernetes.yaml with the commands of docs/remote.md."""
+"""Runs packaging/kubernetes.yaml with the commands of docs/operations/remote.md."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def run(platform: Platform, block: Block, node_id: int = 0) -> None:
 
 
 @needs_nodes
-@examples_of("docs/remote.md", "A container platform")
-@examples_of("docs/operating.md", "A pod has lost its volume", name="runbook")
+@examples_of("docs/operations/remote.md", "A container platform")
+@examples_of("docs/operations/operating.md", "A pod has lost its volume", name="runbook")
 def test_life_of_a_cluster(platform: Platform, examples: list[Block], runbook: list[Block]) -> None:
     [image, create, pool, user, settings, grow, shrink, wait, restore] = examples
     [lose] = runbook

@@ -49,9 +49,9 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def laptop(network: Network) -> Machine:
-    """A machine with the cluster of docs/console.md. Its file `up` has the output of the start."""
+    """A machine with the cluster of docs/guides/console.md. Its file `up` has the output of the start."""
     machine = network.add("laptop", "10.0.0.11")
-    up, _ = commands(read("docs/console.md")[0].text)
+    up, _ = commands(read("docs/guides/console.md")[0].text)
     (machine.home / "up").write_text(machine.run(up.text))
     return machine
 
@@ -64,7 +64,7 @@ def members(machine: Machine) -> list[int]:
     return sorted(node["node"] for node in ask(machine, "cluster status"))
 
 
-@examples_of("docs/console.md")
+@examples_of("docs/guides/console.md")
 def test_console(laptop: Machine, examples: list[Block]) -> None:
     [block] = examples
     up, console = commands(block.text)
@@ -79,14 +79,14 @@ def test_console(laptop: Machine, examples: list[Block]) -> None:
     assert "<html" in (laptop.home / "page").read_text()
 
 
-@examples_of("docs/tutorial.md", language="json", name="tutorial")
-@examples_of("docs/mcp.md", "Connect a client", "json")
+@examples_of("docs/start/tutorial.md", language="json", name="tutorial")
+@examples_of("docs/guides/mcp.md", "Connect a client", "json")
 def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], tutorial: list[Block]) -> None:
     for block in (*examples, *tutorial):
         assert block.text in (laptop.home / "up").read_text()
 
 
-@examples_of("docs/commands.md", "Files and pipes")
+@examples_of("docs/reference/commands.md", "Files and pipes")
 def test_files_and_pipes(laptop: Machine, examples: list[Block]) -> None:
     files = {
         "config.json": '{"depth": 3}',
@@ -110,7 +110,7 @@ def test_files_and_pipes(laptop: Machine, examples: list[Block]) -> None:
         assert "depth" in laptop.run(export)
 
 
-@examples_of("docs/commands.md", "Values that others change too")
+@examples_of("docs/reference/commands.md", "Values that others change too")
 def test_shared_values(laptop: Machine, examples: list[Block]) -> None:
     laptop.run("snakepit session create demo || true; snakepit var set earlier 1 -s demo")
     # The session is younger than the ten minutes of the page.
@@ -127,7 +127,7 @@ def test_shared_values(laptop: Machine, examples: list[Block]) -> None:
     assert not re.search("visits|chat|mode", names)
 
 
-@examples_of("docs/commands.md", "Many objects")
+@examples_of("docs/reference/commands.md", "Many objects")
 def test_many_objects(laptop: Machine, examples: list[Block]) -> None:
     laptop.run("for name in job-1 job-2 jobs; do snakepit session create $name; done")
     [block] = examples
@@ -136,13 +136,13 @@ def test_many_objects(laptop: Machine, examples: list[Block]) -> None:
     assert re.findall(r"job[\w-]*", laptop.run("snakepit session ls")) == ["jobs"]
 
 
-@examples_of("docs/security.md", "Access rules")
+@examples_of("docs/operations/security.md", "Access rules")
 def test_access_rules(laptop: Machine, examples: list[Block]) -> None:
     [rules] = examples
     assert laptop.run(f"python -c {shlex.quote(ACCESS)}", rules.text) == "denied\n"
 
 
-@examples_of("docs/pools.md", "Pools without workers")
+@examples_of("docs/operations/pools.md", "Pools without workers")
 def test_error_of_a_pool(laptop: Machine, examples: list[Block]) -> None:
     [error] = examples
     (laptop.home / "broken.py").write_text("import no_such_library\n")
@@ -153,7 +153,7 @@ def test_error_of_a_pool(laptop: Machine, examples: list[Block]) -> None:
     Command("", add, lines).check(output)
 
 
-@examples_of("docs/operating.md", "The cluster does not respond")
+@examples_of("docs/operations/operating.md", "The cluster does not respond")
 def test_node_says_whether_it_is_ready(laptop: Machine, examples: list[Block]) -> None:
     [block] = examples
     curl, journal = block.text.splitlines()
@@ -163,8 +163,8 @@ def test_node_says_whether_it_is_ready(laptop: Machine, examples: list[Block]) -
     assert (ROOT / f"packaging/{unit}.service").exists()
 
 
-@examples_of("docs/cluster.md", "Add and remove nodes", name="resizing")
-@examples_of("docs/cluster.md", "Replace a node", name="replacing")
+@examples_of("docs/operations/cluster.md", "Add and remove nodes", name="resizing")
+@examples_of("docs/operations/cluster.md", "Replace a node", name="replacing")
 def test_members(laptop: Machine, resizing: list[Block], replacing: list[Block]) -> None:
     # test_manual_servers.py runs the second block of each section.
     [resize, _], [replace, _] = resizing, replacing
@@ -178,7 +178,7 @@ def test_members(laptop: Machine, resizing: list[Block], replacing: list[Block])
     assert members(laptop) == [1, 2, 6]
 
 
-@examples_of("docs/settings.md")
+@examples_of("docs/reference/settings.md")
 def test_smallest_settings_file(network: Network, examples: list[Block]) -> None:
     [settings] = examples
     machine = network.add("small", "10.0.0.12")
@@ -189,8 +189,8 @@ def test_smallest_settings_file(network: Network, examples: list[Block]) -> None
     wait_until(lambda: machine.run("snakepit call add a=2 b=40 || true") == "42\n")
 
 
-@examples_of("docs/pools.md", language="toml", name="labels")
-@examples_of("docs/telemetry.md")
+@examples_of("docs/operations/pools.md", language="toml", name="labels")
+@examples_of("docs/reference/telemetry.md")
 def test_parts_of_settings_files(network: Network, examples: list[Block], labels: list[Block]) -> None:
     machine = network.add("settings", "10.0.0.13")
     for block in (*examples, *labels):

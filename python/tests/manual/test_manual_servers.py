@@ -1,4 +1,4 @@
-"""Runs the examples of the manual that need several machines. test_remote.py runs those of docs/remote.md."""
+"""Runs the examples of the manual that need several machines. test_remote.py runs those of docs/operations/remote.md."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    """Three encrypted nodes, as in docs/remote.md. The first machine has the key in its home folder."""
+    """Three encrypted nodes, as in docs/operations/remote.md. The first machine has the key in its home folder."""
     network = Network(tmp_path_factory.mktemp("servers"))
     try:
         machines = [network.add(f"server-{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
@@ -68,7 +68,7 @@ def token_of(connection_string: str) -> str:
     return connection_string.removeprefix("snakepit://").partition("@")[0]
 
 
-@examples_of("docs/cluster.md")
+@examples_of("docs/operations/cluster.md")
 def test_create_move_add_and_replace(network: Network, examples: list[Block]) -> None:
     # test_manual_one_machine.py runs the two blocks for one machine.
     [_, add, _, replace, move] = examples
@@ -104,10 +104,10 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
     assert members() == [1, 2, 4, 5, 6]
 
 
-@examples_of("docs/security.md", "Users")
-@examples_of("docs/commands.md", "Connections", name="connections")
-@examples_of("docs/mcp.md", "Access", name="mcp")
-@examples_of("docs/sessions.md", language="text", name="sessions")
+@examples_of("docs/operations/security.md", "Users")
+@examples_of("docs/reference/commands.md", "Connections", name="connections")
+@examples_of("docs/guides/mcp.md", "Access", name="mcp")
+@examples_of("docs/guides/sessions.md", language="text", name="sessions")
 def test_user(
     servers: list[Machine],
     examples: list[Block],
@@ -149,8 +149,8 @@ def test_user(
     assert "create_session" not in machine.run(curl)
 
 
-@examples_of("docs/metrics.md")
-@examples_of("docs/remote.md", "Certificates", name="certificates")
+@examples_of("docs/reference/metrics.md")
+@examples_of("docs/operations/remote.md", "Certificates", name="certificates")
 def test_metrics_from_other_machines(
     servers: list[Machine], examples: list[Block], certificates: list[Block]
 ) -> None:
@@ -182,7 +182,7 @@ def test_metrics_from_other_machines(
         assert "snakepit_build_info" not in collector.run(curl)
 
 
-@examples_of("docs/backup.md", language="text")
+@examples_of("docs/operations/backup.md", language="text")
 def test_nightly_backup_and_restore(servers: list[Machine], examples: list[Block]) -> None:
     machine = servers[0]
 

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
 # These pages start their own cluster, or need none.
-SELF_CONTAINED = ("docs/http.md", "docs/testing.md", "docs/tools.md", "python/README.md")
+SELF_CONTAINED = ("docs/guides/http.md", "docs/guides/testing.md", "docs/guides/tools.md", "python/README.md")
 # Prerequisites of the other pages.
 MY_TOOLS = """
 from snakepit import tool

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/remote.md on machines with their own addresses, and records what they send."""
+"""Runs the commands of docs/operations/remote.md on machines with their own addresses, and records what they send."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
 
-PAGE = "docs/remote.md"
+PAGE = "docs/operations/remote.md"
 THREE_SERVERS = "Three servers, a laptop and a colleague"
 SERVERS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 # Writes and calls until its input ends. Each request must succeed.

@@ -31,7 +31,7 @@ def structure(html: str) -> list[str]:
 
 def test_pages_have_the_same_lists_and_tables_as_on_github(site: Path) -> None:
     github = MarkdownIt("commonmark").enable("table")
-    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")):
+    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")):
         name = str(page.relative_to(ROOT).with_suffix(".html")).replace("README", "index")
         [article] = re.findall(r"<article.*</article>", (site / name).read_text(), re.DOTALL)
         assert structure(article) == structure(github.render(page.read_text())), name
@@ -47,7 +47,7 @@ def test_nothing_is_loaded_from_other_hosts(site: Path) -> None:
 
 
 def test_links_to_source_files_show_their_text(site: Path) -> None:
-    assert 'href="../packaging/Containerfile.txt"' in (site / "docs/install.html").read_text()
+    assert 'href="../../packaging/Containerfile.txt"' in (site / "docs/start/install.html").read_text()
     assert (site / "packaging/Containerfile.txt").read_text() == (
         ROOT / "packaging/Containerfile"
     ).read_text()

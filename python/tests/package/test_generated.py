@@ -17,8 +17,8 @@ SESSION = "python/src/snakepit/_client/_aio_session.py"
 def copy(tmp_path: Path) -> Path:
     for folder in ("python/src/snakepit", "scripts/lib"):
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("__pycache__"))
-    (tmp_path / "docs").mkdir()
-    for file in ("docs/python-api.md", "python/pyproject.toml"):
+    (tmp_path / "docs/reference").mkdir(parents=True)
+    for file in ("docs/reference/python-api.md", "python/pyproject.toml"):
         shutil.copy(ROOT / file, tmp_path / file)
     return tmp_path
 

@@ -1,4 +1,4 @@
-"""Both transports and the command behind nginx and HAProxy, with the settings of docs/remote.md."""
+"""Both transports and the command behind nginx and HAProxy, with the settings of docs/operations/remote.md."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.transport.relay import Relay
 
 pytestmark = needs_nodes
 
-PAGE = "docs/remote.md"
+PAGE = "docs/operations/remote.md"
 CLIENTS = ("http2-sync", "http2-async", "grpcio-sync", "grpcio-async", "command")
 LARGE = "0123456789" * 25_000
 NGINX = """

@@ -87,7 +87,7 @@ def test_other_tools_get_maps() -> None:
     assert type(received(dict[str, dict[str, Any]], PLAIN)) is dict
 
 
-@examples_of("docs/values.md", language="json")
+@examples_of("docs/reference/values.md", language="json")
 def test_documented_forms(examples: list[Block]) -> None:
     table, content = (json.loads(block.text.replace("iVBORw0…", "iVBORw0KGgo=")) for block in examples)
     frame = pd.concat([pd.DataFrame({"amount": [amount]}) for amount in (10, 20)])

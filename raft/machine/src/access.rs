@@ -1,5 +1,5 @@
 //! Access rules: who may read, write and watch a variable. They are a JSON document with a rule for each action, see
-//! `docs/security.md`.
+//! `docs/operations/security.md`.
 
 use serde::Deserialize;
 use serde_json::Value as Json;

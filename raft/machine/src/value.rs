@@ -21,7 +21,7 @@ pub enum Value {
     Null,
     /// Bytes.
     Bytes(Vec<u8>),
-    /// A JSON object, as the text that was sent. Values that JSON lacks are marked as described in `docs/values.md`.
+    /// A JSON object, as the text that was sent. Values that JSON lacks are marked as described in `docs/reference/values.md`.
     Map(String),
     /// A JSON array, stored in the same way.
     List(String),

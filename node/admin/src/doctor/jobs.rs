@@ -122,6 +122,6 @@ fn warn(checks: &mut Checks, ready: u64, job: &Job) {
     checks.warn(
         "jobs",
         found,
-        hint.unwrap_or("see docs/operating.md#jobs-do-not-start"),
+        hint.unwrap_or("see docs/operations/operating.md#jobs-do-not-start"),
     );
 }

@@ -1,4 +1,4 @@
-//! Generates docs/cli.md from the definition of the command line, and from the examples in `examples.txt`.
+//! Generates docs/reference/cli.md from the definition of the command line, and from the examples in `examples.txt`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,14 +21,14 @@ type Examples = BTreeMap<String, Vec<&'static str>>;
 
 #[test]
 fn commands() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cli.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli.md");
     let page = page();
     if std::env::var_os("SNAKEPIT_RECORD").is_some_and(|value| value == "1") {
         fs::write(&path, &page).unwrap();
     }
     assert!(
         fs::read_to_string(&path).unwrap_or_default() == page,
-        "docs/cli.md is out of date; run this test with SNAKEPIT_RECORD=1"
+        "docs/reference/cli.md is out of date; run this test with SNAKEPIT_RECORD=1"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Checks that `docs/settings.md` has the ranges that a node enforces.
+//! Checks that `docs/reference/settings.md` has the ranges that a node enforces.
 
 use std::collections::BTreeMap;
 

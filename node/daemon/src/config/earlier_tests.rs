@@ -110,7 +110,7 @@ fn invalid_members_are_reported() {
     }
 }
 
-/// Every setting whose range is a path in `docs/settings.md`.
+/// Every setting whose range is a path in `docs/reference/settings.md`.
 #[test]
 fn paths_may_begin_with_the_home_directory() {
     let home = std::env::home_dir().unwrap();

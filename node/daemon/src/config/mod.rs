@@ -1,5 +1,5 @@
 //! Settings of a node, from four sources. Later sources override earlier ones: defaults, the TOML file, environment
-//! variables `SNAKEPIT_<SECTION>__<KEY>`, and flags. `docs/settings.md` lists all settings.
+//! variables `SNAKEPIT_<SECTION>__<KEY>`, and flags. `docs/reference/settings.md` lists all settings.
 //!
 //! To add a setting, add a line to [`sections`], and run the test `references::settings` with `SNAKEPIT_RECORD=1`.
 

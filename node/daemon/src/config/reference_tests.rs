@@ -1,4 +1,4 @@
-//! Makes the tables of `docs/settings.md` from the declarations of the settings.
+//! Makes the tables of `docs/reference/settings.md` from the declarations of the settings.
 //!
 //! The effect of a setting is its comment. The comment may end with these sentences, in this order: `See docs/PAGE.`
 //! becomes a link. `Default: TEXT.` and `Range: TEXT.` replace what the code says.
@@ -11,7 +11,7 @@ use snakepit_pool::PoolSettings;
 
 use crate::config::{Member, Settings};
 
-pub(crate) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/settings.md");
+pub(crate) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md");
 const SOURCES: &str = concat!(
     include_str!("sections.rs"),
     include_str!("members.rs"),
@@ -125,7 +125,8 @@ fn row(
         "the effect of {section}.{name} is too long"
     );
     if let Some(page) = page {
-        effect += &format!(" See [{}]({page}).", page.split('#').next().unwrap());
+        let file = page.split(['/', '#']).nth(1).unwrap();
+        effect += &format!(" See [{file}](../{page}).");
     }
     format!("| `{section}.{name}` | {default} | {range} | {effect} |\n")
 }
@@ -176,6 +177,6 @@ fn settings() {
     let difference = old.lines().zip(new.lines()).find(|(old, new)| old != new);
     assert!(
         old == new,
-        "docs/settings.md is out of date; hint: run this test with SNAKEPIT_RECORD=1\n{difference:#?}"
+        "docs/reference/settings.md is out of date; hint: run this test with SNAKEPIT_RECORD=1\n{difference:#?}"
     );
 }

@@ -1,6 +1,6 @@
 //! All settings with their descriptions, defaults and ranges. Names end in their unit.
 //!
-//! The tables in `docs/settings.md` are made from these lines; `reference_tests.rs` says how.
+//! The tables in `docs/reference/settings.md` are made from these lines; `reference_tests.rs` says how.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,13 +33,13 @@ settings_struct! {
         /// Directory for the log, the state and the snapshots. It is created if it is missing. Default: required.
         data_dir: PathBuf = PathBuf::new();
         /// File with the node key, the same on all nodes. It encrypts and authenticates all connections between machines;
-        /// empty for plain text. See docs/security.md#on-several-machines.
+        /// empty for plain text. See docs/operations/security.md#on-several-machines.
         key: PathBuf = PathBuf::new();
         /// Serve everybody who can connect, also in plain text from other machines. Only for private networks.
         insecure: bool = false;
         /// Serve only clients and nodes that run as the same user as this node. `snakepit cluster up` sets it.
         same_user_only: bool = false;
-        /// Add labels for the processor, the memory and the accelerators of the machine. See docs/pools.md#labels.
+        /// Add labels for the processor, the memory and the accelerators of the machine. See docs/operations/pools.md#labels.
         detect_hardware: bool = true;
         /// Labels, by which pools select nodes. They override detected ones. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
@@ -57,10 +57,10 @@ settings_struct! {
         http: SocketAddr = local(7201);
         /// Address for the HTTP API, MCP clients and the console; empty for none. Range: IP:port.
         web: String = String::new();
-        /// Origins whose web pages may use the HTTP API. See docs/http.md#web-pages. Range: origins, separated by commas.
+        /// Origins whose web pages may use the HTTP API. See docs/guides/http.md#web-pages. Range: origins, separated by commas.
         web_origins: String = String::new();
         /// File with a certificate of your own, for clients that do not know the node key. See
-        /// docs/remote.md#your-own-certificate.
+        /// docs/operations/remote.md#your-own-certificate.
         certificate: PathBuf = PathBuf::new();
         /// File with the private key of this certificate.
         certificate_key: PathBuf = PathBuf::new();
@@ -122,9 +122,9 @@ settings_struct! {
         /// When a follower reads, its own vote confirms that the leader still leads, so the leader need not ask others.
         reads_with_votes: bool = true;
         /// Log entry to apply as if it were empty; 0 for none. Only for an entry that no node can apply. See
-        /// docs/cluster.md#an-entry-that-cannot-be-applied.
+        /// docs/operations/cluster.md#an-entry-that-cannot-be-applied.
         skip_entry: u64 = 0, 0..=i64::MAX as u64;
-        /// Highest version of the state machine that the node supports. See docs/upgrade.md.
+        /// Highest version of the state machine that the node supports. See docs/operations/upgrade.md.
         machine_version_max: u64 = *VERSIONS.end() as u64, *VERSIONS.start() as u64..=*VERSIONS.end() as u64;
     }
 }
@@ -133,10 +133,10 @@ settings_struct! {
     /// Protection of the event log against changes.
     AuditSettings {
         /// File with the Ed25519 key that signs checkpoints, the same on all nodes; empty for unsigned checkpoints. See
-        /// docs/evidence.md#signing-keys.
+        /// docs/operations/evidence.md#signing-keys.
         signing_key: PathBuf = PathBuf::new();
         /// Time between two comparisons of the log with the logs of the other nodes. Each comparison also reads some stored
-        /// events again. See docs/cluster.md#how-nodes-check-their-own-logs.
+        /// events again. See docs/operations/cluster.md#how-nodes-check-their-own-logs.
         compare_interval_ms: u64 = 5_000, 50..=60 * MINUTE_MS;
         /// Directory of archived events; empty for `archive` in the data directory.
         archive_dir: PathBuf = PathBuf::new();
@@ -177,7 +177,7 @@ settings_struct! {
         pools_max: u64 = 256, 0..=10_000;
         /// Maximum size of one pool's definition.
         pool_bytes_max: u64 = 64 * KIB, KIB..=MIB;
-        /// Maximum number of subjects, including erased ones. See docs/sealed.md.
+        /// Maximum number of subjects, including erased ones. See docs/operations/sealed.md.
         subjects_max: u64 = 1_000_000, 1..=1_000_000_000;
         /// Maximum number of items in a list whose end is changed.
         list_items_max: u64 = 1_000_000, 1..=1_000_000_000;
@@ -256,7 +256,7 @@ settings_struct! {
     /// Jobs that run on this node.
     JobSettings {
         /// Time without a message of this node after which the leader gives up its running jobs. After four fifths of it,
-        /// the node itself stops those that can start again elsewhere. See docs/jobs.md.
+        /// the node itself stops those that can start again elsewhere. See docs/guides/jobs.md.
         node_timeout_ms: u64 = 10_000, 1_000..=24 * 60 * MINUTE_MS;
     }
 }

@@ -1,4 +1,4 @@
-//! Inside the cluster, maps with special keys stand for bytes and for floats that JSON lacks (docs/values.md). Callers
+//! Inside the cluster, maps with special keys stand for bytes and for floats that JSON lacks (docs/reference/values.md). Callers
 //! of tools over HTTP send and get plain JSON, in which these keys mean nothing.
 
 /// The special keys begin with this.

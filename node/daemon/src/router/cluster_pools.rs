@@ -72,7 +72,7 @@ fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
     }
     let pool: PoolSettings = serde_json::from_value(fields.clone().into()).map_err(|error| {
         format!(
-            "{}; hint: see docs/settings.md",
+            "{}; hint: see docs/reference/settings.md",
             field_errors(fields, &error)
         )
     })?;

@@ -1,4 +1,4 @@
-//! Labels for the processor, the memory and the accelerators of the machine. `docs/pools.md` lists them. Anything
+//! Labels for the processor, the memory and the accelerators of the machine. `docs/operations/pools.md` lists them. Anything
 //! that cannot be read has no label.
 
 use std::collections::BTreeMap;

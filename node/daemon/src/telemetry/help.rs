@@ -2,7 +2,7 @@
 
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 
-const MANUAL: &str = include_str!("../../../../docs/metrics.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Register a help text for each row in the tables of the manual.
 pub(super) fn describe() {

@@ -1,4 +1,4 @@
-//! Tests of the format of log records, and of the metrics in `docs/metrics.md`.
+//! Tests of the format of log records, and of the metrics in `docs/reference/metrics.md`.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use crate::config::{LogFormat, LogSettings};
 
 const DOC: &str = include_str!(concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../../docs/metrics.md"
+    "/../../docs/reference/metrics.md"
 ));
 
 /// A writer whose clones write to the same buffer.
@@ -213,7 +213,7 @@ fn the_metrics_are_documented() {
     for name in names {
         assert!(
             DOC.contains(&format!("| `{name}` |")),
-            "{name} is missing in docs/metrics.md"
+            "{name} is missing in docs/reference/metrics.md"
         );
     }
 }

@@ -178,7 +178,7 @@ fn write_group(
 pub(crate) fn unpack(table: &Path, lines: &Path) -> Result {
     let foreign = |error: &dyn Display| {
         failed!("{} cannot be verified: {error}", table.display()).hint(
-            "convert it to JSON lines, for example with DuckDB: see \"Reading an export\" in docs/evidence.md",
+            "convert it to JSON lines, for example with DuckDB: see \"Reading an export\" in docs/operations/evidence.md",
         )
     };
     let input = File::open(table).map_err(Error::file("read", table))?;

@@ -2,7 +2,7 @@
 //! increments a counter, logs the event at `debug`, and sends it to all subscribers ([`subscribe`]). Without a
 //! subscriber, an event only costs the counter.
 //!
-//! `docs/telemetry.md` lists all events. A test compares this list with the code.
+//! `docs/reference/telemetry.md` lists all events. A test compares this list with the code.
 
 mod bus;
 

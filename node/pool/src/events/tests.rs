@@ -10,11 +10,11 @@ use super::*;
 
 const DOC: &str = include_str!(concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../../docs/telemetry.md"
+    "/../../docs/reference/telemetry.md"
 ));
 const METRICS_DOC: &str = include_str!(concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../../docs/metrics.md"
+    "/../../docs/reference/metrics.md"
 ));
 
 fn int(number: i64) -> TelemetryValue {
@@ -111,7 +111,7 @@ fn the_documentation_lists_these_events() {
     });
     let rows: Vec<_> = rows.collect();
     for row in &rows {
-        assert!(DOC.contains(row), "docs/telemetry.md lacks {row}");
+        assert!(DOC.contains(row), "docs/reference/telemetry.md lacks {row}");
     }
     // Only the names of events contain dots.
     let section = DOC.split("## Events").nth(1).unwrap();

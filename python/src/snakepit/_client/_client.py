@@ -95,7 +95,7 @@ class Client:
 
         `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
         the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/tools.md.
+        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
         """
         if callable(tool):
             typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS)
@@ -316,7 +316,7 @@ class Client:
     ) -> int:
         """Create a pool on all nodes, or replace its definition. Returns the new version.
 
-        `definition` has the settings of docs/settings.md, such as `adapter` and `size`. Raises Conflict if
+        `definition` has the settings of docs/reference/settings.md, such as `adapter` and `size`. Raises Conflict if
         `expected_version` is not the current version, and AlreadyExists with `create_only` if the pool
         exists.
         """

@@ -54,7 +54,7 @@ class ClientCall(Method):
 
         `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
         the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/tools.md.
+        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
         """
     @overload
     def __call__(
@@ -651,7 +651,7 @@ class AsyncClientCall(Method):
 
         `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
         the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/tools.md.
+        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
         """
     @overload
     async def __call__(

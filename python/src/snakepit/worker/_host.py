@@ -20,7 +20,7 @@ from snakepit.worker._constructor import refuse_arguments
 from snakepit.worker._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source
 from snakepit.worker._settings import Concurrency, Instance
 
-# Selects the result format of an old Snakepit version; see docs/compatibility.md.
+# Selects the result format of an old Snakepit version; see docs/reference/compatibility.md.
 LEGACY_RESULTS: Final = "SNAKEPIT_LEGACY_RESULTS"
 # Attributes of adapters that expect a context object; see `_interface`.
 _CONTEXT_MARKS: Final = (

@@ -47,7 +47,7 @@ pub(crate) struct Args {
     /// Label that a node must have (placement); may be repeated
     #[arg(long, hide = true, value_parser = pair, value_name = "LABEL=VALUE")]
     place: Vec<(String, String)>,
-    /// Any other setting, as in TOML (see docs/settings.md); may be repeated
+    /// Any other setting, as in TOML (see docs/reference/settings.md); may be repeated
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
     /// Maximum time to wait until each node has a worker, or a worker fails; 0 does not wait. If this is given, the

@@ -56,7 +56,7 @@ class CallOptions:
     also if the tool is not marked so. A repeated call with the same `idempotency_key` does not run again, but
     returns the answer of the first call; streams do not support this. `request_id` names the request in logs,
     and does not make a repetition safe. `correlation_id` is attached to all events and requests of the call.
-    `metadata` is sent with the call; docs/bridge.md lists the keys that nodes know. `principal` is for whom
+    `metadata` is sent with the call; docs/reference/bridge.md lists the keys that nodes know. `principal` is for whom
     this call is made, instead of the client's own principal. It is not verified. With `wait=False`, the
     client does not repeat a call that is refused because no worker is free, but raises Exhausted. The call
     still waits in the queue of its pool, if the pool has one.

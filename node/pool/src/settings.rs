@@ -76,12 +76,12 @@ macro_rules! word {
 word! {
     /// How a worker runs calls at the same time.
     Concurrency {
-        /// One call at a time. For more parallel calls, use more workers.
+        /// One call at a time; add workers for parallelism.
         #[default]
         Process = "process",
-        /// One thread for each slot.
+        /// One thread per slot.
         Thread = "thread",
-        /// Up to `slots` async tools share an event loop. Sync tools run one after the other.
+        /// Up to `slots` async calls share an event loop; sync tools run one at a time.
         Asyncio = "asyncio",
     }
 }
@@ -89,10 +89,10 @@ word! {
 word! {
     /// How worker processes are started.
     Start {
-        /// Forked from a process that has loaded the runtime. This takes a few milliseconds.
+        /// Fork from a process that has already loaded the runtime, which takes a few milliseconds.
         #[default]
         Fork = "fork",
-        /// Each worker is a new process.
+        /// Start a fresh process for each worker.
         Spawn = "spawn",
     }
 }
@@ -100,12 +100,12 @@ word! {
 word! {
     /// Which worker runs a session's calls.
     Affinity {
-        /// The same worker if it is free, else any.
+        /// The same worker if it is free, otherwise any worker.
         #[default]
         Hint = "hint",
-        /// Always the same worker. Calls wait while it is busy.
+        /// Always the same worker; calls queue while it is busy.
         StrictQueue = "strict_queue",
-        /// Always the same worker. Calls are refused while it is busy.
+        /// Always the same worker; calls are rejected while it is busy.
         StrictFailFast = "strict_fail_fast",
     }
 }
@@ -115,10 +115,10 @@ word! {
     Journal {
         /// Nothing.
         Off = "off",
-        /// Who called which tool, where and how long it ran, and how it ended. Callers do not wait for this.
+        /// Caller, tool, worker, duration and outcome, written asynchronously.
         #[default]
         Outcome = "outcome",
-        /// Also arguments, before the call runs, and results, before the caller gets them.
+        /// Also the arguments (before the call runs) and the result (before the caller receives it).
         Full = "full",
     }
 }
@@ -126,12 +126,12 @@ word! {
 word! {
     /// When the adapter's class is instantiated.
     Instance {
-        /// As the attribute `instance` of the class says.
+        /// Follow the class's `instance` attribute, which defaults to once per call.
         #[default]
         Adapter = "adapter",
-        /// For each call.
+        /// Once per call.
         Request = "request",
-        /// Once for each worker.
+        /// Once per worker.
         Worker = "worker",
     }
 }
@@ -179,103 +179,111 @@ macro_rules! pool_settings {
 
 pool_settings! {
     workers {
-        /// The name of the pool. Range: 1 to 64 letters, digits, `-` and `_`.
+        /// Pool name. Range: 1 to 64 letters, digits, `-` and `_`.
         name: String = "default".into();
-        /// The module or class with the tools. Default: required. Range: `pkg.mod` or `pkg.mod.Class`.
+        /// The Python module or class that defines the tools. Default: required. Range: `pkg.mod` or `pkg.mod.Class`.
         adapter: String = String::new();
-        /// Number of calls that a worker runs at once; always 1 if `concurrency` is `process`.
+        /// Number of concurrent calls per worker. Must be 1 if `concurrency` is `process`.
         slots: u32 = 1, 1..=SLOTS_MAX.into();
         /// The Python interpreter. Default: `$SNAKEPIT_PYTHON`, or python3. Range: a path or a name in `PATH`.
         python: String = default_python();
-        /// A virtual environment. Its Python replaces `python`, and its programs come first in `PATH`. Range: a path.
+        /// Virtual environment for the workers. Its interpreter overrides `python`, and its executables come first in
+        /// `PATH`. Range: a path.
         venv: String = String::new();
-        /// The command that starts each worker, instead of `PYTHON -m snakepit.worker`; empty: none.
+        /// Custom command that starts each worker. If empty, `PYTHON -m snakepit.worker` is used.
         command: Vec<String> = Vec::new();
-        /// The workers' working directory, where adapters are searched first; empty: the node's. Range: a path.
+        /// Working directory of the workers, and the first place searched for the adapter. If empty, the node's is used.
+        /// Range: a path.
         cwd: String = String::new();
-        /// Environment variables, added to the node's without its `SNAKEPIT_*` variables. See docs/operations/pools.md#environment.
+        /// Extra environment variables. Workers also inherit the node's environment, except for `SNAKEPIT_*` variables. See
+        /// docs/operations/pools.md#environment.
         env: BTreeMap<String, String> = BTreeMap::new();
-        /// How a worker runs calls at the same time. See docs/operations/pools.md#several-calls-at-the-same-time.
+        /// Concurrency model of each worker. See docs/operations/pools.md#several-calls-at-the-same-time.
         concurrency: Concurrency = Concurrency::default();
-        /// When the adapter's class is instantiated.
+        /// How often the adapter class is instantiated.
         instance: Instance = Instance::default();
-        /// How worker processes are started.
+        /// How worker processes start.
         start: Start = Start::default();
-        /// Import the adapter before workers are forked. Saves time and memory, but does not work with adapters
-        /// that start threads when they are imported.
+        /// Import the adapter once, before forking workers. This saves startup time and memory, but does not work with
+        /// adapters that start threads on import.
         preload: bool = false;
-        /// How long a worker may take to reconnect after its stream broke.
+        /// How long a worker has to reconnect after losing its connection to the node.
         reconnect_ms: u64 = 5_000, 0..=DAY_MS;
-        /// Time between two heartbeats of a worker.
+        /// Interval between worker heartbeats.
         heartbeat_interval_ms: u64 = 2_000, 10..=DAY_MS;
-        /// Number of calls that a worker may hold for each slot, including running ones. Only calls of quick tools wait at a
-        /// worker; others wait for the first free one. Range: 1 to 65536 / `pool.slots`.
+        /// Maximum number of calls sent to a worker per slot, including running ones. Only calls to fast tools queue at a
+        /// worker; the rest wait for the first free worker. Range: 1 to 65536 / `pool.slots`.
         credits_per_slot: u32 = 32;
-        /// Number of chunks of a stream that may be sent ahead of a slow reader.
+        /// Number of chunks that a stream may send ahead of a slow reader before backpressure applies.
         chunk_credits: u32 = 64, 1..=CREDITS_MAX.into();
-        /// The largest message between node and worker.
+        /// Maximum size of a message between the node and a worker.
         message_bytes_max: usize = 64 << 20, 64 << 10..=MESSAGE_BYTES_MAX as u64;
     }
     node {
-        /// Number of workers on each node. Default: the number of cores.
+        /// Number of workers per node. Default: the number of cores.
         size: usize = std::thread::available_parallelism().map_or(1, NonZeroUsize::get), 0..=1_024;
-        /// Labels of the pool, for information only. Range: 64 strings.
+        /// Pool labels, for information only. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
-        /// Labels that a node must have to run workers of the pool: a value, `*` for any value, or `>=N`. Range: 64 strings.
+        /// Labels that a node must have to run this pool. Each is an exact value, `*` for any value, or `>=N`. Range: 64
+        /// strings.
         placement: BTreeMap<String, String> = BTreeMap::new();
         /// Which worker runs a session's calls. See docs/operations/pools.md#affinity.
         affinity: Affinity = Affinity::default();
-        /// What the log records about calls. See docs/operations/pools.md#journal.
+        /// What the event log records about each call. See docs/operations/pools.md#journal.
         journal: Journal = Journal::default();
-        /// Maximum number of retries of an idempotent call that was lost.
+        /// Maximum number of retries for an idempotent call that was lost, for example in a worker crash.
         retries_max: u32 = 2, 0..=100;
-        /// The pause before the first retry. It doubles each time, and is shortened by up to a quarter at random.
+        /// Delay before the first retry. Retries use exponential backoff: the delay doubles each time, minus up to 25% of
+        /// jitter.
         retry_backoff_ms: u64 = 100, 1..=DAY_MS;
-        /// The longest pause before a retry. Range: `pool.retry_backoff_ms` to 86400000.
+        /// Maximum delay before a retry. Range: `pool.retry_backoff_ms` to 86400000.
         retry_backoff_max_ms: u64 = 30_000;
-        /// Calls of a tool that are lost or reach their deadline in a row, after which the pool refuses the tool for a
-        /// while; 0: never. See docs/operations/pools.md#circuit-breaker.
+        /// Number of consecutive lost or timed-out calls to a tool that opens its circuit breaker; 0 disables the breaker.
+        /// See docs/operations/pools.md#circuit-breaker.
         breaker_failures: u32 = 5, 0..=10_000;
-        /// How long the pool refuses the tool.
+        /// How long an open circuit breaker rejects calls to the tool.
         breaker_reset_ms: u64 = 30_000, 1..=DAY_MS;
-        /// Number of calls that then test the tool.
+        /// Number of trial calls allowed while the circuit breaker is half-open.
         breaker_trials: u32 = 1, 1..=1_000;
-        /// Number of crashes within `taint_ms` that taint a worker's place; 0: never. See docs/operations/pools.md#taint.
+        /// Number of crashes within `taint_ms` that mark a worker's place (its index in the pool) as tainted; 0 disables
+        /// tainting. See docs/operations/pools.md#taint.
         taint_crashes: u32 = 3, 0..=1_000;
         /// How long a place stays tainted after its last crash.
         taint_ms: u64 = 60_000, 1..=DAY_MS;
-        /// Age at which a worker is replaced. Up to a tenth is added at random; 0: never.
+        /// Replace a worker at this age, plus up to 10% of jitter; 0 disables this.
         recycle_age_ms: u64 = 0, 0..=365 * DAY_MS;
-        /// Number of calls after which a worker is replaced; 0: never. Range: 0 to 18446744073709551615.
+        /// Replace a worker after this many calls; 0 disables this. Range: 0 to 18446744073709551615.
         recycle_calls: u64 = 0;
-        /// Memory of the worker's process at which it is replaced; 0: never.
+        /// Replace a worker when its resident memory (RSS) reaches this size; 0 disables this.
         recycle_rss_bytes: u64 = 0, 0..=1 << 50;
-        /// Number of slots on each node that jobs leave to ordinary calls. Jobs may always use one.
+        /// Number of slots per node reserved for direct calls, so that jobs cannot starve them. Jobs can always use at least
+        /// one slot.
         slots_for_calls: u32 = 1, 0..=1_000_000;
-        /// Maximum number of waiting calls.
+        /// Maximum number of queued calls.
         queue_max: usize = 1_000, 0..=1_000_000;
-        /// How long a call may wait for a worker.
+        /// How long a call may wait in the queue for a worker.
         queue_timeout_ms: u64 = 10_000, 1..=DAY_MS;
-        /// Time limit of a call without a deadline, including the time that it waits.
+        /// Default timeout for calls without a deadline, including time spent in the queue.
         call_timeout_ms: u64 = 300_000, 1..=DAY_MS;
-        /// How long a tool may continue after its call was cancelled. Then its worker is replaced, and killed when its
-        /// other calls have ended.
+        /// Grace period for a tool to stop after its call is cancelled. If it keeps running, its worker is replaced, and
+        /// killed once its other calls have finished.
         cancel_grace_ms: CancelGrace = CancelGrace::default(), 0..=DAY_MS;
-        /// How long a cancelled stream may take to reach its next `yield`. Not used if `cancel_grace_ms` is set.
+        /// Grace period for a cancelled stream to reach its next `yield`. Ignored if `cancel_grace_ms` is set.
         cancel_yield_ms: u64 = 30_000, 0..=DAY_MS;
-        /// Maximum number of workers that start at the same time.
+        /// Maximum number of workers starting at the same time.
         start_batch: usize = 4, 1..=1_024;
-        /// How long a start may take, including the import of the adapter. Then the worker is ended. Set it well above the
-        /// time that the largest model needs to load.
+        /// Timeout for worker startup, including importing the adapter. A worker that exceeds it is stopped, so allow plenty
+        /// of time for your largest model to load.
         start_timeout_ms: u64 = 600_000, 1..=DAY_MS;
-        /// How long a worker may take to end after its calls. If the node stops, this includes the calls.
+        /// How long a draining worker has to exit after finishing its calls. During node shutdown, the calls must also
+        /// finish within this time.
         drain_timeout_ms: u64 = 6_000, 0..=DAY_MS;
-        /// The pause before the first restart after a crash or a failed start. It doubles each time.
+        /// Delay before the first restart after a crash or failed start. It doubles each time (exponential backoff).
         backoff_min_ms: u64 = 200, 1..=DAY_MS;
-        /// The longest pause before a restart. After a worker has run this long, the next pause is the shortest again.
-        /// Range: `pool.backoff_min_ms` to 86400000.
+        /// Maximum delay before a restart. The backoff resets once a worker has run for this long. Range:
+        /// `pool.backoff_min_ms` to 86400000.
         backoff_max_ms: u64 = 10_000;
-        /// Missed heartbeats after which an idle worker is replaced. A busy worker may miss twelve times as many.
+        /// Number of missed heartbeats before an idle worker is replaced. A busy worker may miss 12 times as many.
         heartbeat_misses_max: u32 = 5, 1..=1_000;
     }
 }

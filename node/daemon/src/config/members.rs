@@ -9,13 +9,13 @@ use super::{Settings, is_address};
 settings_struct! {
     /// A node of a new cluster, with the addresses at which others reach it.
     Member {
-        /// `node.id` of the node. One of the ids must be that of the node itself. Default: required.
+        /// The member's `node.id`. The list must include this node. Default: required.
         id: u64 = 0, 1..=i64::MAX as u64;
         /// Address for clients. Default: required. Range: host:port.
         client: String = String::new();
         /// Address for other nodes. Default: required. Range: host:port.
         peer: String = String::new();
-        /// Address for HTTP. Default: required. Range: host:port.
+        /// Address for health checks and metrics. Default: required. Range: host:port.
         http: String = String::new();
     }
 }

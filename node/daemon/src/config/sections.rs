@@ -23,25 +23,28 @@ const fn local(port: u16) -> SocketAddr {
 settings_struct! {
     /// Identity of the node, and access to it.
     NodeSettings {
-        /// The id that an empty node asks for; 0 for any. The cluster gives it another one if this id is or was in use.
+        /// Node id to request when an empty node joins; 0 for any. If the id is or was in use, the cluster assigns another
+        /// one.
         id: u64 = 0, 0..=i64::MAX as u64;
-        /// Client addresses of nodes whose cluster an empty node joins by itself. Range: addresses, separated by commas.
+        /// Client addresses of existing nodes. An empty node joins their cluster automatically. Range: addresses, separated
+        /// by commas.
         join: String = String::new();
-        /// Name of the cluster, the same on all nodes. The node refuses data directories and nodes of other clusters.
+        /// Cluster name; must be the same on all nodes. The node rejects data directories and peers of other clusters.
         /// Default: required. Range: 1 to 128 bytes.
         cluster_id: String = String::new();
-        /// Directory for the log, the state and the snapshots. It is created if it is missing. Default: required.
+        /// Directory for the log, state and snapshots. Created if it does not exist. Default: required.
         data_dir: PathBuf = PathBuf::new();
-        /// File with the node key, the same on all nodes. It encrypts and authenticates all connections between machines;
-        /// empty for plain text. See docs/operations/security.md#on-several-machines.
+        /// File with the node key, a secret that all nodes share. It enables TLS and authentication on all connections
+        /// between machines. If empty, traffic is unencrypted. See docs/operations/security.md#on-several-machines.
         key: PathBuf = PathBuf::new();
-        /// Serve everybody who can connect, also in plain text from other machines. Only for private networks.
+        /// Accept any caller without authentication, even over unencrypted connections from other machines. Use this only on
+        /// a private network.
         insecure: bool = false;
-        /// Serve only clients and nodes that run as the same user as this node. `snakepit cluster up` sets it.
+        /// Accept only clients and nodes that run as the same Unix user as this node. `snakepit cluster up` turns this on.
         same_user_only: bool = false;
-        /// Add labels for the processor, the memory and the accelerators of the machine. See docs/operations/pools.md#labels.
+        /// Detect the machine's CPU, memory and accelerators, and add them as labels. See docs/operations/pools.md#labels.
         detect_hardware: bool = true;
-        /// Labels, by which pools select nodes. They override detected ones. Range: 64 strings.
+        /// Node labels, used for pool placement. They override detected labels. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
     }
 }
@@ -55,16 +58,17 @@ settings_struct! {
         peer: SocketAddr = local(7101);
         /// Address for health checks and metrics (HTTP).
         http: SocketAddr = local(7201);
-        /// Address for the HTTP API, MCP clients and the console; empty for none. Range: IP:port.
+        /// Address for the HTTP API, MCP and the console; empty disables them. Range: IP:port.
         web: String = String::new();
-        /// Origins whose web pages may use the HTTP API. See docs/guides/http.md#web-pages. Range: origins, separated by commas.
+        /// Origins that may call the HTTP API from a browser (CORS). See docs/guides/http.md#web-pages. Range: origins,
+        /// separated by commas.
         web_origins: String = String::new();
-        /// File with a certificate of your own, for clients that do not know the node key. See
+        /// File with your own TLS certificate, for clients that do not know the node key. See
         /// docs/operations/remote.md#your-own-certificate.
         certificate: PathBuf = PathBuf::new();
-        /// File with the private key of this certificate.
+        /// File with the private key for `listen.certificate`.
         certificate_key: PathBuf = PathBuf::new();
-        /// Send small responses that are ready at the same time with one system call.
+        /// Combine small responses that are ready at the same time into one system call.
         batch_responses: bool = true;
     }
 }
@@ -76,7 +80,7 @@ settings_struct! {
         client: String = String::new();
         /// Address for other nodes. Range: host:port.
         peer: String = String::new();
-        /// Address for HTTP. Range: host:port.
+        /// Address for health checks and metrics. Range: host:port.
         http: String = String::new();
         /// Address for the HTTP API, MCP clients and browsers. Range: host:port.
         web: String = String::new();
@@ -93,38 +97,40 @@ impl ListenSettings {
 settings_struct! {
     /// Timeouts, log and queues of Raft.
     RaftSettings {
-        /// Time between heartbeats of the leader. Also the time limit of one RPC.
+        /// Interval between the leader's heartbeats. Also the timeout for a single RPC.
         heartbeat_interval_ms: u64 = 100, 10..=MINUTE_MS;
-        /// Minimum time between the end of a leader's lease and an election; more than two heartbeat intervals.
+        /// Minimum wait before an election once the leader's lease has expired. Must exceed two heartbeat intervals.
         election_timeout_min_ms: u64 = 300, 20..=10 * MINUTE_MS;
-        /// Maximum time between the end of a leader's lease and an election, and length of the lease; above the minimum.
+        /// Maximum wait before an election once the leader's lease has expired, and also the lease duration. Must exceed the
+        /// minimum.
         election_timeout_max_ms: u64 = 600, 20..=10 * MINUTE_MS;
-        /// Applied entries after which the next snapshot is made. A lower value shortens restarts, but writes more to disk.
+        /// Number of applied entries between snapshots. A lower value speeds up restarts but writes more to disk.
         snapshot_entries: u64 = 100_000, 100..=1_000_000_000;
-        /// Entries that stay in the log after a snapshot, so that a follower that is slightly behind needs no snapshot.
+        /// Number of log entries to keep after a snapshot, so that a follower that lags slightly can catch up without one.
         log_entries_kept: u64 = 10_000, 0..=1_000_000_000;
-        /// Approximate maximum size of the log. A snapshot is made after half of it.
+        /// Approximate size limit of the Raft log. The node takes a snapshot whenever the log has grown by half this size.
         log_bytes_max: u64 = 4 * GIB, 64 * MIB..=1 << 50;
-        /// Maximum number of commands in one proposal.
+        /// Maximum number of commands batched into one proposal.
         proposal_commands_max: usize = 512, 1..=65_536;
-        /// Maximum size of one proposal. A larger command is proposed alone.
+        /// Maximum size of one proposal. A larger command is proposed on its own.
         proposal_bytes_max: usize = 256 << 10, KIB..=64 * MIB;
-        /// Maximum number of proposals that wait for their commit at the same time.
+        /// Maximum number of uncommitted proposals in flight.
         proposals_in_flight_max: usize = 2, 1..=64;
-        /// Maximum number of commands that wait to be proposed; at least `raft.proposal_commands_max`.
+        /// Maximum number of commands in the proposal queue. Must be at least `raft.proposal_commands_max`.
         propose_queue_max: usize = 16_384, 1..=1_000_000;
-        /// Maximum total size of commands that wait to be proposed; at least `limits.message_bytes_max`.
+        /// Maximum total size of the commands in the proposal queue. Must be at least `limits.message_bytes_max`.
         propose_queue_bytes_max: usize = 64 << 20, MIB..=4 * GIB;
-        /// Maximum size of the entries in one message to a follower. A larger entry is sent alone.
+        /// Maximum size of the entries in one replication message. A larger entry is sent on its own.
         append_bytes_max: usize = 1 << 20, KIB..=64 * MIB;
-        /// Maximum delay between the commit of an entry and its application, if nothing waits for it; 0 for none.
+        /// How long a node may defer applying a committed entry that nothing is waiting for; 0 applies it immediately.
         apply_lag_max_ms: u64 = 100, 0..=1_000;
-        /// When a follower reads, its own vote confirms that the leader still leads, so the leader need not ask others.
+        /// For reads on a follower, count that follower's vote toward the quorum that confirms the leader. This can save the
+        /// leader a round trip to the other nodes.
         reads_with_votes: bool = true;
-        /// Log entry to apply as if it were empty; 0 for none. Only for an entry that no node can apply. See
+        /// Index of a log entry to apply as a no-op; 0 for none. Use this only for an entry that no node can apply. See
         /// docs/operations/cluster.md#an-entry-that-cannot-be-applied.
         skip_entry: u64 = 0, 0..=i64::MAX as u64;
-        /// Highest version of the state machine that the node supports. See docs/operations/upgrade.md.
+        /// Highest state machine version that this node supports. See docs/operations/upgrade.md.
         machine_version_max: u64 = *VERSIONS.end() as u64, *VERSIONS.start() as u64..=*VERSIONS.end() as u64;
     }
 }
@@ -132,13 +138,13 @@ settings_struct! {
 settings_struct! {
     /// Protection of the event log against changes.
     AuditSettings {
-        /// File with the Ed25519 key that signs checkpoints, the same on all nodes; empty for unsigned checkpoints. See
-        /// docs/operations/evidence.md#signing-keys.
+        /// File with the Ed25519 key that signs checkpoints; must be the same on all nodes. If empty, checkpoints are
+        /// unsigned. See docs/operations/evidence.md#signing-keys.
         signing_key: PathBuf = PathBuf::new();
-        /// Time between two comparisons of the log with the logs of the other nodes. Each comparison also reads some stored
-        /// events again. See docs/operations/cluster.md#how-nodes-check-their-own-logs.
+        /// How often the node compares its event log with those of the other nodes. Each comparison also re-reads some
+        /// stored events. See docs/operations/cluster.md#how-nodes-check-their-own-logs.
         compare_interval_ms: u64 = 5_000, 50..=60 * MINUTE_MS;
-        /// Directory of archived events; empty for `archive` in the data directory.
+        /// Directory for archived events. If empty, `archive` in the data directory is used.
         archive_dir: PathBuf = PathBuf::new();
     }
 }
@@ -152,57 +158,58 @@ settings_struct! {
         variables_per_session_max: u64 = 6_000, 1..=10_000_000;
         /// Maximum size of one value.
         value_bytes_max: u64 = 4 * MIB, KIB..=32 * MIB;
-        /// Maximum number of variables in one batch of writes or reads.
+        /// Maximum number of variables in one batch read or write.
         batch_variables_max: u64 = 10_000, 1..=1_000_000;
-        /// Maximum size of all changes of one request: values, metadata and constraints, plus 1 KiB for each
-        /// variable, program and dependency.
+        /// Maximum total size of the changes in one request: values, metadata and constraints, plus 1 KiB per variable,
+        /// program and dependency.
         change_bytes_max: u64 = 6 * MIB, MIB..=GIB;
-        /// Maximum size of the metadata of one session or variable, keys and values together.
+        /// Maximum metadata size per session or variable, counting keys and values.
         metadata_bytes_max: u64 = 64 * KIB, 0..=16 * MIB;
-        /// Maximum size of the constraints document of one variable.
+        /// Maximum size of one variable's constraints.
         constraints_bytes_max: u64 = 64 * KIB, 0..=16 * MIB;
-        /// Shortest time to live (TTL) of a session.
+        /// Minimum session TTL (time to live).
         ttl_min_ms: u64 = 1_000, 1..=YEAR_MS;
-        /// Longest TTL of a session; at least `limits.ttl_min_ms`.
+        /// Maximum session TTL. Must be at least `limits.ttl_min_ms`.
         ttl_max_ms: u64 = 100 * YEAR_MS, 1_000..=100 * YEAR_MS;
-        /// Maximum number of variables that one variable may depend on, and that may depend on it.
+        /// Maximum number of dependencies per variable. The same limit applies to its dependents.
         dependencies_per_variable_max: u64 = 256, 0..=100_000;
-        /// Maximum number of programs in one session.
+        /// Maximum number of programs (stored JSON documents) in one session.
         programs_per_session_max: u64 = 1_000, 0..=1_000_000;
-        /// Maximum number of programs that belong to the cluster instead of a session.
+        /// Maximum number of cluster-wide programs, which belong to no session.
         global_programs_max: u64 = 1_000_000, 0..=10_000_000;
         /// Maximum number of tools registered in one session.
         tools_per_session_max: u64 = 1_000, 0..=100_000;
-        /// Maximum number of pools that are defined for the whole cluster.
+        /// Maximum number of cluster-wide pools.
         pools_max: u64 = 256, 0..=10_000;
-        /// Maximum size of one pool's definition.
+        /// Maximum size of one pool definition.
         pool_bytes_max: u64 = 64 * KIB, KIB..=MIB;
-        /// Maximum number of subjects, including erased ones. See docs/operations/sealed.md.
+        /// Maximum number of data subjects, including erased ones. See docs/operations/sealed.md.
         subjects_max: u64 = 1_000_000, 1..=1_000_000_000;
-        /// Maximum number of items in a list whose end is changed.
+        /// Maximum length of a list that you change with list operations such as `append`.
         list_items_max: u64 = 1_000_000, 1..=1_000_000_000;
-        /// Maximum number of open jobs in one session.
+        /// Maximum number of open (unfinished) jobs in one session.
         jobs_per_session_max: u64 = 1_000_000, 0..=1_000_000_000;
-        /// Maximum number of watches that the node serves at the same time. A request that waits for a job counts as one.
+        /// Maximum number of concurrent watches on this node. A request that is waiting for a job counts as a watch.
         watches_max: usize = 10_000, 0..=1_000_000;
-        /// Maximum number of updates that wait for one watcher. With more, the watch ends, and its error says where to
+        /// Maximum number of updates buffered for one watcher. On overflow, the watch fails with an error that says where to
         /// resume.
         watch_updates_max: usize = 1_024, 16..=65_536;
-        /// Maximum size of one gRPC message; above `limits.value_bytes_max`. Larger ones are refused with OUT_OF_RANGE.
+        /// Maximum gRPC message size. Must exceed `limits.value_bytes_max`. Larger messages are rejected with OUT_OF_RANGE.
         message_bytes_max: usize = 64 << 20, 64 * KIB..=64 * MIB;
-        /// Deadline of a request that has none.
+        /// Default timeout for requests without a deadline.
         request_timeout_ms: u64 = 30_000, 100..=60 * MINUTE_MS;
-        /// Maximum number of requests that the node serves at the same time.
+        /// Maximum number of concurrent requests on this node.
         concurrent_requests_max: usize = 4_096, 1..=1_000_000;
-        /// Maximum number of connections of clients, and separately of other nodes.
+        /// Maximum number of client connections. The same limit applies separately to connections from other nodes.
         connections_max: usize = 4_096, 16..=1_000_000;
-        /// Maximum total size of incompletely received requests of clients, and separately of the tools on this node.
+        /// Maximum total size of partially received client requests. The same limit applies separately to requests from this
+        /// node's tools.
         received_bytes_max: usize = 1 << 30, 64 << 20..=64 << 30;
-        /// Maximum number of connections to the HTTP listener. A further connection closes the oldest one.
+        /// Maximum number of connections to `listen.http`. At the limit, a new connection evicts the oldest one.
         http_connections_max: usize = 256, 1..=65_536;
-        /// Maximum number of connections to `listen.web`. Each running call or stream needs one.
+        /// Maximum number of connections to `listen.web`. Each call or stream in progress uses one.
         web_connections_max: usize = 1_024, 16..=1_000_000;
-        /// Free space on the disk of `node.data_dir` below which the node counts as full; 0 for no check.
+        /// The node counts as full when the disk of `node.data_dir` has less free space than this; 0 disables the check.
         disk_reserve_bytes: u64 = GIB, 0..=1 << 50;
     }
 }
@@ -245,9 +252,10 @@ impl LimitSettings {
 settings_struct! {
     /// Defaults for new sessions, and the warning before `limits.sessions_max`.
     SessionSettings {
-        /// TTL of a session that is created without one; within the limits of TTLs. Python clients ask for 30 days.
+        /// TTL for sessions created without one. Must lie between `limits.ttl_min_ms` and `limits.ttl_max_ms`. The Python
+        /// client requests 30 days by default.
         default_ttl_s: u64 = 3_600, 1..=100 * YEAR_MS / 1_000;
-        /// Number of sessions, in percent of `limits.sessions_max`, from which the node logs a warning.
+        /// Log a warning when the number of sessions reaches this percentage of `limits.sessions_max`.
         warn_percent: u64 = 80, 1..=100;
     }
 }
@@ -255,8 +263,8 @@ settings_struct! {
 settings_struct! {
     /// Jobs that run on this node.
     JobSettings {
-        /// Time without a message of this node after which the leader gives up its running jobs. After four fifths of it,
-        /// the node itself stops those that can start again elsewhere. See docs/guides/jobs.md.
+        /// If the leader hears nothing from this node for this long, it treats the node's running jobs as lost. At 80% of
+        /// the timeout, the node itself stops the jobs that can restart elsewhere. See docs/guides/jobs.md.
         node_timeout_ms: u64 = 10_000, 1_000..=24 * 60 * MINUTE_MS;
     }
 }
@@ -264,10 +272,10 @@ settings_struct! {
 settings_struct! {
     /// Log records on standard error.
     LogSettings {
-        /// `error`, `warn`, `info`, `debug` or `trace`, also for single modules: `info,snakepit_raft=debug`. Range: a
-        /// filter.
+        /// Log level: `error`, `warn`, `info`, `debug` or `trace`. You can also set it per module:
+        /// `info,snakepit_raft=debug`. Range: a filter.
         level: String = "info,openraft=error".to_owned();
-        /// Format of log records.
+        /// Log output format.
         format: LogFormat = LogFormat::Text;
     }
 }
@@ -276,25 +284,26 @@ settings_struct! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// One line of text for each record.
+    /// One line of text per record.
     Text,
-    /// One JSON object for each record.
+    /// One JSON object per record.
     Json,
 }
 
 settings_struct! {
     /// Spans of requests, sent to a collector.
     TelemetrySettings {
-        /// Collector for spans (OTLP over gRPC, without TLS); empty for no spans. Range: `http://host:port`.
+        /// OpenTelemetry collector that receives spans (OTLP over gRPC, without TLS); empty disables tracing. Range:
+        /// `http://host:port`.
         otlp_endpoint: String = String::new();
-        /// `service.name` of the spans. Range: 1 to 255 bytes.
+        /// The `service.name` attribute of exported spans. Range: 1 to 255 bytes.
         service_name: String = "snakepit".to_owned();
-        /// Percentage of the traces that begin at this node and are sent. If a caller sends a `traceparent`, its
-        /// sampling decision applies.
+        /// Sampling rate, in percent, for traces that start on this node. If the caller sends a `traceparent`, its sampling
+        /// decision applies instead.
         sample_percent: u64 = 100, 0..=100;
-        /// Time limit of one export, also of the last one when the node stops.
+        /// Timeout for each export, including the final one at shutdown.
         otlp_timeout_ms: u64 = 5_000, 10..=MINUTE_MS;
-        /// Maximum number of spans that wait to be sent. Further spans are dropped.
+        /// Maximum number of spans queued for export. Further spans are dropped.
         otlp_queue_max: usize = 2_048, 1..=1_000_000;
     }
 }

@@ -49,10 +49,10 @@ pub async fn new_member(client: &Client, endpoint: &Endpoint, deadline: Instant)
         && !is_known(&cluster.members)
         && !is_known(&client.leader_status().await?.members)
     {
-        return Err(
-            failed!("the node at {endpoint} has data, but is no member of this cluster")
-                .hint("stop it, move its data directory away, and start it again"),
-        );
+        return Err(failed!(
+            "the node at {endpoint} has data, but is not a member of this cluster"
+        )
+        .hint("stop it, move its data directory away, and start it again"));
     }
     Ok(status.own.unwrap_or_default())
 }
@@ -61,7 +61,7 @@ pub async fn new_member(client: &Client, endpoint: &Endpoint, deadline: Instant)
 pub fn check_votes(members: &[Member], ids: &[u64]) -> Result {
     match members.iter().find(|member| ids.contains(&member.node_id) && !member.voter) {
         None => Ok(()),
-        Some(member) => Err(failed!("node {} has joined without a vote, because it did not respond when another node was removed", member.node_id)
+        Some(member) => Err(failed!("node {} joined as a non-voter, because it was not responding when another node was removed", member.node_id)
             .hint(format!("run `snakepit cluster add {}`", member.client_address))),
     }
 }
@@ -112,10 +112,10 @@ pub async fn wait(
             Err(error) => error.message().to_owned(),
         };
         if Instant::now() >= deadline {
-            return Err(
-                Error::unavailable(format!("the change is not complete: {missing}"))
-                    .hint("the cluster continues it: see `snakepit cluster status`"),
-            );
+            return Err(Error::unavailable(format!(
+                "the membership change is not complete: {missing}"
+            ))
+            .hint("it continues in the background; follow it with `snakepit cluster status`"));
         }
         sleep(RETRY_AFTER).await;
     }
@@ -139,8 +139,8 @@ async fn incomplete(
                 if status
                     .missing
                     .is_none_or(|missing| missing.checked_index >= index) => {}
-            Ok(_) => return Some(format!("node {id} still copies data")),
-            Err(_) => return Some(format!("node {id} does not respond")),
+            Ok(_) => return Some(format!("node {id} is still catching up")),
+            Err(_) => return Some(format!("node {id} is not responding")),
         }
     }
     None
@@ -150,15 +150,15 @@ async fn incomplete(
 fn missing(members: &[Member], joining: &[u64], leaving: &[u64]) -> Option<String> {
     let member = |id: &u64| members.iter().find(|member| member.node_id == *id);
     let joining = joining.iter().map(|id| match member(id) {
-        None => Some(format!("node {id} is no member yet")),
+        None => Some(format!("node {id} is not a member yet")),
         Some(member) if member.change.is_empty() => None,
         Some(member) => Some(format!("node {id} {}", member.change)),
     });
     let leaving = leaving.iter().map(|id| match member(id) {
         None => None,
         Some(member) if member.voter => Some(match reason_of_change(&member.change) {
-            Some(reason) => format!("node {id} still has a vote: {reason}"),
-            None => format!("node {id} still has a vote"),
+            Some(reason) => format!("node {id} is still a voter: {reason}"),
+            None => format!("node {id} is still a voter"),
         }),
         Some(_) => Some(format!("node {id} has not stopped yet")),
     });
@@ -168,13 +168,13 @@ fn missing(members: &[Member], joining: &[u64], leaving: &[u64]) -> Option<Strin
 /// How many nodes vote, and how many of them may fail.
 pub fn votes(members: &[Member]) -> String {
     let voters = members.iter().filter(|member| member.voter).count();
-    let verb = match voters {
-        1 => "node votes",
-        _ => "nodes vote",
+    let noun = match voters {
+        1 => "voter",
+        _ => "voters",
     };
     match voters.saturating_sub(1) / 2 {
-        0 => format!("{voters} {verb}, and none may fail"),
-        spare => format!("{voters} {verb}, and {spare} of them may fail"),
+        0 => format!("{voters} {noun}, no fault tolerance"),
+        spare => format!("{voters} {noun}, of which {spare} can fail without losing quorum"),
     }
 }
 
@@ -212,12 +212,15 @@ mod tests {
         assert_eq!(check(&[1], &[4]), None);
         let copies = "node 2 joins: it still copies data";
         assert_eq!(check(&[1, 2], &[3]).as_deref(), Some(copies));
-        assert_eq!(check(&[5], &[]).as_deref(), Some("node 5 is no member yet"));
+        assert_eq!(
+            check(&[5], &[]).as_deref(),
+            Some("node 5 is not a member yet")
+        );
         assert_eq!(
             check(&[], &[3]).as_deref(),
             Some("node 3 has not stopped yet")
         );
-        assert_eq!(check(&[], &[1]).as_deref(), Some("node 1 still has a vote"));
+        assert_eq!(check(&[], &[1]).as_deref(), Some("node 1 is still a voter"));
     }
 
     #[test]
@@ -229,8 +232,11 @@ mod tests {
                     .collect::<Vec<_>>(),
             )
         };
-        assert_eq!(voters(1), "1 node votes, and none may fail");
-        assert_eq!(voters(5), "5 nodes vote, and 2 of them may fail");
+        assert_eq!(voters(1), "1 voter, no fault tolerance");
+        assert_eq!(
+            voters(5),
+            "5 voters, of which 2 can fail without losing quorum"
+        );
         assert_eq!(subject(&[4]), "node 4 has");
         assert_eq!(subject(&[4, 5, 6]), "nodes 4, 5 and 6 have");
     }

@@ -48,7 +48,7 @@ pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
 
 /// How to call the tool that is meant.
 pub const REMEDY: &str =
-    "calls go to any of these pools, unless they name one with --pool; or rename the tools";
+    "a call may go to any of these pools; choose one with --pool, or rename the tools";
 
 #[cfg(test)]
 mod tests {

@@ -62,7 +62,7 @@ pub async fn fetch_changeable(client: &Client, name: &str) -> Result<PoolStatus>
     let pool = find(merge(client.list_pools().await?.value)?, name)?;
     match pool.origin.as_str() {
         CLUSTER_ORIGIN => Ok(pool),
-        "offer" => Err(failed!("pool {name} is offered by a separate process")
+        "offer" => Err(failed!("pool {name} belongs to an external worker process")
             .hint("change it where you start that process")),
         _ => Err(failed!("pool {name} comes from the node's settings file")
             .hint("change the file and restart the node, or add a pool with a different name")),
@@ -97,7 +97,7 @@ fn merge(pools: Vec<Pool>) -> Result<Vec<PoolStatus>> {
                 Ok(Json::Object(definition)) => definition,
                 _ => {
                     return Err(failed!("the settings of pool {name} cannot be read")
-                        .hint("use the release of the nodes"));
+                        .hint("use the same release as the nodes"));
                 }
             },
         };

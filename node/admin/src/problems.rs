@@ -8,7 +8,7 @@ use crate::status::NodeStatus;
 pub const LOST_HINT: &str = "start all members, and keep the directories of removed nodes; see docs/operations/operating.md#keys-or-segments-are-missing";
 /// What to do about two histories.
 pub const HISTORIES_HINT: &str =
-    "stop the nodes of the one that was given up, and move their data directories away";
+    "stop the nodes of the abandoned cluster, and move their data directories away";
 
 fn members(nodes: &[NodeStatus]) -> impl Iterator<Item = (&NodeStatus, &StatusResponse)> {
     let statuses = nodes

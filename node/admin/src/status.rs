@@ -90,9 +90,9 @@ async fn read_anywhere(client: &Client) -> Result {
             _ => return Ok(()),
         }
     }
-    let message = format!("the nodes do not serve reads and writes: {problem}");
+    let message = format!("the nodes are not serving reads and writes: {problem}");
     Err(Error::unavailable(message)
-        .hint(format!("start nodes until a majority is up, and check that they can reach each other; {BUSY_HINT}; if too many are lost for ever, see `snakepit restore --help`")))
+        .hint(format!("restore quorum: start a majority of the nodes, and check that they can reach each other; {BUSY_HINT}; if too many are permanently lost, see `snakepit restore --help`")))
 }
 
 /// Get the status of all members and of all other endpoints of the client. Nodes are compared by their ids, because a

@@ -26,7 +26,7 @@ async fn nodes_and_key(client: &Client) -> Result<String> {
     let key = client.list_users().await?.public_key;
     if key.is_empty() {
         return Err(failed!(
-            "this cluster has no node key, so connections from other machines are not safe; hint: create a key with `snakepit cluster keygen node.key`, copy the file to all nodes, and set node.key there"
+            "this cluster has no node key, so connections from other machines are not secure; hint: create a key with `snakepit cluster keygen node.key`, copy the file to all nodes, and set node.key on each"
         ));
     }
     let members = client.status().await?.members;

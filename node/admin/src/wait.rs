@@ -57,9 +57,9 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
         let (node, applied) = (status.node_id, status.applied_index);
         let (ready, workers) = (status.workers_ready, status.workers);
         if status.members.is_empty() {
-            Some(format!("node {node} belongs to no cluster"))
+            Some(format!("node {node} does not belong to a cluster"))
         } else if status.leader_id == 0 {
-            Some(format!("node {node} knows no leader"))
+            Some(format!("node {node} has no known leader"))
         } else if applied < goal {
             Some(format!(
                 "node {node} has applied {applied} of {goal} entries"
@@ -86,7 +86,7 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
         node.silent_ms
             .is_some_and(|silent_ms| silent_ms > uptime_ms.min(SILENCE_MS))
     });
-    let unreached = unreached.map(|node| format!("the leader does not reach node {}", node.id));
+    let unreached = unreached.map(|node| format!("the leader cannot reach node {}", node.id));
     incomplete.or(unreached).or_else(|| {
         let node = changing.next()?;
         Some(format!("node {} {}", node.id, node.change))
@@ -134,11 +134,11 @@ mod tests {
         );
         assert_eq!(
             check(|status| status.leader_id = 0),
-            "node 2 knows no leader"
+            "node 2 has no known leader"
         );
         assert_eq!(
             check(|status| status.members.clear()),
-            "node 2 belongs to no cluster"
+            "node 2 does not belong to a cluster"
         );
         let joining = NodeStatus {
             change: "joins".into(),
@@ -151,7 +151,7 @@ mod tests {
             ..node(2, |_| {})
         };
         let unreached = missing(&[node(1, |_| {}), behind_firewall], &mut None);
-        assert_eq!(unreached.unwrap(), "the leader does not reach node 2");
+        assert_eq!(unreached.unwrap(), "the leader cannot reach node 2");
         let down = NodeStatus {
             client: "b:7001".into(),
             is_member: true,

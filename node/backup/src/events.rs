@@ -70,7 +70,7 @@ impl<'a> Run<'a> {
         let is_latest = latest == common.as_ref().map(|common| &common.chain_hash);
         if let Some(reason) = self.source.unconfirmed.as_ref().filter(|_| !is_latest) {
             return Err(Error::unavailable(format!(
-                "nothing was copied, because the node lacks events of the latest backup, and no majority responds: {}",
+                "nothing was copied, because the node is missing events from the latest backup and no quorum is responding: {}",
                 without_hint(reason)
             )));
         }
@@ -107,7 +107,7 @@ impl<'a> Run<'a> {
         let latest = self.folder.latest();
         if let Some(latest) = latest.filter(|latest| latest.cluster_id != *cluster_id) {
             return Err(Error::usage(format!(
-                "{dir} has backups of cluster {}, not of {cluster_id}; hint: use a folder for each cluster",
+                "{dir} has backups of cluster {}, not of {cluster_id}; hint: use a separate directory for each cluster",
                 latest.cluster_id
             )));
         }
@@ -115,22 +115,20 @@ impl<'a> Run<'a> {
         let is_related = has_common_events || foundings.contains(&self.source.founding);
         if (latest.is_some() || !foundings.is_empty()) && !is_related {
             return Err(Error::usage(format!(
-                "{dir} has backups of another cluster with the id {cluster_id}: the two have no event in common; \
-                 hint: if this cluster was founded again after a loss, `snakepit restore` brings the old one back; \
-                 otherwise use a new folder"
+                "{dir} has backups of another cluster with the id {cluster_id}: the two have no event in common; hint: if you recreated this cluster after losing it, `snakepit restore` recovers the old one; otherwise use a new directory"
             )));
         }
         let own = self.source.history();
         let line = latest.map(|latest| latest.history.as_ref().map(|history| &history.line));
         if own.is_copy && line.is_some_and(|line| line != Some(&own.line)) {
             return Err(Error::usage(format!(
-                "this cluster is a copy for tests, and {dir} has backups of another one; hint: use a new folder"
+                "this cluster is a test copy, and {dir} has backups of another cluster; hint: use a new directory"
             )));
         }
         if line.flatten().is_some_and(|line| *line != own.line) {
             tell!(
                 self.notes,
-                "warning: the last backup in {dir} is of another history, which this cluster has not replaced; from now on, this one is the latest"
+                "warning: the last backup in {dir} is of another history, which this cluster has not replaced; the new backup now counts as the latest"
             );
         }
         let own = own.ranked();
@@ -141,8 +139,7 @@ impl<'a> Run<'a> {
         {
             None => Ok(()),
             Some(other) => Err(Error::usage(format!(
-                "{dir} has backups of history {}, a restored cluster that has replaced this one; \
-                 hint: stop these old nodes; if the restore was a mistake, use a new folder",
+                "{dir} has backups of history {}, a restored cluster that has replaced this one; hint: stop these old nodes; if the restore was a mistake, use a new directory",
                 other.id()
             ))),
         }
@@ -173,7 +170,9 @@ impl<'a> Run<'a> {
                 return Err(Error::failed(defect.error));
             }
             if !tried.insert((defect.last, defect.is_gap)) {
-                return Err(failed!("{problem}, and cannot be repaired").hint("use a new folder"));
+                return Err(
+                    failed!("{problem}, and cannot be repaired").hint("use a new directory")
+                );
             }
             let before = match defect.is_gap {
                 true => self.last_common(defect.last - 1).await?,
@@ -274,7 +273,7 @@ impl<'a> Run<'a> {
         if head.root[..] != checkpoint.root[..] || head.chain_hash[..] != checkpoint.chain_hash[..]
         {
             return Err(
-                failed!("the copied events do not match the tree of the cluster")
+                failed!("the copied events do not match the cluster's Merkle tree")
                     .hint("a node is damaged; run `snakepit log verify`"),
             );
         }
@@ -283,5 +282,5 @@ impl<'a> Run<'a> {
 }
 
 fn cannot_write(error: std::io::Error) -> Error {
-    Error::failed(error).hint("correct this, and run the command again; it continues there")
+    Error::failed(error).hint("fix this and run the command again; it resumes where it stopped")
 }

@@ -32,7 +32,7 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
     load_settings(config.or(Some(Path::new(DEFAULT_CONFIG)))).map_err(|mut error| {
         // The user has not chosen the default file, so its correction would not help.
         error.hint.take_if(|_| config.is_none());
-        error.hint("name the settings file of a node on this machine with --config; a local cluster has one in each folder node-N")
+        error.hint("pass the settings file of a node on this machine with --config; a local cluster has one in each node-N directory")
     })
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn copy(
             "{} is not the data directory of a node of cluster {cluster_id}",
             data_dir.display()
         )
-        .hint("name the settings file of such a node with --config"));
+        .hint("pass the settings file of one of its nodes with --config"));
     }
     let history = source.history();
     let deadline = Instant::now() + KEY_TIMEOUT;
@@ -66,9 +66,9 @@ pub(super) async fn copy(
         if history.is_copy && copies.ids().any(is_foreign) {
             let folder = folder.display();
             return Err(failed!(
-                "this cluster is a copy for tests, and {folder} has keys of another one"
+                "this cluster is a test copy, and {folder} has keys of another cluster"
             )
-            .hint("use a new folder"));
+            .hint("use a new directory"));
         }
         // One subject must not keep the others from being copied or destroyed.
         let (mut missing, mut failure) = (None, None);
@@ -90,7 +90,7 @@ pub(super) async fn copy(
                 return Ok(with_key(&subjects));
             }
             (None, Some(name)) if Instant::now() >= deadline => {
-                return Err(failed!("the node has no key of subject {name}").hint(
+                return Err(failed!("the node has no key for subject {name}").hint(
                     "see `snakepit cluster status`, and restart the node if it has lost the file; if no node has the key, erase the subject, because its values are lost",
                 ));
             }
@@ -175,8 +175,8 @@ fn warn_about(strangers: &[String], folder: &Path, notes: Notes) {
     if let Some(first) = strangers.first() {
         tell!(
             notes,
-            "warning: {} has {} of no subject of this cluster, such as {first}\n\
-             hint: they open the values of another cluster, or values that a restore has left out; delete them if nobody needs these",
+            "warning: {} has {} that no subject of this cluster uses, such as {first}\n\
+             hint: they decrypt another cluster's values, or values that a restore discarded; delete them if you no longer need those values",
             folder.display(),
             counted(strangers.len() as u64, "key")
         );
@@ -206,7 +206,7 @@ pub(super) async fn warn_without(client: &Client, notes: Notes) -> Result {
         0 => {}
         count => tell!(
             notes,
-            "warning: this backup has no keys, so the sealed values of {count} subjects cannot be read after a restore; copy the keys with --keys"
+            "warning: this backup has no keys, so the sealed values of {count} subjects will be unreadable after a restore; back up the keys with --keys"
         ),
     }
     Ok(())

@@ -28,7 +28,7 @@ pub async fn back_up(
         let dir = dir.display();
         tell!(
             notes,
-            "warning: {dir} has no backup yet, although the cluster was backed up before\nhint: check that its disk or share is mounted"
+            "warning: {dir} has no backup yet, although the cluster has been backed up before\nhint: check that its disk or share is mounted"
         );
     }
     warn_without_parent(dir, notes);
@@ -50,7 +50,7 @@ pub async fn back_up(
     }
     if let Some(reason) = &source.unconfirmed {
         return Err(Error::unavailable(format!(
-            "the events up to {last} were copied, but later writes may be missing, because no majority of the nodes responds: {}",
+            "the events up to {last} were copied, but later writes may be missing, because no quorum is responding: {}",
             without_hint(reason)
         ))
         .hint("start the other nodes, and run the command again"));
@@ -73,7 +73,7 @@ fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {
     if absolute(keys).starts_with(absolute(dir)) {
         tell!(
             notes,
-            "warning: {shown} is a part of the backup, so each copy of the backup can read sealed values, also erased ones"
+            "warning: {shown} is inside the backup, so any copy of the backup can decrypt sealed values, even erased ones"
         );
     }
     if !is_first && !keys.exists() {
@@ -91,7 +91,7 @@ fn warn_without_parent(dir: &Path, notes: Notes) {
         let parent = parent.display();
         tell!(
             notes,
-            "warning: {parent} does not exist, and is created\nhint: check that its disk or share is mounted"
+            "warning: {parent} does not exist and will be created\nhint: check that its disk or share is mounted"
         );
     }
 }

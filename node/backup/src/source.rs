@@ -53,9 +53,10 @@ impl Original {
         let status = status_after(&client, index).await?;
         let histories = status.history.as_ref().zip(first.history.as_ref());
         if histories.is_some_and(|(own, named)| own != named) {
-            return Err(
-                failed!("nodes of two histories answer, so nothing was copied").hint(SEE_STATUS),
-            );
+            return Err(failed!(
+                "the responding nodes have two different histories, so nothing was copied"
+            )
+            .hint(SEE_STATUS));
         }
         if status.position == 0 {
             return Err(match unconfirmed {
@@ -114,7 +115,7 @@ async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
             return Ok(status);
         }
         if Instant::now() >= deadline {
-            let reason = format!("node {} lacks the latest writes", status.node_id);
+            let reason = format!("node {} is missing the latest writes", status.node_id);
             return Err(Error::unavailable(reason).hint(SEE_STATUS));
         }
         sleep(RETRY_AFTER).await;

@@ -32,17 +32,17 @@ pub(crate) async fn list<T>(
             return Ok(objects);
         }
     }
-    note!("these are the first {limit}, there are more; --limit 0 lists all");
+    note!("showing only the first {limit}; --limit 0 lists all");
     Ok(objects)
 }
 
 /// The objects to delete.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Targets {
-    /// Names or ids
+    /// Names or ids to delete
     #[arg(required_unless_present = "matching")]
     pub names: Vec<String>,
-    /// Also delete everything that matches this pattern, with the wildcards * and ?
+    /// Also delete everything that matches this pattern (wildcards: * and ?)
     #[arg(long, value_name = "PATTERN")]
     pub matching: Option<String>,
 }
@@ -60,7 +60,7 @@ impl Targets {
             // Nodes take an empty pattern for `*`.
             if pattern.is_empty() {
                 return Err(
-                    Error::usage("--matching is empty").hint("write '*' to delete everything")
+                    Error::usage("--matching is empty").hint("use '*' to delete everything")
                 );
             }
             let found = list(0, async |size, token| fetch(pattern, size, token).await).await?;

@@ -101,7 +101,7 @@ impl Context {
         {
             static WARNED: Once = Once::new();
             WARNED.call_once(|| {
-                note!("warning: the principal has control characters, which the event log keeps\nhint: check --principal and SNAKEPIT_PRINCIPAL");
+                note!("warning: the principal contains control characters, which will be recorded in the event log\nhint: check --principal and SNAKEPIT_PRINCIPAL");
             });
         }
         // The token names the user already.

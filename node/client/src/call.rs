@@ -290,7 +290,7 @@ impl Client {
         }
         let plural = if attempts.count == 1 { "" } else { "s" };
         let text = format!(
-            "given up after {} attempt{plural} in {}: {}",
+            "gave up after {} attempt{plural} in {}: {}",
             attempts.count,
             rounded(attempts.started.elapsed()),
             join(attempts.errors.values())

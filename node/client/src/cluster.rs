@@ -304,23 +304,21 @@ impl Client {
     pub async fn locate(&self, members: Vec<Member>) -> Vec<(Member, Result<Endpoint>)> {
         let timeout = self.options.timeout.min(MEMBER_TIMEOUT);
         let client = &self.clone().with_timeout(timeout);
-        let calls =
-            members.into_iter().map(async |member| {
-                let call =
-                    async {
-                        let endpoint = member.client_address.parse()?;
-                        let status = client.status_at(&endpoint).await?;
-                        match is_member(&status, &member) {
+        let calls = members.into_iter().map(async |member| {
+            let call = async {
+                let endpoint = member.client_address.parse()?;
+                let status = client.status_at(&endpoint).await?;
+                match is_member(&status, &member) {
                     true => Ok(endpoint),
                     false => Err(ClientError::Unavailable(format!(
-                        "{endpoint} is the address of node {}, with another data directory",
+                        "{endpoint} is the address of node {}, but with a different data directory",
                         status.node_id
                     ).into())),
                 }
-                    };
-                let result = call.await;
-                (member, result)
-            });
+            };
+            let result = call.await;
+            (member, result)
+        });
         let mut located = join_all(calls).await;
         if located.iter().all(|(_, endpoint)| endpoint.is_ok()) {
             return located;

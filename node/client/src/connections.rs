@@ -128,7 +128,7 @@ impl Connections {
             return Ok(());
         }
         Err(ClientError::Refused(format!(
-            "the connection string does not name {endpoint}; hint: add this address, or use a connection string with ?key="
+            "the connection string does not include {endpoint}; hint: add this address, or use a connection string with ?key="
         ).into()))
     }
 

@@ -80,7 +80,7 @@ fn invalid(text: &str, reason: &str) -> ClientError {
         false => format!("{text:?}"),
     };
     ClientError::Invalid(format!(
-        "{text} is not a valid endpoint: {reason}; hint: write host:port, for example 127.0.0.1:7001"
+        "{text} is not a valid endpoint: {reason}; hint: use host:port, for example 127.0.0.1:7001"
     ).into())
 }
 

@@ -147,7 +147,7 @@ pub(crate) fn check_whole(left_out: u64, items: &str) -> Result<()> {
     match left_out {
         0 => Ok(()),
         _ => Err(ClientError::Exhausted(format!(
-            "{left_out} {items} did not fit into the response; hint: end the processes that offer the most tools"
+            "{left_out} {items} did not fit into the response; hint: stop the external workers that provide the most tools"
         ).into())),
     }
 }

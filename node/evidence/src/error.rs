@@ -126,10 +126,10 @@ impl From<ClientError> for Error {
         let failed = Self::failed(with_options(error.message()));
         match error {
             ClientError::Unavailable(_) => Self { kind: Kind::Unavailable, ..failed }.hint(
-                "check the nodes with `snakepit cluster status`, or name other nodes with --endpoints",
+                "check the nodes with `snakepit cluster status`, or pass other nodes with --endpoints",
             ),
             ClientError::Unknown(_) => {
-                failed.hint("it may have taken effect: check before you repeat it")
+                failed.hint("it may have taken effect, so check before you retry")
             }
             // The message is the text of a tool's exception, which is printed unchanged.
             ClientError::Raised(message) => Self {
@@ -137,7 +137,7 @@ impl From<ClientError> for Error {
                 ..Self::failed("")
             },
             ClientError::Conflict(_) => failed.hint("read again and retry"),
-            ClientError::Exhausted(_) => failed.hint("wait a little and retry"),
+            ClientError::Exhausted(_) => failed.hint("retry after a short delay"),
             _ => failed,
         }
     }

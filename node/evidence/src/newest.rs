@@ -34,7 +34,7 @@ pub struct Found {
 pub fn check(request: &ReadEventsRequest) -> Result<(), String> {
     if request.follow || !request.journal_of.is_empty() {
         return Err(
-            "newest_first is set together with follow or journal_of; hint: leave it out".into(),
+            "newest_first cannot be combined with follow or journal_of; hint: omit it".into(),
         );
     }
     request.filter.as_ref().map_or(Ok(()), filter::check)

@@ -192,14 +192,14 @@ pub fn warn_left_out(backup: &Backup, notes: Notes) {
         let name = &backup.manifest().name;
         tell!(
             notes,
-            "warning: this is the backup {name}, and its folder has events that it leaves out:"
+            "warning: using the backup {name}, which omits some events that are in its directory:"
         );
         for text in left_out {
             tell!(notes, "  {text}");
         }
         tell!(
             notes,
-            "hint: `snakepit backup --list` shows all backups; name a manifest to use another one"
+            "hint: `snakepit backup --list` shows all backups; pass a manifest to use another one"
         );
     }
 }

@@ -129,7 +129,7 @@ pub async fn running_nodes(
         let verified = nodes.len();
         tell!(
             notes,
-            "this verifies {verified} of {count} nodes, because --endpoints does not name the others"
+            "verifying only {verified} of {count} nodes, because --endpoints does not list the others"
         );
     }
     Ok(nodes)

@@ -26,7 +26,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 const LOG_LINES: usize = 12;
 /// What helps if all nodes run, but have no leader.
 pub const BUSY_HINT: &str =
-    "a busy machine may need longer time limits, such as `snakepit cluster up --heartbeat-ms 500`";
+    "a busy machine may need longer timeouts, such as `snakepit cluster up --heartbeat-ms 500`";
 const WEB_VARIABLE: &str = "SNAKEPIT_LISTEN__WEB";
 
 /// A node that this process started.
@@ -52,8 +52,8 @@ pub enum Unready {
 pub fn start(layout: &Layout, node: &NodeRecord, notes: Notes) -> Result<Started> {
     check_ports(node).map_err(|error| error.hint("stop the program that uses this port"))?;
     settings::follow_directory(layout, node.id)?;
-    let program =
-        std::env::current_exe().map_err(|error| failed!("cannot find this program: {error}"))?;
+    let program = std::env::current_exe()
+        .map_err(|error| failed!("cannot find the snakepit executable: {error}"))?;
     let path = layout.log(node.id);
     let log = OpenOptions::new().create(true).append(true).open(&path);
     let log = log.and_then(|log| Ok((log.metadata()?.len(), log.try_clone()?, log)));
@@ -107,7 +107,7 @@ fn web_address(layout: &Layout, node: &NodeRecord, notes: Notes) -> Option<Strin
         let id = node.id;
         tell!(
             notes,
-            "warning: node {id} serves no MCP clients and no console, because it cannot use {address}: {error}"
+            "warning: node {id} will not serve MCP clients or the console, because it cannot use {address}: {error}"
         );
         return None;
     }
@@ -193,7 +193,7 @@ impl Unready {
                 for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
                     tell!(notes, "node {id} | {line}");
                 }
-                failed!("node {id} ended while it was starting: {status}")
+                failed!("node {id} exited during startup: {status}")
                     .hint(format!("its log is {}", path.display()))
             }
             Self::Slow(id, failed) => {
@@ -201,7 +201,7 @@ impl Unready {
                 let log = layout.log(*id);
                 Error::unavailable(format!("node {id} is not ready after {s} s: {failed}"))
                     .hint(format!(
-                        "a majority of nodes must run; {BUSY_HINT}; the node continues to start: check `snakepit cluster status` and {}",
+                        "a majority of the nodes must be running; {BUSY_HINT}; the node is still starting: check `snakepit cluster status` and {}",
                         log.display()
                     ))
             }

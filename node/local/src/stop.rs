@@ -71,7 +71,7 @@ pub async fn wait_until_ended(nodes: &[NodeRecord], time_limit: Duration) -> Res
     let deadline = Instant::now() + time_limit;
     while let Some(node) = nodes.iter().find(|node| node.running().is_some()) {
         if Instant::now() >= deadline {
-            return Err(failed!("the process of node {} does not end", node.id));
+            return Err(failed!("the process of node {} did not exit", node.id));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -35,7 +35,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         let (verdict, remedy) = match known.is_empty() {
             _ if are_named => (
                 Verdict::Fail,
-                "check that the nodes run, and that --endpoints is correct",
+                "check that the nodes are running and that --endpoints is correct",
             ),
             false => (
                 Verdict::Warn,
@@ -90,17 +90,25 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
 fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     let lacks = problems::missing(nodes);
     if lacks.is_empty() {
-        checks.ok("complete", "no node lacks keys or archived events");
+        checks.ok("complete", "all nodes have all keys and archived events");
     }
     for (problem, is_lost) in lacks {
         match is_lost {
             true => checks.fail("complete", problem, problems::LOST_HINT),
-            false => checks.warn("complete", problem, "wait: the node copies them"),
+            false => checks.warn(
+                "complete",
+                problem,
+                "wait for the node to finish copying them",
+            ),
         }
     }
     if problems::are_disks_full(nodes) {
-        let problem = "the cluster refuses writes, because the disks of too many voters are full";
-        checks.fail("writes", problem, "free space; deletions still work");
+        let problem = "the cluster is rejecting writes, because too many voters have full disks";
+        checks.fail(
+            "writes",
+            problem,
+            "free up disk space; deletions still work",
+        );
     }
 }
 
@@ -114,8 +122,8 @@ fn versions(checks: &mut Checks, live: &[&StatusResponse]) {
     if others.is_empty() {
         return checks.ok("versions", format!("all nodes have {own}"));
     }
-    let found = format!("this command has {own}, {}", others.join(", "));
-    let remedy = "use the same release for all nodes and this command";
+    let found = format!("the CLI has {own}, {}", others.join(", "));
+    let remedy = "use the same release for all nodes and the CLI";
     checks.warn("versions", found, remedy);
 }
 
@@ -133,13 +141,13 @@ fn leader(checks: &mut Checks, live: &[&StatusResponse]) {
         [leader] => checks.ok("leader", format!("node {leader}, in term {term}")),
         [] => checks.fail(
             "leader",
-            "there is no leader: nothing can be written",
-            "start nodes until a majority is up, and check that they can reach each other",
+            "there is no leader, so writes are unavailable",
+            "restore quorum: start a majority of the nodes, and check that they can reach each other",
         ),
         _ => checks.fail(
             "leader",
-            format!("nodes name different leaders in term {term}: {leaders:?}"),
-            "stop the cluster and keep its directories: this must not happen",
+            format!("the nodes report different leaders in term {term}: {leaders:?}"),
+            "this should never happen: stop the cluster and preserve its data directories",
         ),
     }
 }
@@ -156,11 +164,11 @@ fn members(checks: &mut Checks, nodes: &[NodeStatus]) {
     };
     if !missing.is_empty() {
         let found = format!("no answer from {}", missing.join(", "));
-        let remedy = "start them with `snakepit cluster start`, or repair the network";
+        let remedy = "start them with `snakepit cluster start`, or check the network";
         checks.add("members", verdict, found, remedy);
     }
     if !outside.is_empty() {
-        let found = format!("without data and vote: node {}", outside.join(", node "));
+        let found = format!("empty and not a voter: node {}", outside.join(", node "));
         let remedy = "create a new cluster with `snakepit cluster init`, or replace a node that has lost its data with `snakepit cluster replace`";
         checks.add("members", verdict, found, remedy);
     }
@@ -187,7 +195,7 @@ fn clocks(checks: &mut Checks, live: &[&StatusResponse]) {
     checks.warn(
         "clocks",
         wrong.join(", "),
-        "run a time service (NTP) on these machines; the cluster's time does not follow a single wrong clock",
+        "synchronize these machines' clocks with NTP; a single wrong clock does not affect the cluster's time",
     );
 }
 
@@ -218,12 +226,12 @@ async fn chain(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
             slowest.node_id,
             different.join(", ")
         );
-        let remedy = "stop all writes, and find the wrong node with `snakepit log verify`";
+        let remedy = "stop all writes, and find the faulty node with `snakepit log verify`";
         checks.fail(name, found, remedy);
     } else if errors.is_empty() {
         checks.ok(name, format!("all nodes have {hash}"));
     } else {
-        let remedy = "repeat the check when all nodes are up";
+        let remedy = "run the check again when all nodes are up";
         checks.warn(name, errors.join(", "), remedy);
     }
 }

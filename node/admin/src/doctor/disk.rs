@@ -56,7 +56,7 @@ fn space(checks: &mut Checks, free: u64) {
         _ => Verdict::Ok,
     };
     let found = format!("{} MiB are free", free >> 20);
-    let remedy = "free some space, or use a directory on a different file system with --dir";
+    let remedy = "free up disk space, or use --dir to choose a directory on another file system";
     checks.add("space", verdict, found, remedy);
 }
 
@@ -69,7 +69,7 @@ fn fsync(checks: &mut Checks, mut times: Vec<Duration>) {
     let verdict = if is_slow { Verdict::Warn } else { Verdict::Ok };
     let ms = |time: &Duration| time.as_secs_f64() * 1_000.0;
     let found = format!("median {:.1} ms, maximum {:.1} ms", ms(median), ms(maximum));
-    let remedy = "use a local solid-state disk: each change waits for an fsync";
+    let remedy = "use a local SSD: every write waits for an fsync";
     checks.add("fsync", verdict, found, remedy);
 }
 

@@ -27,7 +27,9 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     }
     let is_well = !pauses.any() && checks.checks.len() == count;
     match stuck(client).await {
-        Ok(stuck) if stuck.is_empty() && is_well => checks.ok("jobs", "none is paused or stuck"),
+        Ok(stuck) if stuck.is_empty() && is_well => {
+            checks.ok("jobs", "no jobs are paused or stuck")
+        }
         Ok(stuck) => stuck
             .iter()
             .for_each(|(ready, job)| warn(checks, *ready, job)),
@@ -55,11 +57,11 @@ async fn failing_cron_jobs(checks: &mut Checks, client: &Client) {
             job.id(),
             job.outcome
         );
-        checks.warn("jobs", found, "`snakepit job show` has the errors of a job");
+        checks.warn("jobs", found, "`snakepit job show` shows a job's errors");
     }
     if !page.next.is_empty() {
         let found = format!(
-            "only {} waiting jobs were searched for failed cron jobs",
+            "only {} waiting jobs were checked for failed cron runs",
             page.jobs.len()
         );
         checks.ok("cron jobs", found);
@@ -113,7 +115,7 @@ fn warn(checks: &mut Checks, ready: u64, job: &Job) {
     let (reason, hint) = split_hint(&job.reason);
     let colon = if reason.is_empty() { "" } else { ": " };
     let found = format!(
-        "tool {} has {} and no running one; {} has waited for {}{colon}{reason}",
+        "tool {} has {} but none running; {} has been waiting for {}{colon}{reason}",
         job.tool,
         counted(ready, "ready job"),
         job.id(),

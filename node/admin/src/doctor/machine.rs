@@ -46,7 +46,7 @@ fn shell(checks: &mut Checks) {
         None => checks.fail(
             "shell",
             "there is no `sh` in PATH",
-            "install a shell or correct PATH: it ends the child processes of workers if a node is killed",
+            "install a shell or fix PATH: it is needed to stop the workers' child processes if a node is killed",
         ),
     }
 }
@@ -66,7 +66,7 @@ fn kernel(checks: &mut Checks) {
         Err(error) => checks.fail(
             "pidfd_open",
             format!("Linux {release}: {error}"),
-            "use Linux 5.4 or newer, in a container that allows the call",
+            "use Linux 5.4 or newer; in a container, allow this system call",
         ),
     }
 }
@@ -75,14 +75,14 @@ fn kernel(checks: &mut Checks) {
 fn users(checks: &mut Checks, user: io::Result<Option<u32>>) {
     let name = "users of connections";
     let problem = match user {
-        Ok(Some(_)) => return checks.ok(name, "the kernel knows them"),
-        Ok(None) => "the kernel does not know them".to_owned(),
-        Err(error) => format!("the kernel does not say who they are: {error}"),
+        Ok(Some(_)) => return checks.ok(name, "the kernel reports which user owns a connection"),
+        Ok(None) => "the kernel does not report which user owns a connection".to_owned(),
+        Err(error) => format!("cannot ask the kernel which user owns a connection: {error}"),
     };
     checks.fail(
         name,
-        format!("{problem}, so a local cluster refuses all requests"),
-        "run `modprobe tcp_diag` as root; if this fails, use a kernel with CONFIG_INET_TCP_DIAG, and not gVisor",
+        format!("{problem}, so a local cluster rejects all requests"),
+        "run `modprobe tcp_diag` as root; if that fails, use a kernel with CONFIG_INET_TCP_DIAG (gVisor is not supported)",
     );
 }
 

@@ -25,8 +25,11 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
     let (mut count, mut untyped) = (0, Vec::new());
     for spec in specs {
         if let Some(problem) = spec.mcp_problem() {
-            let found = format!("MCP clients do not get tool {}: {problem}", spec.name);
-            checks.warn("schemas", found, "change the tool if they need it");
+            let found = format!(
+                "tool {} is not exposed to MCP clients: {problem}",
+                spec.name
+            );
+            checks.warn("schemas", found, "change the tool if MCP clients need it");
             continue;
         }
         count += 1;
@@ -38,7 +41,7 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
             }
         }
     }
-    let mut found = format!("MCP clients get {count} of the tools");
+    let mut found = format!("MCP clients can use {count} of the tools");
     if !untyped.is_empty() {
         found += "; these parameters have no type: ";
         found += &first_names(&untyped, NAMES_MAX);
@@ -51,26 +54,26 @@ fn check_specs(checks: &mut Checks, specs: impl Iterator<Item = ToolSpec>) {
 /// Names what some clients refuse, usually together with all other tools, and what nodes do not check.
 fn warn_about(checks: &mut Checks, tool: &str, schema: &Json) {
     if tool.contains(['.', '/']) {
-        let found = format!("some MCP clients refuse the name of tool {tool}");
+        let found = format!("some MCP clients reject the name of tool {tool}");
         checks.warn("schemas", found, "use only letters, digits, _ and -");
     }
     if lacks_items(schema) {
         let found =
-            format!("some MCP clients refuse tool {tool}: an array in its schema has no items");
+            format!("some MCP clients reject tool {tool}: an array in its schema has no `items`");
         checks.warn(
             "schemas",
             found,
-            "add `\"items\": {}` to it, or upgrade the package of its workers",
+            "add `\"items\": {}` to the array, or upgrade the workers' snakepit package",
         );
     }
     let unchecked = unchecked_parts(schema).join(", ");
     if !unchecked.is_empty() {
         let found =
-            format!("nodes do not check these parts of the schema of tool {tool}: {unchecked}");
+            format!("nodes do not validate these parts of the schema of tool {tool}: {unchecked}");
         checks.warn(
             "schemas",
             found,
-            "correct or simplify them, or check them in the tool",
+            "fix or simplify them, or validate them in the tool",
         );
     }
 }
@@ -104,8 +107,8 @@ mod tests {
         let mut checks = Checks::new("cluster");
         check_specs(&mut checks, [spec("größe"), spec("step")].into_iter());
         let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
-        assert!(found[0].starts_with("MCP clients do not get tool größe"));
-        let expected = "MCP clients get 1 of the tools; these parameters have no type: step(a)";
+        assert!(found[0].starts_with("tool größe is not exposed to MCP clients"));
+        let expected = "MCP clients can use 1 of the tools; these parameters have no type: step(a)";
         assert_eq!(found[1..], [expected]);
     }
 
@@ -121,10 +124,10 @@ mod tests {
         check_specs(&mut checks, [spec].into_iter());
         let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
         let expected = [
-            "some MCP clients refuse the name of tool notes.read",
-            "some MCP clients refuse tool notes.read: an array in its schema has no items",
-            "nodes do not check these parts of the schema of tool notes.read: pattern (",
-            "MCP clients get 1 of the tools",
+            "some MCP clients reject the name of tool notes.read",
+            "some MCP clients reject tool notes.read: an array in its schema has no `items`",
+            "nodes do not validate these parts of the schema of tool notes.read: pattern (",
+            "MCP clients can use 1 of the tools",
         ];
         assert_eq!(found, expected);
     }

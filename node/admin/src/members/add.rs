@@ -24,7 +24,7 @@ impl Members<'_> {
         let record = Record::find(layout)?.ok_or_else(|| {
             let dir = layout.dir().display();
             failed!("there is no cluster in {dir} to start new nodes for")
-                .hint("start the new nodes yourself, and name their client addresses")
+                .hint("start the new nodes yourself, and pass their client addresses")
         })?;
         let client = self.connect.client_of(&record)?;
         let highest = client.status().await?.highest_node_id;
@@ -81,7 +81,7 @@ impl Members<'_> {
             for old in before.iter().filter(is_old) {
                 tell!(
                     self.notes,
-                    "node {id} has the address of node {}, and replaces it if it is lost",
+                    "node {id} has the same address as node {}, and replaces that node if it is lost",
                     old.node_id
                 );
             }

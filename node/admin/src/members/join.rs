@@ -127,13 +127,13 @@ impl Members<'_> {
             return error;
         };
         let hint = match self.has_data(layout, &record).await {
-        true => "the cluster continues the join as long as the node runs; repeat the command to wait for it".to_owned(),
+        true => "the join continues as long as the node is running; run the command again to wait for it".to_owned(),
         false => match withdraw(layout, client, &record.nodes[0]).await {
             Ok(()) => format!(
-                "the node was removed again; check that the other nodes reach this machine at {}, and repeat the command",
+                "the node was removed again; check that the other nodes can reach this machine at {}, then run the command again",
                 record.address.unwrap_or_default()
             ),
-            Err(_) => format!("repeat the command, or run `snakepit cluster remove {}`", record.nodes[0].id),
+            Err(_) => format!("run the command again, or run `snakepit cluster remove {}`", record.nodes[0].id),
         },
     };
         error.hint = Some(hint);
@@ -205,7 +205,7 @@ fn update_key(layout: &Layout, record: &Record, response: &JoinResponse, notes: 
     if NodeKeys::copy(&layout.node_key(), &response.node_key).map_err(Error::failed)? {
         tell!(
             notes,
-            "the node key has changed; the node uses the new one within 10 s"
+            "the node key has changed; the node will use the new one within 10 s"
         );
     }
     Ok(())
@@ -251,7 +251,7 @@ async fn own_address(endpoints: &[Endpoint]) -> Result<String> {
         }
     }
     Err(Error::unavailable("no node of the cluster can be reached")
-        .hint("name the address of this machine with --address"))
+        .hint("pass this machine's address with --address"))
 }
 
 /// Start the node unless it runs, and wait until it has joined. Returns the members.

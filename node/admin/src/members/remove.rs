@@ -39,9 +39,9 @@ impl Members<'_> {
                 }
                 Some(_) => tell!(
                     self.notes,
-                    "node {id} does not respond; if it returns, it stops by itself"
+                    "node {id} is not responding; if it comes back, it will shut itself down"
                 ),
-                None => tell!(self.notes, "node {id} is no member"),
+                None => tell!(self.notes, "node {id} is not a member"),
             }
             are_stopped = false;
         }
@@ -52,7 +52,7 @@ impl Members<'_> {
         if removed.is_empty() && were_members && !is_lost {
             tell!(
                 self.notes,
-                "delete the data directories of removed nodes: they still have the keys of sealed sessions"
+                "delete the data directories of removed nodes: they still contain the keys of sealed sessions"
             );
         }
         if !removed.is_empty() {
@@ -61,7 +61,7 @@ impl Members<'_> {
             for node in removed.iter().filter(|_| !is_lost) {
                 tell!(
                     self.notes,
-                    "delete {}: it still has the data of node {}, and the keys of sealed sessions",
+                    "delete {}: it still contains the data of node {}, including the keys of sealed sessions",
                     layout.node(node.id).display(),
                     node.id
                 );

@@ -35,7 +35,7 @@ impl Members<'_> {
         let record = Record::find(layout)?.ok_or_else(|| {
             let dir = layout.dir().display();
             failed!("there is no cluster in {dir} to start a new node for").hint(
-                "start the new node yourself, and name its client address with --with HOST:PORT",
+                "start the new node yourself, and pass its client address with --with HOST:PORT",
             )
         })?;
         self.stop_without_data(layout, &record, lost).await?;
@@ -84,7 +84,7 @@ impl Members<'_> {
         if others.is_empty() {
             let named = self.connect.named_client()?.ok_or_else(|| {
                 Error::usage("--endpoints is missing").hint(
-                    "all other nodes run on other machines: name one of them with --endpoints",
+                    "all other nodes are on other machines: pass one of them with --endpoints",
                 )
             })?;
             others = named.endpoints();

@@ -86,7 +86,7 @@ impl Members<'_> {
         let hint = match existing {
             Some(_) => "stop the program that uses this port",
             None => {
-                "choose different ports with --base-port, or stop the program that uses this port; another cluster also uses the ports 100, 200 and 300 above its base port, the last ones only if SNAKEPIT_LISTEN__WEB is not set"
+                "choose different ports with --base-port, or stop the program that uses this port; a cluster also uses the ports 100 and 200 above its base port, and 300 above it unless SNAKEPIT_LISTEN__WEB is set"
             }
         };
         let mut nodes = record.nodes.iter();
@@ -102,7 +102,7 @@ impl Members<'_> {
                 for copy in settings::keep_changed(layout, existing)? {
                     tell!(
                         self.notes,
-                        "warning: the new options replace a settings file that was changed; your version is now {}",
+                        "warning: the new options overwrote a settings file that you had edited; your version was saved as {}",
                         copy.display()
                     );
                 }
@@ -200,7 +200,7 @@ fn note_other_folder(record: &Record, notes: Notes) {
     if let Some(folder) = record.folder.as_ref().filter(|_| is_other) {
         tell!(
             notes,
-            "this cluster was created for {}, and has its sessions and pools\nhint: for a cluster of your own here, stop this one, and use --dir or SNAKEPIT_CLUSTER_DIR",
+            "this cluster was created for {}, and holds that project's sessions and pools\nhint: to run a separate cluster here, stop this one and use --dir or SNAKEPIT_CLUSTER_DIR",
             folder.display()
         );
     }
@@ -210,7 +210,7 @@ fn note_other_folder(record: &Record, notes: Notes) {
 fn check_existing(layout: &Layout, record: &Record, options: &ClusterOptions) -> Result {
     let (dir, count, port) = (layout.dir().display(), record.nodes.len(), record.base_port);
     if options.from.is_some() {
-        return Err(failed!("there is a cluster in {dir} already")
+        return Err(failed!("there is already a cluster in {dir}")
             .hint("remove --from to start it, or choose a new directory with --dir"));
     }
     if let Some(node) = record.nodes.iter().find(|node| node.running().is_some()) {
@@ -224,7 +224,7 @@ fn check_existing(layout: &Layout, record: &Record, options: &ClusterOptions) ->
     if record.nodes.is_empty() {
         return Err(
             failed!("the nodes in {dir} were removed from their cluster").hint(
-                "join it again with `snakepit cluster join`, or choose a new directory with --dir",
+                "rejoin it with `snakepit cluster join`, or choose a new directory with --dir",
             ),
         );
     }

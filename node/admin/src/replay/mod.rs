@@ -217,7 +217,7 @@ fn decode(call_id: &str, journal: Journal) -> Result<Recorded> {
     }
     if result.is_empty() {
         return Err(refused(
-            "the log does not have its result; hint: the call is still running, was lost, or returned too much for the log",
+            "the log does not have its result; hint: the call is still running, was lost, or returned a result too large to log",
         ));
     }
     let response = ExecuteToolResponse::decode(result.as_slice()).map_err(damaged)?;

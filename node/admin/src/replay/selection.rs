@@ -52,14 +52,13 @@ impl Selection {
             }
         }
         if calls.is_empty() {
-            return Err(failed!("the log has no such calls with arguments")
-                .hint("set the journal of the pool to \"full\" to record arguments"));
+            return Err(
+                failed!("the log has no matching calls with recorded arguments")
+                    .hint("set the journal of the pool to \"full\" to record arguments"),
+            );
         }
         if has_more {
-            tell!(
-                notes,
-                "these are the newest {limit} calls, there are more; see --limit"
-            );
+            tell!(notes, "showing only the newest {limit} calls; see --limit");
         }
         Ok(calls.into())
     }

@@ -27,7 +27,7 @@ pub(super) fn erased(
     let erased = KeyCopies::open(folder).and_then(|copies| copies.erased(&history));
     erased.map_err(|error| {
         Error::file("read the keys in", folder)(error)
-            .hint("name the folder of `snakepit backup --keys`; nothing was restored")
+            .hint("pass the directory written by `snakepit backup --keys`; nothing was restored")
     })
 }
 

@@ -47,7 +47,7 @@ impl OldEvents {
         if let Some(path) = paths.iter().find(|path| is_backup(path)) {
             if paths.len() > 1 {
                 return Err(Error::usage(format!(
-                    "{} is a backup, which cannot be combined with other sources; hint: name only this one",
+                    "{} is a backup, which cannot be combined with other sources; hint: pass it as the only source",
                     path.display()
                 )));
             }
@@ -102,7 +102,7 @@ impl RestorePlan {
             let end = without_fraction(end);
             tell!(
                 notes,
-                "warning: the backup ends at {end}, before the time of --at; later writes are missing"
+                "warning: the backup ends at {end}, before the time given with --at; later writes are missing"
             );
         }
         let work = tokio::task::spawn_blocking(move || {
@@ -176,34 +176,34 @@ fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
     if !restored.users.is_empty() {
         tell!(
             notes,
-            "as at the end of the source, and not as at the restored moment: users {}",
+            "kept as at the end of the source, not rolled back to the restore point: users {}",
             some_of(&restored.users)
         );
     }
     if restored.open_jobs > 0 {
         tell!(
             notes,
-            "warning: jobs are paused, because the old cluster may have run the {} since the restored moment\nhint: see `snakepit job ls`, cancel those that must not run again, and then run `snakepit job resume`",
+            "warning: jobs are paused, because the old cluster may have run the {} since the restore point\nhint: check `snakepit job ls`, cancel any that must not run again, then run `snakepit job resume`",
             counted(restored.open_jobs, "open job")
         );
     }
     if restored.may_lack_writes {
         tell!(
             notes,
-            "warning: the latest writes may be missing, because this is not a majority of the data directories with their logs\nhint: if there are others, name them too"
+            "warning: the latest writes may be missing, because the sources do not include a majority of the data directories with their logs\nhint: if you have other data directories, pass them too"
         );
     }
     for reason in &restored.unread {
         tell!(
             notes,
-            "warning: later erasures of subjects and changes of users may be undone, because {}\nhint: check `snakepit subject ls` and `snakepit user ls` before clients connect",
+            "warning: later subject erasures and user changes may have been undone, because {}\nhint: check `snakepit subject ls` and `snakepit user ls` before clients connect",
             without_hint(reason)
         );
     }
     if missing_keys > 0 {
         tell!(
             notes,
-            "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: delete the new data directory, and restore again with the folder of `snakepit backup --keys` in --keys"
+            "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: delete the new data directory, and restore again with --keys set to the directory written by `snakepit backup --keys`"
         );
     }
 }

@@ -33,7 +33,7 @@ pub(super) async fn check(
     if addresses.is_empty() && is_backup {
         tell!(
             notes,
-            "warning: this backup does not name the old nodes; if they still run, they stop when they meet the restored node\nhint: if only one node is lost, replace it instead"
+            "warning: this backup does not list the old nodes; any that are still running will stop when they contact the restored node\nhint: if only one node is lost, replace it instead"
         );
     }
     addresses.extend(settings.members.iter().map(|member| member.client.clone()));
@@ -77,10 +77,10 @@ pub(super) async fn check(
     match join_all(runs).await.into_iter().flatten().next() {
         None => Ok(purpose),
         Some(endpoint) if is_backup => {
-            tell!(notes, "warning: cluster {cluster_id} still runs at {endpoint}, so the restored one does not replace it\nhint: to replace it, stop all its nodes, and restore again; a running cluster replaces lost nodes with `snakepit cluster replace`");
+            tell!(notes, "warning: cluster {cluster_id} is still running at {endpoint}, so the restored one does not replace it\nhint: to replace it, stop all its nodes and restore again; to replace lost nodes of a running cluster, use `snakepit cluster replace`");
             Ok(Purpose::Beside)
         }
-        Some(endpoint) => Err(failed!("cluster {cluster_id} still runs: the node at {endpoint} knows its leader")
-            .hint("stop all its nodes first; a running cluster replaces lost nodes with `snakepit cluster replace`")),
+        Some(endpoint) => Err(failed!("cluster {cluster_id} is still running: the node at {endpoint} reports a leader")
+            .hint("stop all its nodes first; to replace lost nodes of a running cluster, use `snakepit cluster replace`")),
     }
 }

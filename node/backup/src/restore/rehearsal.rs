@@ -16,8 +16,7 @@ use snakepit_storage::{Backup, NodeAddress};
 use super::{keys, progress, signing_key};
 use crate::keys::SIGNING_KEY;
 
-const REPAIR: &str =
-    "check the name of the folder; if the cluster still runs, `snakepit backup --keys` repairs it";
+const REPAIR: &str = "check the directory's path; if the cluster is still running, `snakepit backup --keys` repairs it";
 
 /// Check that a backup can be restored, unless `interrupted` ends first. Also returns the number of missing keys.
 pub async fn rehearse(
@@ -92,13 +91,13 @@ pub async fn rehearse(
             }
             None => tell!(
                 notes,
-                "warning: {problem} without keys\nhint: name their folder with --keys"
+                "warning: {problem} without keys\nhint: pass their directory with --keys"
             ),
         }
     }
     if let Some(key) = wrong_key {
         let key = key.display();
-        return Err(failed!("{key} is missing, or has not signed this backup").hint(REPAIR));
+        return Err(failed!("{key} is missing, or did not sign this backup").hint(REPAIR));
     }
     Ok((manifest, restored, missing))
 }

@@ -39,7 +39,7 @@ pub(super) fn provide(
         if !target.exists() {
             tell!(
                 notes,
-                "warning: the node cannot start without {shown}, the key that signs checkpoints\nhint: copy it there, or create a new one with `snakepit log keygen`"
+                "warning: the node cannot start without {shown}, the checkpoint signing key\nhint: copy it there, or create a new one with `snakepit log keygen`"
             );
         }
         return Ok(());
@@ -52,16 +52,13 @@ pub(super) fn provide(
                 copy.display()
             ))
         })?;
-        tell!(
-            notes,
-            "the key that signs checkpoints was copied to {shown}"
-        );
+        tell!(notes, "the checkpoint signing key was copied to {shown}");
         owner.inspect(|owner| owner.give(target, notes));
     }
     if has_signed(target, source) == Some(false) {
         tell!(
             notes,
-            "warning: {shown} is not the key that has signed this backup\nhint: to go on with the old key, put it there before you start the node"
+            "warning: {shown} is not the key that signed this backup\nhint: to keep using the old key, put it there before you start the node"
         );
     }
     Ok(())

@@ -11,19 +11,19 @@ use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only calls of this tool
+    /// Only calls to this tool
     #[arg(long, value_name = "TOOL")]
     tool: Option<String>,
-    /// Only calls with one of these outcomes, separated by commas. Until its end, a call is queued or running
+    /// Only calls with one of these comma-separated outcomes; an unfinished call is queued or running
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ListedCall::outcomes()), value_name = "OUTCOME")]
     outcome: Vec<String>,
     /// Only calls in this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
-    /// Leave out calls that have ended before this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
+    /// Skip calls that finished before this time, such as 2026-11-26T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, default_value = "1d", value_parser = time_ms, value_name = "TIME")]
     since: u64,
-    /// Maximum number of calls that have ended; 0 for all
+    /// Maximum number of finished calls to list; 0 for all
     #[arg(long, default_value_t = 50, value_name = "N")]
     limit: usize,
 }
@@ -82,7 +82,7 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
                 calls.extend(open.calls);
                 if open.left_out > 0 {
                     note!(
-                        "warning: node {node} has left out {} calls\nhint: use --tool",
+                        "warning: node {node} omitted {} calls\nhint: narrow the list with --tool",
                         open.left_out
                     );
                 }
@@ -101,15 +101,13 @@ async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<L
     match client.list_ended_calls(query, limit).await {
         Ok((calls, has_more)) => {
             if has_more {
-                note!(
-                    "these are the last {limit} calls that have ended, there are more; --limit 0 lists all"
-                );
+                note!("showing only the last {limit} finished calls; --limit 0 lists all");
             }
             Ok(calls)
         }
         // Only auditors read the log. Others still see what runs.
         Err(error @ ClientError::Denied(_)) if query.outcomes.is_empty() => {
-            warn(&Error::from(error).after("calls that have ended are left out"));
+            warn(&Error::from(error).after("finished calls are not shown"));
             Ok(Vec::new())
         }
         Err(error) => Err(error.into()),

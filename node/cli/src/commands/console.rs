@@ -11,10 +11,10 @@ use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Port on this machine [default: a free one]
+    /// Local port to listen on [default: any free port]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// Only print the address, and open no browser
+    /// Print the URL without opening a browser
     #[arg(long)]
     no_open: bool,
 }
@@ -25,7 +25,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     client.status().await?;
     let port = args.port.unwrap_or(0);
     let console = OwnConsole::bind(port).await.map_err(|_| {
-        failed!("cannot listen on port {port}").hint("choose another one, or leave out --port")
+        failed!("cannot listen on port {port}").hint("choose another port, or omit --port")
     })?;
     let url = format!("http://{}/", console.address().map_err(Error::failed)?);
     match context.is_json() {

@@ -11,13 +11,13 @@ use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Python interpreter for workers [default: that of the local cluster, or as in `snakepit cluster up`]
+    /// Python interpreter to check [default: the local cluster's, or the one that `snakepit cluster up` would use]
     #[arg(long, value_name = "PROGRAM")]
     python: Option<String>,
-    /// Adapter for workers [default: that of the local cluster, or snakepit.demo.showcase]
+    /// Adapter to check [default: the local cluster's, or snakepit.demo.showcase]
     #[arg(long, value_name = "PKG.MOD[.CLASS]")]
     adapter: Option<String>,
-    /// Maximum time to import the adapter
+    /// Timeout for importing the adapter
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     adapter_timeout: Duration,
     #[command(flatten)]

@@ -23,7 +23,7 @@ const INTERRUPTED: u8 = 130;
 /// Ask for the connection string, and keep it.
 pub(crate) async fn login(context: &Context) -> Result {
     let path =
-        path().ok_or_else(|| failed!("HOME is not set, so there is no place for a login"))?;
+        path().ok_or_else(|| failed!("HOME is not set, so there is nowhere to save the login"))?;
     let text = ask().await;
     let text = text.map_err(|error| failed!("cannot read the connection string: {error}"))?;
     let text = text.ok_or_else(|| Error::silent(INTERRUPTED))?;
@@ -33,9 +33,7 @@ pub(crate) async fn login(context: &Context) -> Result {
     let text = with_whole_path(text, string.authorities())?;
     write(&path, &text).map_err(Error::failed)?;
     if context.names_endpoints() {
-        note!(
-            "commands with --endpoints or SNAKEPIT_ENDPOINTS, which is set here, do not use the login"
-        );
+        note!("--endpoints or SNAKEPIT_ENDPOINTS is set here, and takes precedence over the login");
     }
     let endpoints: Vec<_> = string.endpoints.iter().map(ToString::to_string).collect();
     context.done(
@@ -68,7 +66,7 @@ pub(crate) fn logout(context: &Context) -> Result {
     }
     let sentence = match path {
         Some(_) => "removed the login; all commands now connect to the cluster on this machine",
-        None => "there is no login",
+        None => "you are not logged in",
     };
     context.done(sentence, &json!({ "removed": path.is_some() }))
 }
@@ -80,7 +78,9 @@ async fn ask() -> io::Result<Option<String>> {
         io::stdin().read_to_end(&mut bytes)?;
         return ConnectionString::decode(&bytes).map(Some);
     }
-    note!("paste the line from `snakepit user add`, which stays hidden, and press Enter:");
+    note!(
+        "paste the connection string from `snakepit user add` and press Enter (input is hidden):"
+    );
     let _hidden = HiddenInput::begin()?;
     let (sender, line) = oneshot::channel();
     // After Ctrl-C, this thread still waits for a line. The process does not wait for it, as it would for a task.

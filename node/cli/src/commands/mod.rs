@@ -29,66 +29,66 @@ use crate::{Context, Result};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run a cluster on this machine, and manage the nodes of any cluster
+    /// Run a local cluster, and manage the nodes of any cluster
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Run one node
+    /// Run a single node
     Node(node::Args),
     /// Manage sessions
     #[command(subcommand)]
     Session(session::Verb),
-    /// List the subjects of sealed (encrypted) sessions, and erase their data
+    /// List and erase the data subjects of sealed (encrypted) sessions
     #[command(subcommand)]
     Subject(subject::Verb),
-    /// Manage the variables of a session: values, history, dependencies, locks and access rules
+    /// Manage session variables: values, history, dependencies, locks and access rules
     #[command(subcommand)]
     Var(var::Verb),
-    /// Manage programs: named documents of a session or of the cluster
+    /// Manage programs: named JSON documents stored in a session or cluster-wide
     #[command(subcommand)]
     Program(program::Verb),
     /// Call a tool and print its result as JSON
     Call(call::Args),
-    /// List the tool calls that run now, and those that have ended
+    /// List running and finished tool calls
     ///
-    /// First come the calls that run or wait for a worker, the oldest one first. Those that have ended follow, the newest
-    /// one first. They come from the event log, so they need the role `auditor`, and a pool whose journal is not off.
-    /// Attempts of jobs are calls too.
+    /// Running and queued calls come first, oldest first, followed by finished calls, newest first. Finished calls are
+    /// read from the event log, so you need the `auditor` role, and the pool's journal must not be off. Job attempts
+    /// are listed as calls too.
     Calls(calls::Args),
-    /// Submit jobs, look at them and control them: tool calls that the cluster keeps until they have ended
+    /// Submit, inspect and control durable background jobs
     #[command(subcommand)]
     Job(job::Verb),
     /// List and describe tools
     #[command(subcommand)]
     Tool(tool::Verb),
-    /// Manage pools of workers
+    /// Manage worker pools
     #[command(subcommand)]
     Pool(pool::Verb),
     /// List, restart, drain and kill workers
     #[command(subcommand)]
     Worker(worker::Verb),
-    /// Let other people and services use the cluster, and take their access back
+    /// Manage users, their roles and their access tokens
     #[command(subcommand)]
     User(user::Verb),
     /// Replay, verify, export and follow the event log
     #[command(subcommand)]
     Log(log::Verb),
-    /// Show the cluster in a browser: sessions at any moment, who changed what, and the live log
+    /// Open the web console: session history, who changed what, and the live event log
     Console(console::Args),
-    /// Copy the events of a running cluster to a folder, from which it can be restored
+    /// Back up a running cluster to a directory
     Backup(backup::Args),
-    /// Begin a cluster with the events of a backup, or of old data directories
+    /// Restore a cluster from a backup or from old data directories
     Restore(restore::Args),
     /// Measure the throughput, latency and failover time of a cluster
     Bench(bench::Args),
-    /// Generate adapters, shell completions and manual pages
+    /// Generate adapters, shell completions and man pages
     #[command(subcommand, name = "gen")]
     Generate(generate::Verb),
-    /// Check the installation: Python, the machine, the disk, the ports and the cluster
+    /// Diagnose problems with Python, the machine, the disk, the ports and the cluster
     Doctor(doctor::Args),
-    /// Keep a connection string, so that all commands and Python programs use it; it is read from the terminal or from
-    /// standard input
+    /// Save a connection string, read from the terminal or standard input, as the default for the CLI and Python
+    /// clients
     Login,
-    /// Remove the connection string of the last login
+    /// Remove the saved connection string
     Logout,
 }
 

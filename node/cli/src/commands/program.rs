@@ -24,7 +24,7 @@ pub(crate) enum Verb {
     },
     /// List programs
     Ls {
-        /// Pattern for ids, with the wildcards * and ?
+        /// Only ids that match this pattern (wildcards: * and ?)
         #[arg(default_value = "", hide_default_value = true)]
         pattern: String,
         #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Scope {
-    /// Session that owns the program [default: none, the program belongs to the cluster]
+    /// Session that owns the program [default: none, for a cluster-wide program]
     #[arg(
         short = 's',
         long = "session",
@@ -58,13 +58,13 @@ pub(crate) struct Put {
     id: String,
     #[command(flatten)]
     value: ValueArg,
-    /// Metadata, which replaces the existing metadata; may be repeated
+    /// Metadata, replacing any existing metadata; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
     /// Fail if the current version is not VERSION
     #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     if_version: Option<u64>,
-    /// Lifetime of a cluster program after its last change [default: 1h]
+    /// TTL of a cluster-wide program, counted from its last change [default: 1h]
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "session")]
     ttl: Option<Duration>,
     #[command(flatten)]

@@ -14,24 +14,24 @@ use crate::{Context, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Folder with backups, or the manifest of one; or data directories of stopped nodes. A majority of the nodes has all
-    /// acknowledged writes
+    /// A backup directory, one backup's manifest, or the data directories of stopped nodes. To recover every
+    /// acknowledged write, pass the directories of a majority of the nodes
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<PathBuf>,
-    /// Settings file of the first node of the restored cluster. Its data directory must be empty [default: only the
-    /// variables SNAKEPIT_*]
+    /// Settings file for the restored cluster's first node, whose data directory must be empty [default: only the
+    /// SNAKEPIT_* environment variables]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Make a copy for tests. It does not replace the old cluster, whose nodes and clients are not affected
+    /// Restore as a test copy, which does not replace the original cluster or affect its nodes and clients
     #[arg(long)]
     copy: bool,
-    /// Leave out everything after this moment: a position in the log, or a time such as 2026-11-26T12:00:00Z
+    /// Restore to this point in time: a log position, or a time such as 2026-11-26T12:00:00Z
     #[arg(long, value_name = "POSITION|TIME")]
     at: Option<MomentArg>,
-    /// Folder with the copies of keys that `snakepit backup --keys` has made
+    /// Key directory written by `snakepit backup --keys`
     #[arg(long, value_name = "DIR")]
     keys: Option<PathBuf>,
-    /// 0 removes the pools of the cluster, so that none of their workers starts [default: keep the pools]
+    /// Pass 0 to remove the cluster's pools, so that none of their workers start [default: keep the pools]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=0), value_name = "0")]
     workers: Option<u32>,
 }

@@ -8,11 +8,11 @@ use crate::{Context, Result, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// List subjects, with the time when they were erased
+    /// List subjects, and when they were erased
     Ls,
-    /// Destroy the key of a subject; the data of its sessions can never be read again
+    /// Destroy a subject's key, making the data in its sessions permanently unreadable
     Erase {
-        /// Name of the subject
+        /// Subject name
         name: String,
     },
 }
@@ -40,7 +40,7 @@ async fn erase(context: &Context, name: &str) -> Result {
     let pending = erasure.pending_nodes;
     if !pending.is_empty() {
         note!(
-            "nodes {pending:?} have not confirmed that they destroyed the key; nodes that are down do so when they start"
+            "nodes {pending:?} have not confirmed that they destroyed the key; nodes that are down will destroy it when they start"
         );
     }
     let sentence = match erasure.erased {

@@ -16,9 +16,9 @@ use crate::{Context, Result, failed, note};
 pub(crate) enum Verb {
     /// List tools
     Ls,
-    /// Show the parameters, nodes and pools of a tool, and an example call
+    /// Show a tool's parameters, nodes and pools, and an example call
     Show {
-        /// Name of the tool
+        /// Tool name
         name: String,
     },
 }
@@ -45,9 +45,9 @@ const COLUMNS: &[Column<Offered>] = &[
     ("nodes", "nodes", |t| Cell::list(&t.nodes, ",")),
     ("pools", "pools", |t| Cell::list(&t.pools, " ")),
     ("session", "session", |t| match t.spec.session_use() {
-        SessionUse::Required => Cell::text("needed: name one with --session").with_json("required"),
+        SessionUse::Required => Cell::text("needed: pass one with --session").with_json("required"),
         SessionUse::Optional => {
-            Cell::text("optional: name one with --session").with_json("optional")
+            Cell::text("optional: pass one with --session").with_json("optional")
         }
         SessionUse::None | SessionUse::Unspecified => Cell::text("").with_json("none"),
     }),

@@ -12,34 +12,34 @@ use crate::{Context, Error, Result, bulk, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Add a user, and print the connection string with its token
+    /// Add a user and print a connection string with their access token
     Add {
-        /// Name, with 1 to 64 of a-z 0-9 . -
+        /// User name: 1 to 64 lowercase letters, digits, dots or hyphens
         name: String,
         #[command(flatten)]
         rights: Rights,
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// List users, with the ends of their tokens
+    /// List users and when their tokens expire
     Ls,
-    /// Print a connection string with a new token; the previous token works for one more day
+    /// Rotate a user's token and print the new connection string; the old token stays valid for one more day
     Renew {
-        /// Name of the user
+        /// User name
         name: String,
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Change the roles or the session patterns of a user, at once and without a new token; what is not given stays
+    /// Change a user's roles or session patterns immediately, without a new token; anything you omit is unchanged
     Set {
-        /// Name of the user
+        /// User name
         name: String,
         #[command(flatten)]
         rights: Rights,
     },
-    /// Remove users; their requests and streams end within about two seconds
+    /// Remove users and revoke their access; their requests and streams are cut off within about two seconds
     Rm {
-        /// Names of the users
+        /// User names
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -48,8 +48,8 @@ pub(crate) enum Verb {
 /// What a user may do.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rights {
-    /// What the user may do: use sessions and tools, read the event log, offer tools, or everything; repeat for more
-    /// [default for a new user: client]
+    /// Role to grant: client (use sessions and tools), auditor (read the event log), worker (provide tools) or admin
+    /// (everything); may be repeated [default for a new user: client]
     // Without a value from clap, `set` knows whether the option was given.
     #[arg(
         long = "role",
@@ -57,7 +57,8 @@ pub(crate) struct Rights {
         value_parser = ["client", "auditor", "worker", "admin"]
     )]
     roles: Vec<String>,
-    /// Allow only sessions whose ids match this pattern, with the wildcards * and ?; repeat for more, or write * for all
+    /// Restrict the user to session ids that match this pattern (wildcards: * and ?); may be repeated, and * allows all
+    /// sessions
     #[arg(long, value_name = "PATTERN")]
     sessions: Vec<String>,
 }
@@ -65,7 +66,7 @@ pub(crate) struct Rights {
 /// How long a token works.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Lifetime {
-    /// How long the token works, or never for a token without an end
+    /// How long the token is valid, or `never` for a token that does not expire
     #[arg(long = "for", value_name = "TIME", default_value = "90d", value_parser = lifetime_ms)]
     ms: u64,
 }
@@ -76,7 +77,7 @@ fn lifetime_ms(text: &str) -> Result<u64, String> {
         return Ok(0);
     }
     match millis(duration(text)?) {
-        0 => Err("a token must work for some time; write never for a token without an end".into()),
+        0 => Err("a token's lifetime must be greater than zero; use `never` for a token that does not expire".into()),
         ms => Ok(ms),
     }
 }
@@ -124,7 +125,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let request = rights.or_those_of(user).request(name.clone());
             let (roles, sessions) = (request.roles.join(", "), sessions_text(&request.sessions));
             client.put_user(request).await?;
-            let sentence = format!("user {name} has changed; roles: {roles}; sessions: {sessions}");
+            let sentence = format!("updated user {name}; roles: {roles}; sessions: {sessions}");
             context.done(&sentence, &json!({ "name": name }))
         }
         Verb::Rm { names } => {
@@ -176,8 +177,8 @@ async fn print_connection_string(
     let client = context.client()?;
     let (connection_string, expires_ms) = new_access(&client, request, lifetime.ms).await?;
     let end = match expires_ms {
-        0 => "does not end".to_owned(),
-        ms => format!("ends on {}", end_text(ms)),
+        0 => "never expires".to_owned(),
+        ms => format!("expires on {}", end_text(ms)),
     };
     if !context.is_json() {
         note!(

@@ -71,7 +71,7 @@ pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BlameOptions {
-    /// Leave out versions that have the same value as the version before them
+    /// Skip versions that did not change the value
     #[arg(long)]
     pub changes: bool,
 }

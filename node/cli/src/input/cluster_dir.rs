@@ -12,7 +12,7 @@ use crate::{Context, Result};
 /// The directory of a local cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClusterDir {
-    /// Directory of the cluster [default: snakepit/default in the user's state directory]
+    /// Directory of the local cluster [default: snakepit/default in your state directory]
     #[arg(long, env = "SNAKEPIT_CLUSTER_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
 }

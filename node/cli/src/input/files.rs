@@ -15,14 +15,14 @@ use crate::{Error, Result, note};
 /// The value of a command that creates or changes something.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ValueArg {
-    /// Value as JSON; anything else is text; - for standard input
+    /// Value as JSON; anything else is stored as a string; - for standard input
     #[arg(
         allow_negative_numbers = true,
         required_unless_present = "file",
         conflicts_with = "file"
     )]
     value: Option<String>,
-    /// Read the value from this file: JSON, otherwise text, otherwise bytes; - for standard input
+    /// Read the value from this file, as JSON if it parses, else as a string, else as bytes; - for standard input
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -43,7 +43,7 @@ impl ValueArg {
             && text.trim_start().starts_with(['{', '['])
         {
             note!(
-                "warning: the value begins like JSON, but is stored as text: {error}\nhint: correct the file; JSON has no NaN, comments or single quotes"
+                "warning: the value looks like JSON but does not parse, so it is stored as text: {error}\nhint: fix the file; JSON does not allow NaN, comments or single quotes"
             );
         }
         Ok(value)

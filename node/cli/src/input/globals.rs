@@ -9,37 +9,49 @@ use snakepit_client::Consistency;
 use super::arguments::duration;
 use crate::output::Format;
 
+/// Set on each option, because clap's `next_help_heading` would also apply to arguments declared after these.
+const HEADING: &str = "Global options";
+
 /// Options of all commands.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Globals {
-    /// Addresses of one or more nodes of the cluster, separated by commas, or a connection string, or the path of a file
-    /// with one of them [default: the string of `snakepit login`, or 127.0.0.1:7001,7002,7003]
+    /// Comma-separated node addresses, a connection string, or a file that contains either [default: the connection
+    /// string saved by `snakepit login`, or 127.0.0.1:7001,7002,7003]
     #[arg(
         long,
         global = true,
+        help_heading = HEADING,
         env = "SNAKEPIT_ENDPOINTS",
         // It may contain a token.
         hide_env_values = true,
         value_name = "HOST:PORT,…"
     )]
     pub endpoints: Option<String>,
-    /// Connect as a node, with the node key in this file. This allows everything, without a user
-    #[arg(long, global = true, value_name = "FILE")]
+    /// Authenticate with the node key in this file instead of as a user; grants full access
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     pub node_key: Option<PathBuf>,
-    /// Name of the caller in the audit log [env: SNAKEPIT_PRINCIPAL] [default: the user's name]
+    /// Caller name to record in the audit log [env: SNAKEPIT_PRINCIPAL] [default: your user name]
     // clap does not read the variable: it would also set the filter of `log replay`, which has the same name.
-    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
     pub principal: Option<String>,
-    /// Maximum time for a request, including retries
-    #[arg(long, global = true, default_value = "30s", value_parser = duration, value_name = "TIME")]
+    /// Timeout for each request, including retries
+    #[arg(
+        long,
+        global = true,
+        help_heading = HEADING,
+        default_value = "30s",
+        value_parser = duration,
+        value_name = "TIME"
+    )]
     pub timeout: Duration,
     /// Whether the user has set --timeout. Then commands wait for a cluster that does not run yet.
     #[arg(skip)]
     pub is_timeout_given: bool,
-    /// Consistency of reads; a node without a majority answers only `stale` reads
+    /// Read consistency level; without a quorum, a node serves only `stale` reads
     #[arg(
         long,
         global = true,
+        help_heading = HEADING,
         default_value = "linearizable",
         value_name = "LEVEL"
     )]
@@ -49,23 +61,24 @@ pub(crate) struct Globals {
         short,
         long,
         global = true,
+        help_heading = HEADING,
         default_value = "table",
         value_name = "FORMAT"
     )]
     pub output: Format,
-    /// Show all columns of tables, and longer texts
-    #[arg(long, global = true)]
+    /// Show all table columns, and truncate less text
+    #[arg(long, global = true, help_heading = HEADING)]
     pub wide: bool,
 }
 
 /// Consistency of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ConsistencyArg {
-    /// A read sees all earlier writes
+    /// Reads see all earlier writes
     Linearizable,
-    /// The same, if the clocks of the nodes run at nearly the same speed
+    /// Like linearizable, provided that the nodes' clocks run at nearly the same rate
     Lease,
-    /// A read may miss the latest writes
+    /// Reads may miss the latest writes
     Stale,
 }
 

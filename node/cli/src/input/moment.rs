@@ -48,7 +48,7 @@ pub(crate) fn start_time_ms(text: &str) -> Result<u64, String> {
     let time_ms = time_ms(text).ok().filter(|_| duration(text).is_err());
     time_ms.ok_or_else(|| {
         format!(
-            "{text} is not a date with a time; hint: write 2026-11-26T12:00:00Z, or use --delay"
+            "{text} is not a date and time; hint: use the format 2026-11-26T12:00:00Z, or use --delay"
         )
     })
 }
@@ -73,7 +73,7 @@ fn time_before(text: &str, now: Timestamp) -> Result<u64, String> {
     };
     let time = Timestamp::from_str(text).ok();
     let time = time.or_else(in_utc).or_else(ago).or_else(day).ok_or_else(|| {
-        format!("{text} is not a time; hint: write 2026-11-26T12:00:00Z, 2026-11-26, today, or 10m for ten minutes ago")
+        format!("{text} is not a time; hint: use 2026-11-26T12:00:00Z, 2026-11-26, today, or 10m for ten minutes ago")
     })?;
     u64::try_from(time.as_millisecond()).map_err(|_| format!("{text} is before 1970"))
 }

@@ -15,13 +15,14 @@ use crate::{Error, Result};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Parameters {
-    /// Parameters: JSON, or else text. A parameter of the type `str` gets text, also for 1.10 or true
+    /// Tool parameters; each value is parsed as JSON, or else passed as a string. A `str` parameter always gets a
+    /// string, even for 1.10 or true
     #[arg(value_parser = pair, value_name = "KEY=VALUE")]
     parameters: Vec<(String, String)>,
     /// Parameters as a JSON object; KEY=VALUE overrides them; - for standard input
     #[arg(long, value_name = "OBJECT")]
     json: Option<String>,
-    /// Read the parameters from this file, a JSON object; - for standard input
+    /// Read the parameters as a JSON object from this file; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "json")]
     file: Option<PathBuf>,
 }
@@ -51,7 +52,7 @@ fn object(json: Option<&str>, file: Option<&Path>) -> Result<BTreeMap<String, Js
     let text = std::str::from_utf8(&bytes).map_err(|error| invalid(&error.to_string()))?;
     match json::read(without_byte_order_mark(text)) {
         Ok(Json::Object(object)) => Ok(object.into_iter().collect()),
-        Ok(_) => Err(invalid("write {\"name\": value}")),
+        Ok(_) => Err(invalid("use the form {\"name\": value}")),
         Err(error) => Err(invalid(&error.to_string())),
     }
 }

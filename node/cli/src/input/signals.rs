@@ -14,24 +14,34 @@ const OUTPUT_DESCRIPTOR: RawFd = 1;
 
 /// Wait until the user or a program such as `timeout` stops the command, or until nobody reads standard output any more,
 /// as after `| head`.
-pub(crate) async fn stopped() {
-    tokio::select! {
-        () = interrupted() => {}
-        () = unread() => {}
+pub(crate) fn stopped() -> impl Future<Output = ()> {
+    let interrupted = interrupted();
+    async {
+        tokio::select! {
+            () = interrupted => {}
+            () = unread() => {}
+        }
     }
 }
 
-/// Wait for Ctrl-C or SIGTERM.
-pub(crate) async fn interrupted() {
-    let terminated = async {
-        match signal(SignalKind::terminate()) {
-            Ok(mut signals) => signals.recv().await,
-            Err(_) => std::future::pending().await,
+/// Wait for Ctrl-C or SIGTERM. This call installs the handlers, so make it before you announce that the command is ready.
+pub(crate) fn interrupted() -> impl Future<Output = ()> {
+    let received = |kind| {
+        let signals = signal(kind);
+        async {
+            match signals {
+                Ok(mut signals) => signals.recv().await,
+                Err(_) => std::future::pending().await,
+            }
         }
     };
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminated => {}
+    let interrupt = received(SignalKind::interrupt());
+    let terminate = received(SignalKind::terminate());
+    async {
+        tokio::select! {
+            _ = interrupt => {}
+            _ = terminate => {}
+        }
     }
 }
 
@@ -89,6 +99,14 @@ pub(crate) async fn stop_requested(mut stop: watch::Receiver<u32>, signals: u32)
 mod tests {
     use super::*;
     use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_signal_before_the_first_poll_is_handled() {
+        let interrupted = interrupted();
+        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM)
+            .unwrap();
+        interrupted.await;
+    }
 
     #[tokio::test]
     async fn a_closed_pipe_is_noticed_without_writing() {

@@ -150,7 +150,7 @@ pub(crate) async fn blame(
     let has_calls = writes.iter().any(|write| !write.call.call_id.is_empty());
     if has_calls && (options.changes || context.globals.wide) && !context.is_json() {
         note!(
-            "the log has arguments of calls only after `snakepit pool set POOL journal=full`, and not in sealed sessions"
+            "the log records call arguments only after `snakepit pool set POOL journal=full`, and never in sealed sessions"
         );
     }
     Ok(())

@@ -23,7 +23,7 @@ pub(crate) fn warn(error: &Error) {
 /// Print a warning if some node starts no jobs.
 pub(crate) fn warn_of_pauses(pauses: &Pauses) {
     if pauses.any() {
-        warn(&Error::failed(pauses).hint("start them again with `snakepit job resume`"));
+        warn(&Error::failed(pauses).hint("resume them with `snakepit job resume`"));
     }
 }
 

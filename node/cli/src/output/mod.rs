@@ -34,14 +34,14 @@ macro_rules! note {
 pub(crate) use note;
 
 /// Explains the mark in the columns with the names of callers.
-pub(crate) const VERIFIED: &str = "✓ after a name: the node has verified who it is";
+pub(crate) const VERIFIED: &str = "✓ after a name: the node authenticated this caller";
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Readable table
+    /// Human-readable table
     Table,
-    /// JSON for programs
+    /// Machine-readable JSON
     Json,
 }
 

@@ -15,6 +15,27 @@ fn command_line_definition_is_valid() {
 }
 
 #[test]
+fn only_global_options_are_listed_under_their_heading() {
+    fn check(command: &clap::Command) {
+        for argument in command.get_arguments() {
+            let expected = argument.is_global_set().then_some("Global options");
+            let (name, id) = (command.get_name(), argument.get_id());
+            assert_eq!(argument.get_help_heading(), expected, "{name} {id}");
+        }
+        command.get_subcommands().for_each(check);
+    }
+    let mut root = Cli::command();
+    root.build();
+    check(&root);
+
+    let help = Cli::try_parse_from(["snakepit", "job", "submit", "-h"]);
+    let help = help.unwrap_err().to_string();
+    let (own, global) = help.split_once("\nGlobal options:\n").expect(&help);
+    assert!(own.contains("--retries <") && !own.contains("--endpoints <"));
+    assert!(global.contains("--endpoints <") && !global.contains("--retries <"));
+}
+
+#[test]
 fn global_options_work_after_any_subcommand() {
     let parse = |line: &str| Cli::try_parse_from(line.split(' '));
     let cli = parse("snakepit session ls -o json --endpoints 127.0.0.1:1,2").unwrap();

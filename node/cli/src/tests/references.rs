@@ -10,10 +10,11 @@ use crate::Cli;
 
 const INTRODUCTION: &str = "# Command reference
 
-<!-- Generated from the help texts in node/cli. To renew it: SNAKEPIT_RECORD=1 scripts/test references::commands -->
+<!-- Generated from the help texts in node/cli. To regenerate it: SNAKEPIT_RECORD=1 scripts/test references::commands -->
 
-This page lists all commands with their arguments and options, as `snakepit COMMAND --help` does.
-[commands.md](commands.md) has the rules that apply to all of them.
+This page documents every command of the `snakepit` CLI, with its arguments, options and examples. You can also read
+the help in your terminal with `snakepit COMMAND --help`. For conventions that all commands share, such as exit codes
+and output formats, see [commands.md](commands.md).
 ";
 
 /// The examples of each command.
@@ -49,7 +50,7 @@ fn page() -> String {
     root.build();
     let mut page = format!("{INTRODUCTION}\n| Command | Purpose |\n|---|---|\n");
     page += &index(&root, "snakepit");
-    page += "\n## Global options\n\nAll commands accept these options, before or after their names.\n\n";
+    page += "\n## Global options\n\nEvery command accepts these options, before or after the command name.\n\n";
     page.extend(root.get_arguments().map(item));
     let examples = examples();
     for command in visible(&root) {
@@ -131,7 +132,7 @@ fn item(argument: &Arg) -> String {
         facts.insert(
             0,
             match fact.strip_prefix("env: ") {
-                Some(variable) => format!("Variable: `{variable}`."),
+                Some(variable) => format!("Environment variable: `{variable}`."),
                 None => sentence(&fact.replacen("default", "Default", 1)),
             },
         );
@@ -153,7 +154,7 @@ fn item(argument: &Arg) -> String {
     facts.extend(
         argument
             .get_env()
-            .map(|name| format!("Variable: `{}`.", name.display())),
+            .map(|name| format!("Environment variable: `{}`.", name.display())),
     );
     facts.insert(0, sentence(help));
     format!("- `{name}`: {}\n{values}", facts.join(" "))

@@ -33,7 +33,7 @@ impl FromStr for JobId {
                 Ok(Self::new(name, session))
             }
             _ => Err(ClientError::Invalid(
-                format!("{text:?} is not the id of a job; hint: write NAME@SESSION").into(),
+                format!("{text:?} is not a job id; hint: use NAME@SESSION").into(),
             )),
         }
     }

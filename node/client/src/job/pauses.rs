@@ -44,7 +44,7 @@ impl fmt::Display for Pauses {
         let nodes: Vec<_> = self.nodes.iter().map(u64::to_string).collect();
         match &nodes[..] {
             _ if self.all => f.write_str("jobs are paused on all nodes"),
-            [] => f.write_str("all nodes start jobs"),
+            [] => f.write_str("no nodes are paused"),
             [node] => write!(f, "jobs are paused on node {node}"),
             nodes => write!(f, "jobs are paused on nodes {}", nodes.join(", ")),
         }

@@ -52,7 +52,7 @@ impl JobRequest {
         let name = match self.name.as_str() {
             "" if !self.cron.is_empty() || self.replace => {
                 return Err(ClientError::Invalid(
-                    "the job has no name; hint: name cron jobs, and jobs that replace another one"
+                    "the job has no name; hint: cron jobs and jobs that replace another job need a name"
                         .into(),
                 ));
             }

@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::json::any_to_json;
 use crate::{CallAnswer, ClientError};
 
-const RETRY: &str = "`snakepit job retry` submits it again";
+const RETRY: &str = "resubmit it with `snakepit job retry`";
 
 /// A job. It has the fields of its message, such as `state`, `reason` and `attempt`.
 #[derive(Clone, Debug, Default, PartialEq)]

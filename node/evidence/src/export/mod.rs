@@ -34,7 +34,7 @@ pub async fn write_file(
 ) -> Result<(PathBuf, Json)> {
     if !query.session.is_empty() || query.filter != Default::default() {
         return Err(Error::usage(
-            "an export to a file contains all events of a range; hint: omit the filters, or omit --out",
+            "an export to a file must contain all events of a range; hint: omit the filters, or omit --out",
         ));
     }
     let first = query.from;

@@ -115,18 +115,17 @@ fn package(checks: &mut Checks, facts: &Facts) {
             true => "the package",
             false => "Python's module",
         };
-        let found = format!("your file {file} hides {hidden} {module}: {}", facts.error);
+        let found = format!(
+            "your file {file} shadows {hidden} {module}: {}",
+            facts.error
+        );
         checks.fail(name, found, "rename it");
     } else if !facts.error.is_empty() {
         checks.fail(name, &facts.error, remedy);
     } else if version == own {
         checks.ok(name, own);
     } else {
-        checks.warn(
-            name,
-            format!("{version}, but this command has {own}"),
-            remedy,
-        );
+        checks.warn(name, format!("{version}, but the CLI has {own}"), remedy);
     }
 }
 
@@ -138,7 +137,7 @@ fn installation(python: &str, is_managed: bool, checkout: Option<&Path>) -> Stri
     };
     let command = match is_managed {
         true => format!(
-            "this Python belongs to the system, so use a virtual environment: {python} -m venv .venv && .venv/bin/python -m pip install {source}, then choose it with --python .venv/bin/python"
+            "this is a system-managed Python, so use a virtual environment: {python} -m venv .venv && .venv/bin/python -m pip install {source}, then select it with --python .venv/bin/python"
         ),
         false => format!("{python} -m pip install {source}"),
     };
@@ -183,17 +182,14 @@ async fn load(checks: &mut Checks, python: &str, adapter: &str, time: Duration, 
 
 /// Check whether a worker with concurrency `thread` can run Python code in parallel.
 fn threads(checks: &mut Checks, free_threaded: bool, loaded: &Loaded) {
-    let turned_on = |by: &str| format!("free-threaded, but {by} turned the global lock on");
+    let turned_on = |by: &str| format!("free-threaded, but {by} re-enabled the GIL");
     let remedy = "find the module with `python -W error`, or set PYTHON_GIL=0 in the pool's env";
     match (free_threaded, loaded.gil_before, loaded.gil) {
         (false, ..) => checks.ok(
             "threads",
-            "global lock: the slots of a worker take turns, but workers run in parallel",
+            "GIL enabled: a worker's slots take turns, but workers run in parallel",
         ),
-        (true, _, false) => checks.ok(
-            "threads",
-            "free-threaded: the slots of a worker run in parallel",
-        ),
+        (true, _, false) => checks.ok("threads", "free-threaded: a worker's slots run in parallel"),
         (true, true, true) => checks.warn(
             "threads",
             turned_on("grpcio or protobuf"),
@@ -219,7 +215,7 @@ async fn run<T: DeserializeOwned>(
         .kill_on_drop(true);
     let output = match timeout(time, command.output()).await {
         Ok(output) => output.map_err(|error| format!("cannot run {python}: {error}"))?,
-        Err(_) => return Err(format!("it did not end within {} s", time.as_secs())),
+        Err(_) => return Err(format!("it did not finish within {} s", time.as_secs())),
     };
     let last_line = |output: &[u8]| {
         let text = String::from_utf8_lossy(output);
@@ -308,7 +304,7 @@ mod tests {
             let mut checks = Checks::new("python");
             package(&mut checks, &facts.unwrap());
             let check = checks.checks.remove(0);
-            let expected = format!("your file {} hides {hidden}: ", path.display());
+            let expected = format!("your file {} shadows {hidden}: ", path.display());
             assert!(check.found.starts_with(&expected), "{}", check.found);
             assert_eq!(check.remedy, "rename it");
         }

@@ -32,7 +32,8 @@ pub async fn check(python: &str) -> Result {
     let Some((problem, remedy)) = worker_problem(python).await else {
         return Ok(());
     };
-    let alternatives = "choose a different Python with --python, or use no workers: --workers 0";
+    let alternatives =
+        "choose a different Python with --python, or run without workers: --workers 0";
     Err(failed!("{python} cannot run workers: {problem}")
         .hint(format!("{remedy}; or {alternatives}")))
 }

@@ -16,22 +16,24 @@ use crate::{Context, Result, failed};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Folder with the backups of this cluster. Each run adds the new events
+    /// Backup directory for this cluster. Backups are incremental: each run adds the new events
     dir: PathBuf,
-    /// Folder for copies of the keys of sealed sessions and of the key that signs checkpoints. The keys of erased
-    /// subjects are destroyed there
+    /// Directory in which to back up the keys of sealed sessions and the checkpoint signing key. Keys of erased
+    /// subjects are destroyed there too
     #[arg(long, value_name = "DIR")]
     keys: Option<PathBuf>,
-    /// Settings file of a node on this machine, which has the keys [default: /etc/snakepit/node.toml]
+    /// Settings file of a node on this machine, used to locate the keys [default: /etc/snakepit/node.toml]
     #[arg(long, value_name = "FILE", requires = "keys")]
     config: Option<PathBuf>,
-    /// Reread all earlier files, and repair damaged ones [default: 1 GiB or a seventh of them, in turn]
+    /// Verify all existing backup files and repair damaged ones [default: each run verifies the next 1 GiB or one
+    /// seventh of them, whichever is more]
     #[arg(long)]
     reread_all: bool,
-    /// Only list the backups in the folder
+    /// List the backups in the directory instead of making one
     #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
     list: bool,
-    /// Only check that the latest backup can be restored, in a temporary directory. With --keys, all keys must be there
+    /// Test-restore the latest backup in a temporary directory instead of making one. With --keys, fail if a key is
+    /// missing
     #[arg(long, conflicts_with_all = ["config", "reread_all"])]
     rehearse: bool,
 }

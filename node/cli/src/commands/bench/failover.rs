@@ -130,7 +130,7 @@ async fn leader(client: &Client) -> Result<u64> {
         }
         if Instant::now() >= deadline {
             return Err(Error::unavailable("the nodes do not agree on a leader")
-                .hint("all nodes must run: check with `snakepit cluster status`"));
+                .hint("all nodes must be running; check with `snakepit cluster status`"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -147,7 +147,7 @@ async fn catch_up(client: &Client, address: &str) -> Result {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while node.status().await?.applied_index < committed_index.unwrap_or(0) {
         if Instant::now() >= deadline {
-            return Err(failed!("the node at {address} does not catch up"));
+            return Err(failed!("the node at {address} is not catching up"));
         }
         sleep(POLL_INTERVAL).await;
     }

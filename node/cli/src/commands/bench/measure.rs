@@ -111,7 +111,7 @@ async fn addresses(client: &Client, target: Target) -> Result<Vec<String>> {
     let addresses: Vec<_> = has_role.map(|(endpoint, _)| endpoint.to_string()).collect();
     if addresses.is_empty() {
         let message = format!("none of the given nodes is a {role}");
-        return Err(Error::unavailable(message).hint("name all nodes with --endpoints"));
+        return Err(Error::unavailable(message).hint("pass all nodes with --endpoints"));
     }
     Ok(addresses)
 }

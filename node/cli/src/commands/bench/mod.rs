@@ -36,29 +36,29 @@ pub(crate) struct Args {
     /// Size of a value in bytes
     #[arg(long, default_value_t = 256, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     value_bytes: u32,
-    /// Length of each measurement
+    /// Duration of each measurement
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     duration: Duration,
-    /// Time that the clients run before each measurement
+    /// Warm-up time before each measurement
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
     warmup: Duration,
     /// Number of sessions that the clients share [default: one per 8 clients]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
     sessions: Option<u32>,
-    /// Consistency of reads
+    /// Read consistency level
     // The same type as the global option, because clap passes the value of one on to the other.
     #[arg(long, default_value = "linearizable", value_name = "LEVEL")]
     consistency: ConsistencyArg,
-    /// Nodes that receive the requests
+    /// Nodes to send requests to
     #[arg(long, default_value = "any", value_name = "NODES")]
     target: Target,
     /// Total number of gRPC connections [default: one per 32 clients, at least one per node]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000), value_name = "N")]
     connections: Option<u32>,
-    /// Number of threads that generate the load [default: one per processor, at most one per client]
+    /// Number of load generator threads [default: one per CPU, at most one per client]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024), value_name = "N")]
     threads: Option<u32>,
-    /// Tool for `call`; it must have one parameter, named value
+    /// Tool for `call`; it must take a single parameter named `value`
     #[arg(long, default_value = "echo", value_name = "TOOL")]
     tool: String,
     /// Number of variables for `batch-set` and `batch-get`
@@ -76,7 +76,7 @@ pub(crate) struct Args {
     /// How many times `failover` kills the leader
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1_000), value_name = "N")]
     rounds: u32,
-    /// Directory of the local cluster for `failover` [default: as in `snakepit cluster`]
+    /// Directory of the local cluster for `failover` [default: same as for `snakepit cluster`]
     #[arg(long, env = "SNAKEPIT_CLUSTER_DIR", value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -116,7 +116,7 @@ enum Op {
     /// Read the last 100 versions of a variable
     #[value(hide = true)]
     History,
-    /// Send the writes of one client to many watchers
+    /// Fan out one client's writes to many watchers
     #[value(hide = true)]
     Watch,
 }
@@ -135,7 +135,7 @@ impl Op {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Target {
-    /// All given nodes in turn
+    /// Round-robin over all given nodes
     Any,
     /// Only the leader
     Leader,

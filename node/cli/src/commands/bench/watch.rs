@@ -44,7 +44,7 @@ pub(super) async fn run(
         .map(|number| open(client, connections.for_client(number), &session, &name));
     let watches = timeout(timing.timeout, join_all(watches)).await;
     let (shared, mut watchers) = (Shared::default(), JoinSet::new());
-    for watch in watches.map_err(|_| failed!("the watches did not begin within --timeout"))? {
+    for watch in watches.map_err(|_| failed!("the watches did not start within --timeout"))? {
         match watch {
             Ok(updates) => drop(watchers.spawn(receive(updates, shared.clone()))),
             Err(status) => shared.lock().tally.fail(&format!("{:?}", status.code())),

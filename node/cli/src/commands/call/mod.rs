@@ -22,53 +22,53 @@ pub(crate) struct Args {
     tool: Option<String>,
     #[command(flatten)]
     parameters: Parameters,
-    /// Session that the tool uses
+    /// Session to run the tool in
     #[arg(short, long, env = "SNAKEPIT_SESSION", value_name = "ID")]
     session: Option<String>,
-    /// Maximum duration of the call [default: the value of --timeout if it is given, otherwise the limit of the pool]
+    /// Timeout for the call [default: --timeout if given, otherwise the pool's timeout]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
-    /// Print the chunks of a stream as they arrive; not needed if the tool always returns a stream
+    /// Print stream chunks as they arrive; not needed for a tool that always streams
     #[arg(long)]
     stream: bool,
-    /// Pool that runs the call [default: any pool that has the tool]
+    /// Pool to run the call in [default: any pool that has the tool]
     #[arg(long, value_name = "POOL")]
     pool: Option<String>,
     /// Retry the call if its worker or node fails; the tool may run twice
     #[arg(long)]
     idempotent: bool,
-    /// Idempotency key; a repeated call with this key returns the first result
+    /// Idempotency key; a retry with the same key returns the first call's result
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
-    /// Resume the stream of this call; its pool must have the journal "full". If the log does not have all chunks, the
-    /// call must be idempotent
+    /// Resume this call's stream; requires journal=full on its pool. If the log is missing chunks, the call must also
+    /// be idempotent
     #[arg(long, value_name = "CALL_ID")]
     resume: Option<String>,
-    /// Number of the first chunk to print, from 0
+    /// Index of the first chunk to print, starting at 0
     #[arg(long, value_name = "NUMBER", requires = "resume", default_value_t = 0)]
     from: u64,
-    /// Id shared by all calls of one task, for tracing
+    /// Correlation id for tracing, shared by all calls of one task
     #[arg(long, value_name = "ID")]
     correlation_id: Option<String>,
     /// Metadata for the tool; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Print the worker, the duration and the output of the tool on standard error
+    /// Print the worker, the duration and the tool's output to standard error
     #[arg(short, long)]
     verbose: bool,
-    /// Print only the output of the tool on standard error
+    /// Print only the tool's output to standard error
     #[arg(long, hide = true)]
     output_of_tool: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Call tools again as the log recorded it, and compare the results
+    /// Rerun recorded tool calls and compare the results
     ///
-    /// A tool runs with the recorded arguments, in a fork of its session as it was before the call. The session itself
-    /// does not change. Effects outside of the session (files, the network, other sessions) happen again.
+    /// Each tool runs with its recorded arguments, in a fork of its session as it was before the call. The original
+    /// session is not modified, but side effects outside it (files, the network, other sessions) happen again.
     ///
-    /// The exit code is 0 if the results are equal, and 1 if they differ or the call cannot be replayed.
+    /// Exits with 0 if the results match, and with 1 if they differ or a call cannot be replayed.
     Replay(replay::Args),
 }
 
@@ -149,7 +149,7 @@ fn request(args: Args, tool: Option<&ToolSpec>) -> Result<CallRequest> {
 fn failure(error: ClientError) -> Error {
     match error {
         ClientError::Unknown(message) => Error::failed(message).hint(
-            "it may have run: check before you repeat it; with --idempotency-key, a call can be repeated safely",
+            "it may have run, so check before you retry; --idempotency-key makes a call safe to retry",
         ),
         error => error.into(),
     }

@@ -16,21 +16,21 @@ const VALUE_CHARS: usize = 60;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Ids of the recorded calls; the journal of their pools must be "full"
+    /// Ids of the calls to replay; they must have been recorded with journal=full
     #[arg(value_name = "CALL", required_unless_present_any = ["session", "tool", "since"])]
     calls: Vec<String>,
-    /// Pool that runs the calls [default: the pool that the recorded call named]
+    /// Pool to run the calls in [default: the pool that the original call requested]
     #[arg(long, value_name = "POOL")]
     pool: Option<String>,
-    /// Maximum duration of each call [default: the value of --timeout]
+    /// Timeout for each call [default: --timeout]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
     #[command(flatten)]
     selection: CallOptions,
-    /// Only list the calls that would run
+    /// List the matching calls without running them
     #[arg(long)]
     dry_run: bool,
-    /// Run the calls that --session, --tool and --since select
+    /// Confirm running the calls selected by --session, --tool and --since
     #[arg(short, long)]
     yes: bool,
 }
@@ -38,16 +38,16 @@ pub(crate) struct Args {
 /// Selects the newest calls that match all options.
 #[derive(Debug, clap::Args)]
 struct CallOptions {
-    /// Replay the calls of this session
+    /// Replay calls in this session
     #[arg(short, long, value_name = "ID", conflicts_with = "calls")]
     session: Option<String>,
-    /// Replay the calls of this tool
+    /// Replay calls to this tool
     #[arg(long, value_name = "TOOL", conflicts_with = "calls")]
     tool: Option<String>,
-    /// Replay the calls that started at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
+    /// Replay calls that started at or after this time, such as 2026-11-26T12:00:00Z, or 10m for ten minutes ago
     #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "calls")]
     since: Option<u64>,
-    /// Maximum number of calls to select, the newest first
+    /// Maximum number of calls to select, newest first
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
@@ -87,7 +87,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     if args.calls.is_empty() && !args.yes {
         let count = calls.len();
-        return Err(Error::usage(format!("this runs {count} calls again"))
+        return Err(Error::usage(format!("this would rerun {count} calls"))
             .hint("list them with --dry-run, then run them with --yes"));
     }
     let (mut results, mut are_equal, mut stopped) = (Vec::new(), true, None);

@@ -15,7 +15,7 @@ const INVITATION: &str = "join";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How long the invitation works
+    /// How long the invitation is valid
     #[arg(long = "for", default_value = "1h", value_parser = duration, value_name = "TIME")]
     lifetime: Duration,
     #[command(flatten)]

@@ -16,21 +16,23 @@ use crate::{Context, Error, Result};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The connection string that `snakepit cluster invite` has printed, or the path of a file with it
+    /// Connection string printed by `snakepit cluster invite`, or a file that contains it
     #[arg(value_name = "INVITATION")]
     invitation: String,
-    /// Host name or IP address at which the other nodes reach this machine [default: the one that it uses to reach them]
+    /// Host name or IP address that other nodes use to reach this machine [default: the local address of its connection
+    /// to them]
     #[arg(long, value_parser = settings::host, value_name = "HOST")]
     address: Option<String>,
-    /// Port for clients. The ports for nodes, for HTTP, and for MCP clients and browsers are 100, 200 and 300 higher
+    /// Client port. The peer port is 100 higher, the HTTP port 200 higher, and the web port (MCP clients and browsers)
+    /// 300 higher
     #[arg(long, default_value_t = BASE_PORT, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: u16,
     #[command(flatten)]
     pool: PoolArgs,
-    /// Return when the node has joined, and leave it running
+    /// Return once the node has joined, and leave it running in the background
     #[arg(long)]
     detach: bool,
-    /// Maximum time for the node to copy all data
+    /// Maximum time to wait for the node to catch up
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]

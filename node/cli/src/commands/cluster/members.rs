@@ -11,17 +11,17 @@ use crate::{Context, Result};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// Client addresses of the new nodes, which must run with empty data directories [default: start
-    /// nodes on this machine]
+    /// Client addresses of the new nodes, which must be running with empty data directories [default: start nodes on
+    /// this machine]
     #[arg(value_name = "HOST:PORT")]
     addresses: Vec<Endpoint>,
     /// Number of nodes to start on this machine
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=99), conflicts_with = "addresses", value_name = "N")]
     nodes: u16,
-    /// Give the new nodes a copy of the data, but no vote
+    /// Add the nodes as non-voters, which replicate the data but do not count toward quorum
     #[arg(long)]
     no_vote: bool,
-    /// Maximum time for the new nodes to copy all data
+    /// Maximum time to wait for the new nodes to catch up
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]
@@ -30,10 +30,10 @@ pub(crate) struct Add {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// Numbers of the nodes
+    /// Ids of the nodes to remove
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
-    /// Maximum time for the nodes to leave and stop
+    /// Maximum time to wait for the nodes to leave and stop
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]
@@ -42,13 +42,13 @@ pub(crate) struct Remove {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Replace {
-    /// Number of the old node, which may be lost or running
+    /// Id of the node to replace, whether it is running or lost
     node: u64,
     /// Client address of the new node, which must have an empty data directory [default: start a node
     /// on this machine]
     #[arg(long, value_name = "HOST:PORT")]
     with: Option<Endpoint>,
-    /// Maximum time for the new node to copy all data
+    /// Maximum time to wait for the new node to catch up
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]

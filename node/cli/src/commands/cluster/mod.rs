@@ -27,53 +27,53 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Start the cluster in the directory, or create one if there is none, and run it until Ctrl-C
+    /// Start the local cluster, creating it if needed, and run it until Ctrl-C
     Up(up::Args),
     /// Show the status of all nodes
     Status(status::Args),
-    /// Kill a node, to simulate a crash
+    /// Kill a local node to simulate a crash
     Kill {
-        /// Number of the node
+        /// Node id
         node: u64,
         #[command(flatten)]
         cluster: ClusterDir,
     },
-    /// Start a node that is down
+    /// Start a stopped local node
     Start {
-        /// Number of the node
+        /// Node id
         node: u64,
-        /// Maximum time to wait until the node is ready; 0 does not wait
+        /// Maximum time to wait for the node to be ready; 0 returns immediately
         #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
         wait: Duration,
         #[command(flatten)]
         cluster: ClusterDir,
     },
-    /// Stop all nodes of the cluster in the directory
+    /// Stop all nodes of the local cluster
     Down(ClusterDir),
-    /// Transfer the leadership to another node
+    /// Transfer leadership to another node
     Transfer {
-        /// Number of the new leader [default: the most up-to-date follower]
+        /// Id of the new leader [default: the most up-to-date follower]
         node: Option<u64>,
         #[command(flatten)]
         cluster: ClusterDir,
     },
-    /// Create a cluster of the nodes in --endpoints; they must run, and their data directories must be empty
+    /// Bootstrap a cluster from the nodes in --endpoints, which must be running with empty data directories
     Init,
-    /// Create a node key, the secret that all nodes of an encrypted cluster share
+    /// Generate a node key, the secret shared by all nodes of an encrypted cluster
     Keygen(node_key::Args),
-    /// Print the root certificate of an encrypted cluster, for programs such as curl and Prometheus
+    /// Print the root TLS certificate of an encrypted cluster, for clients such as curl and Prometheus
     Certificate,
-    /// Add nodes; they copy the data first, and then get their votes
+    /// Add nodes; they become voters once they have caught up
     Add(members::Add),
-    /// Print a command with which other machines can join for a while
+    /// Print a time-limited command that lets other machines join the cluster
     Invite(invite::Args),
-    /// Start a node on this machine that joins the cluster of an invitation, and run it until Ctrl-C
+    /// Join a cluster by invitation: start a node on this machine and run it until Ctrl-C
     Join(join::Args),
-    /// Remove nodes, which then stop
+    /// Remove nodes from the cluster and stop them
     Remove(members::Remove),
-    /// Replace a node with a new one, also if it is lost
+    /// Replace a running or lost node with a new one
     Replace(members::Replace),
-    /// Let a node use a data directory again that was refused by mistake: as an old copy, or after a restore
+    /// Re-enable a data directory that was wrongly rejected as a stale copy or as superseded by a restore
     Reinstate(reinstate::Args),
 }
 
@@ -113,7 +113,7 @@ async fn start(context: &Context, layout: &Layout, id: u64, wait: Duration) -> R
     let node = record.node(id)?;
     if let Some(process) = node.running() {
         return Err(failed!(
-            "node {id} is running already, process {}",
+            "node {id} is already running, process {}",
             process.pid
         ));
     }
@@ -152,7 +152,7 @@ async fn transfer(context: &Context, client: &Client, target: u64) -> Result {
             target => leader == target,
         };
         if leader != 0 && is_done {
-            let sentence = format!("node {leader} is the leader; before, it was node {before}");
+            let sentence = format!("node {leader} is the leader; previously it was node {before}");
             return context.done(&sentence, &json!({ "leader": leader, "before": before }));
         }
         if Instant::now() >= deadline {
@@ -167,7 +167,7 @@ async fn transfer(context: &Context, client: &Client, target: u64) -> Result {
 async fn init(context: &Context) -> Result {
     if !context.names_endpoints() {
         return Err(Error::usage("--endpoints is missing").hint(
-            "name all nodes of the new cluster with --endpoints; a cluster that `snakepit cluster up` starts does not need this command",
+            "pass all nodes of the new cluster with --endpoints; a cluster started with `snakepit cluster up` does not need this command",
         ));
     }
     let members = context.client()?.initialize_cluster().await?;

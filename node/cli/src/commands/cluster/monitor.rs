@@ -63,7 +63,7 @@ impl LastStatus {
             let before = self.up.iter().find(|(other, _)| other == id);
             match (before.map_or(&None, |(_, pid)| pid), now) {
                 (Some(pid), None) => {
-                    events.push(format!("node {id} is down, process {pid} has ended"))
+                    events.push(format!("node {id} is down, process {pid} has exited"))
                 }
                 (None, Some(pid)) if !self.up.is_empty() => {
                     events.push(format!("node {id} is up, process {pid}"))
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(
             events,
             [
-                "node 1 is down, process 10 has ended",
+                "node 1 is down, process 10 has exited",
                 "node 2 is the leader of term 2"
             ]
         );

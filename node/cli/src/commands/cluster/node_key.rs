@@ -14,9 +14,9 @@ const LINE_BYTES: usize = 48;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// File for the node key
+    /// File to write the node key to
     file: PathBuf,
-    /// Put a new key at the top of an existing file
+    /// Add a new key at the top of an existing file, for key rotation
     #[arg(long)]
     add: bool,
 }
@@ -50,7 +50,7 @@ pub(super) fn print_certificate(context: &Context) -> Result {
     let name = name.to_str();
     let certificate = pem(&key.root_certificate());
     if !context.is_json() {
-        note!("nodes have this name in TLS, whatever their address is: {name}");
+        note!("TLS server name of all nodes, regardless of their address: {name}");
     }
     context.done_in_lines(
         certificate.lines(),

@@ -10,13 +10,14 @@ const WORKERS: u32 = 2;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PoolArgs {
-    /// Number of workers on each node [default: 2]
+    /// Number of workers per node [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
     pub workers: Option<u32>,
-    /// Adapter of the workers [default: snakepit.demo.showcase]
+    /// Adapter (Python module or class with tools) for the workers to load [default: snakepit.demo.showcase]
     #[arg(long, value_name = "PKG.MOD[.CLASS]")]
     adapter: Option<String>,
-    /// Python interpreter of the workers [default: SNAKEPIT_PYTHON, this program's virtual environment, or python3]
+    /// Python interpreter for the workers [default: SNAKEPIT_PYTHON, the virtual environment that snakepit is installed
+    /// in, or python3]
     #[arg(long, value_name = "PROGRAM")]
     python: Option<String>,
 }

@@ -11,7 +11,7 @@ use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Data directory of the node, which must be stopped
+    /// Data directory of the node; stop the node first
     data_dir: PathBuf,
 }
 
@@ -24,10 +24,10 @@ pub(crate) fn run(context: &Context, args: &Args) -> Result {
     Identity::reinstate(&args.data_dir).map_err(Error::failed)?;
     if identity.replaced_by > 0 {
         note!(
-            "warning: this node knows nothing of what the restored cluster has done\nhint: erase its erased subjects and remove its removed users again"
+            "warning: this node has none of the changes made in the restored cluster\nhint: repeat any subject erasures and user removals that were made there"
         );
     }
     let id = identity.node_id;
-    let sentence = format!("node {id} can start with {dir} again");
+    let sentence = format!("node {id} can use {dir} again");
     context.done(&sentence, &json!({ "node": id, "was": identity.retired }))
 }

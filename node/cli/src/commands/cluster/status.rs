@@ -13,7 +13,7 @@ use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Wait until all nodes respond, have caught up and have their workers, at most for this time
+    /// Wait up to this long for all nodes to respond, catch up and start their workers
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -197,12 +197,12 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     if problems::are_disks_full(&nodes) {
         note!(
-            "warning: the cluster refuses writes, because the disks of too many voters are full\nhint: free space; deletions still work"
+            "warning: the cluster is rejecting writes, because too many voters have full disks\nhint: free up disk space; deletions still work"
         );
     }
     warn_of_pauses(&problems::pauses(&nodes));
     if let Some(missing) = missing {
-        let message = format!("the cluster is not complete: {missing}");
+        let message = format!("the cluster is not fully ready: {missing}");
         return Err(Error::unavailable(message));
     }
     check_service(&client).await

@@ -28,41 +28,41 @@ const TITLES: [&str; 5] = ["node", "role", "workers", "client", "http"];
 pub(crate) struct Args {
     #[command(flatten)]
     cluster: ClusterDir,
-    /// Number of nodes of a new cluster [default: 3; 1 with --address; with --from, as in the stopped cluster]
+    /// Number of nodes in a new cluster [default: 3; 1 with --address; with --from, as many as the stopped cluster had]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=99), value_name = "N")]
     nodes: Option<u16>,
-    /// Client port of the first node; the next nodes use the next ports. Ports between nodes are 100 higher, HTTP ports
-    /// 200 higher, and ports for MCP clients and browsers 300 higher [default: 7001]
+    /// Client port of the first node; further nodes use consecutive ports. Peer ports are 100 higher, HTTP ports 200
+    /// higher, and web ports (MCP clients and browsers) 300 higher [default: 7001]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: Option<u16>,
     #[command(flatten)]
     pool: PoolArgs,
-    /// Host name or IP address at which other machines reach this one. They need a user or an invitation, and all
-    /// connections are encrypted
+    /// Accept connections from other machines at this host name or IP address. They must authenticate as a user or with
+    /// an invitation, and all connections are encrypted
     #[arg(long, value_parser = settings::host, value_name = "HOST")]
     address: Option<String>,
-    /// Time between the leader's heartbeats, in milliseconds; after 12 to 16 missed ones, the leader is replaced
+    /// Leader heartbeat interval in milliseconds; a new leader is elected after 12 to 16 missed heartbeats
     #[arg(long, value_parser = clap::value_parser!(u64).range(10..=60_000), value_name = "MS")]
     heartbeat_ms: Option<u64>,
-    /// Number of log entries after which a node takes a snapshot (raft.snapshot_entries)
+    /// Number of Raft log entries between snapshots (raft.snapshot_entries)
     #[arg(long, hide = true, value_name = "N")]
     snapshot_entries: Option<u64>,
-    /// Number of log entries that a node keeps after a snapshot (raft.log_entries_kept)
+    /// Number of Raft log entries to keep after a snapshot (raft.log_entries_kept)
     #[arg(long, hide = true, value_name = "N")]
     log_entries_kept: Option<u64>,
-    /// Begin the new cluster with the data of a backup or of a stopped cluster, which stay as they are
+    /// Create the cluster from a backup or a stopped cluster; the source is not modified
     #[arg(long, value_name = "SOURCE")]
     from: Option<PathBuf>,
-    /// Leave out everything after this moment: a position in the log, or a time such as 2026-11-26T12:00:00Z
+    /// Restore to this point in time: a log position, or a time such as 2026-11-26T12:00:00Z
     #[arg(long, value_name = "POSITION|TIME", requires = "from")]
     at: Option<MomentArg>,
-    /// Folder with the copies of keys that `snakepit backup --keys` has made
+    /// Key directory written by `snakepit backup --keys`
     #[arg(long, value_name = "DIR", requires = "from")]
     keys: Option<PathBuf>,
-    /// Return when the cluster is ready, and leave it running
+    /// Return once the cluster is ready, and leave it running in the background
     #[arg(long)]
     detach: bool,
-    /// Maximum time for the nodes to become ready; workers may take longer
+    /// Maximum time to wait for the nodes to be ready; workers may take longer
     #[arg(long, default_value = "60s", value_parser = duration, value_name = "TIME")]
     wait: Duration,
 }
@@ -176,7 +176,7 @@ async fn print(
     }
     if login::exists() {
         note!(
-            "warning: without this variable, commands connect to the cluster of your login; `snakepit logout` removes the login"
+            "warning: without this variable, commands connect to the cluster you are logged in to; `snakepit logout` removes the login"
         );
     }
     Ok(())

@@ -31,7 +31,7 @@ const IMPORTED_MODULES: &[&str] = &[
 pub(crate) enum Template {
     /// Plain functions
     Tools,
-    /// A class, with an instance for each request
+    /// A class, instantiated once per request
     Class,
     /// A class in the style of Snakepit for Elixir
     Bridge,
@@ -39,13 +39,13 @@ pub(crate) enum Template {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Name of the module
+    /// Module name
     #[arg(value_parser = module_name)]
     name: String,
-    /// Directory for the files; created if it does not exist
+    /// Output directory; created if it does not exist
     #[arg(long, default_value = ".", value_name = "DIR")]
     dir: PathBuf,
-    /// Form of the adapter
+    /// Kind of adapter to generate
     #[arg(long, value_enum, default_value = "tools", value_name = "KIND")]
     kind: Template,
 }
@@ -105,7 +105,7 @@ fn module_name(name: &str) -> Result<String, String> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic());
     if !is_valid || !name.bytes().all(is_word) || KEYWORDS.contains(&name) {
         return Err(
-            "a module name has letters, digits and `_`, begins with a letter, and is not a reserved word"
+            "a module name must start with a letter, contain only letters, digits and `_`, and not be a reserved word"
                 .into(),
         );
     }

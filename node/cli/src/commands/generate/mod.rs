@@ -12,19 +12,19 @@ use crate::{Cli, Context, Error, Result};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Generate a Python adapter with example tools and tests
+    /// Generate an adapter: a Python module with example tools, and its tests
     Adapter(adapter::Args),
     /// Print a shell completion script
     Completions {
-        /// Shell that the script is for
+        /// Shell to generate the script for
         shell: Shell,
     },
-    /// Print all commands and options, one on each line
+    /// Print all commands and options, one per line
     #[command(hide = true)]
     Commands,
-    /// Write the manual pages, one for each command
+    /// Generate man pages, one per command
     Man {
-        /// Directory for the pages; created if it does not exist
+        /// Output directory; created if it does not exist
         dir: PathBuf,
     },
 }

@@ -17,28 +17,30 @@ use crate::{Context, Error, Result, failed, note};
 
 /// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
 const SORTED_MAX: usize = 10_000;
-const CRON_HINT: &str = "`snakepit job show` has its last run and its next time; to run its tool now, submit another job";
+const CRON_HINT: &str =
+    "`snakepit job show` shows its last and next run; to run its tool now, submit another job";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Submit a job, and print its id
+    /// Submit a background job and print its id
     ///
-    /// When this returns, a majority of the nodes has the job on disk. The event log keeps its arguments and its result,
-    /// whatever the journal of its pool is.
+    /// By the time this command returns, the job is on disk on a majority of the nodes. The event log records its
+    /// arguments and result regardless of the pool's journal setting.
     ///
-    /// The time limit of the job is --deadline. As in all commands, --timeout limits only the requests to the cluster.
+    /// Use --deadline to set the job's timeout. As with every command, --timeout applies only to requests to the
+    /// cluster.
     Submit(Box<submit::Args>),
-    /// List jobs: first the open ones, and then those that have ended
+    /// List jobs, unfinished ones first
     ///
-    /// In both groups, the newest job comes first. Its time is that of its end, or of its submit if it is open. A waiting
-    /// job shows when it is due.
+    /// Unfinished jobs are sorted by submission time and finished jobs by completion time, newest first. A waiting job
+    /// shows when it is due.
     Ls(ListArgs),
-    /// Show a job with its arguments, its progress or result, and its attempts
+    /// Show a job's arguments, progress or result, and attempts
     Show(Target),
-    /// Wait for the end of a job, and print its result as JSON
+    /// Wait for a job to finish and print its result as JSON
     ///
-    /// The exit code is 0 if the job has succeeded, and 1 if it has failed or is cancelled. It is 3 if the end is not known
-    /// yet, because the time is over or no node answers. Then the job continues.
+    /// Exits with 0 if the job succeeded, and with 1 if it failed or was cancelled. Exits with 3 if the outcome is
+    /// still unknown because the wait timed out or no node responded; this does not stop the job.
     Wait {
         #[command(flatten)]
         job: Target,
@@ -46,22 +48,22 @@ pub(crate) enum Verb {
         #[arg(long = "for", value_parser = duration, value_name = "TIME")]
         limit: Option<Duration>,
     },
-    /// End a job; what it has written or submitted stays
+    /// Cancel a job; its earlier writes and the jobs it submitted are not undone
     Cancel(Target),
-    /// Submit a failed or cancelled job again, with the same id and arguments
+    /// Resubmit a failed or cancelled job with the same id and arguments
     Retry(Target),
-    /// Start no more jobs; those that run continue, and submits still work
+    /// Stop starting jobs; running jobs continue, and you can still submit new ones
     Pause(pause::PauseArgs),
-    /// Start jobs again, after `job pause` or a restore
+    /// Resume starting jobs after `job pause` or a restore
     Resume(pause::ResumeArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Target {
-    /// Id of the job, NAME@SESSION, or only its name
+    /// Job id (NAME@SESSION), or just the job's name
     #[arg(value_name = "JOB")]
     id: JobId,
-    /// Session of the job if only its name is given [default: that of your jobs without a session]
+    /// Session of the job, if you give only its name [default: the session that holds your jobs submitted without one]
     #[arg(short, long, env = "SNAKEPIT_SESSION", value_name = "ID")]
     session: Option<String>,
 }
@@ -77,19 +79,19 @@ impl Target {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// Only jobs in one of these states, separated by commas
+    /// Only jobs in one of these comma-separated states
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES.into_iter().chain(["open"])), value_name = "STATE")]
     state: Vec<String>,
-    /// Only jobs of this tool
+    /// Only jobs for this tool
     #[arg(long, value_name = "TOOL")]
     tool: Option<String>,
-    /// Only jobs of this session
+    /// Only jobs in this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
-    /// Only jobs that run on this node now
+    /// Only jobs currently running on this node
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
     node: Option<u64>,
-    /// Maximum number of jobs; 0 for all
+    /// Maximum number of jobs to list; 0 for all
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
 }
@@ -124,11 +126,11 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
     let mut jobs = client.list_jobs(&query, read_max.saturating_add(1)).await?;
     if jobs.len() > read_max {
         note!(
-            "warning: more than {read_max} jobs match, so this list may lack the newest ones\nhint: use --state, --tool or --session, or read all with --limit 0"
+            "warning: more than {read_max} jobs match, so the newest ones may be missing from this list\nhint: filter with --state, --tool or --session, or list all with --limit 0"
         );
     } else if jobs.len() > limit {
         note!(
-            "these are {limit} of {} jobs, there are more; use --state, or --limit 0 for all",
+            "showing {limit} of {} jobs; filter with --state, or list all with --limit 0",
             jobs.len()
         );
     }
@@ -152,7 +154,7 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
     let mut job = client.job_status(id).await.map_err(failure(id))?;
     if job.is_open() && !job.cron.is_empty() {
         return Err(
-            failed!("job {id} is a cron job, which ends only if it is cancelled").hint(CRON_HINT),
+            failed!("job {id} is a cron job, which repeats until it is cancelled").hint(CRON_HINT),
         );
     }
     if job.is_open() {
@@ -160,9 +162,8 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
     }
     let answer = job.result().map_err(|error| match job.outcome.as_str() {
         _ if job.is_open() => Error::unavailable(error),
-        "deadline" => {
-            Error::from(error).further_hint("`snakepit job submit` sets this limit with --deadline")
-        }
+        "deadline" => Error::from(error)
+            .further_hint("set this timeout with `snakepit job submit --deadline`"),
         _ => error.into(),
     })?;
     context.json(&answers::value(answer)?)
@@ -172,7 +173,7 @@ async fn cancel(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_cancelled = client.cancel_job(id).await.map_err(failure(id))?;
     let sentence = match is_cancelled {
         true => format!("cancelled {id}"),
-        false => format!("job {id} had ended already"),
+        false => format!("job {id} had already finished"),
     };
     context.done(
         &sentence,
@@ -189,13 +190,13 @@ async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
                 .is_ok_and(|job| job.is_open() && !job.cron.is_empty())
         {
             return Err(
-                failed!("job {id} is a cron job, which runs again by itself").hint(CRON_HINT),
+                failed!("job {id} is a cron job, which runs again on its schedule").hint(CRON_HINT),
             );
         }
         return Err(failure(id)(error));
     }
     context.done(
-        &format!("submitted {id} again"),
+        &format!("resubmitted {id}"),
         &json!({ "id": id.to_string() }),
     )
 }
@@ -204,8 +205,9 @@ async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
 fn failure(id: &JobId) -> impl FnOnce(ClientError) -> Error {
     let lacks_session = id.session.is_empty();
     move |error| match error {
-        ClientError::NotFound(_) if lacks_session => Error::from(error)
-            .further_hint("for the job of a session, write NAME@SESSION or use --session"),
+        ClientError::NotFound(_) if lacks_session => {
+            Error::from(error).further_hint("for a job in a session, use NAME@SESSION or --session")
+        }
         error => error.into(),
     }
 }

@@ -10,17 +10,17 @@ use crate::{Context, Result, failed};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PauseArgs {
-    /// Only on this node, for example before its maintenance [default: on all nodes]
+    /// Pause only this node, for example before maintenance [default: all nodes]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
     node: Option<u64>,
-    /// Wait until no job runs there, at most for this time if one is given
+    /// Wait for the running jobs on the paused nodes to finish, optionally with a timeout
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Option<Duration>>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResumeArgs {
-    /// End only the pause of this node [default: all pauses]
+    /// Lift only this node's pause [default: lift all pauses]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
     node: Option<u64>,
 }
@@ -32,8 +32,8 @@ pub(super) async fn pause(context: &Context, client: &Client, args: &PauseArgs) 
     if let Some(limit) = args.wait
         && let Some(job) = client.wait_until_no_job_runs(node, limit).await?
     {
-        let error = failed!("job {} still runs on node {}", job.id(), job.node);
-        return Err(error.hint("the pause stays; wait again, or use `snakepit job cancel`"));
+        let error = failed!("job {} is still running on node {}", job.id(), job.node);
+        return Err(error.hint("jobs remain paused; wait again, or use `snakepit job cancel`"));
     }
     Ok(())
 }

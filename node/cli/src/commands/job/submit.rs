@@ -25,52 +25,53 @@ const FLAGS: &[(&str, &str)] = &[
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Name of the tool
+    /// Tool name
     tool: String,
     #[command(flatten)]
     parameters: Parameters,
-    /// Session of the job, which the tool uses [default: none]
+    /// Session to run the job in [default: none]
     #[arg(short, long, env = "SNAKEPIT_SESSION", value_name = "ID")]
     session: Option<String>,
-    /// Name of the job. If the session has an equal job with this name, also an ended one, nothing happens [default: a
-    /// random name]
+    /// Job name. If the session already has an identical job with this name, even a finished one, nothing is submitted
+    /// [default: a random name]
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "NAME")]
     name: Option<String>,
-    /// Cancel the job with this name, and submit this one in its place. An equal cron job that is open is left alone
+    /// Cancel any job with this name and submit this one instead. An identical cron job that is still active is left
+    /// alone
     #[arg(long, requires = "name")]
     replace: bool,
-    /// Start after this time, such as 10m
+    /// Start after this delay, such as 10m
     #[arg(long, group = "start", value_parser = duration, value_name = "TIME")]
     delay: Option<Duration>,
-    /// Start at this time, such as 2026-11-26T12:00:00+01:00; without an offset, it is UTC
+    /// Start at this time, such as 2026-11-26T12:00:00+01:00; UTC if it has no offset
     #[arg(long, group = "start", value_parser = start_time_ms, value_name = "TIME")]
     at: Option<u64>,
-    /// Run at these times until the job is cancelled: five fields, and a time zone if it is not UTC, such as
+    /// Run on this cron schedule until cancelled: five fields and an optional time zone (UTC by default), such as
     /// `30 2 * * * Europe/Berlin`
     #[arg(long, group = "start", requires = "name", conflicts_with_all = ["when_ended", "wait"], value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "PATTERN")]
     cron: Option<String>,
-    /// Start when the job with this name in the same session has ended, in any way; may be repeated
+    /// Start after the named job in the same session finishes, whatever its outcome; may be repeated
     #[arg(long, value_name = "NAME")]
     when_ended: Vec<String>,
-    /// Pool that runs the job [default: any pool that has the tool]
+    /// Pool to run the job in [default: any pool that has the tool]
     #[arg(long, value_name = "POOL")]
     pool: Option<String>,
-    /// Start the job again if its worker or node is lost; the tool may run twice [default: as the tool says]
+    /// Restart the job if its worker or node fails; the tool may run twice [default: the tool's setting]
     #[arg(long)]
     idempotent: bool,
-    /// Further attempts after an exception or a time limit [default: as the tool says, or 0]
+    /// Number of retries after an exception or a timeout [default: the tool's setting, or 0]
     #[arg(long, value_name = "N")]
     retries: Option<u32>,
-    /// Pause before the first retry; it doubles each time [default: as the tool says, or 1s]
+    /// Delay before the first retry; doubles with each retry (exponential backoff) [default: the tool's setting, or 1s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     retry_delay: Option<Duration>,
-    /// Maximum duration of one attempt [default: as the tool says, or 24h]
+    /// Timeout for each attempt [default: the tool's setting, or 24h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
     /// Metadata for the tool; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Wait for the end of the job and print its result, as `job wait` does. The id goes to standard error
+    /// Wait for the job to finish and print its result, like `job wait`. The id is printed to standard error
     #[arg(long)]
     wait: bool,
 }
@@ -78,7 +79,7 @@ pub(crate) struct Args {
 pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Result {
     if context.globals.is_timeout_given && args.deadline.is_none() {
         note!(
-            "--timeout limits only the requests of this command; the time limit of a job is --deadline"
+            "--timeout applies only to this command's requests; use --deadline to set the job's timeout"
         );
     }
     let tool = client.find_tool(&args.tool).await?;
@@ -107,7 +108,7 @@ pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Resul
     let id = client.submit_job(job).await.map_err(with_flag)?;
     if let Some(job) = earlier.filter(|job| !job.is_open()) {
         note!(
-            "job {id} exists already in the state {}, and does not run again\nhint: use --replace to run it again",
+            "job {id} already exists in the state {}, and will not run again\nhint: use --replace to run it again",
             job.state
         );
     }

@@ -32,7 +32,7 @@ pub(super) async fn archive(context: &Context, through: MomentArg) -> Result {
     let lines = match (segments.first(), segments.last()) {
         (Some(first), Some(last)) => vec![
             format!(
-                "events {} to {} are archived; each node now moves them out of its store",
+                "events {} to {} are archived; each node is now moving them out of its store",
                 first.first, last.last,
             ),
             first.file.clone(),

@@ -19,10 +19,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     selection: EventOptions,
     /// Write the events to FILE, and a manifest for `python -m snakepit.verify` to FILE.manifest.json. An interrupted
-    /// export continues where it stopped
+    /// export resumes where it stopped
     #[arg(long, value_name = "FILE", conflicts_with = "raw")]
     out: Option<PathBuf>,
-    /// Form of the events
+    /// Export format
     #[arg(long, hide = true, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::from_name(&name).unwrap_or_default()))]
     form: Form,
     /// Write the stored events to FILE, as delimited protobuf messages `snakepit.cluster.v1.StoredEvent`
@@ -46,7 +46,8 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         Form::Jsonl => String::new(),
         Form::Cloudevents => source.tree_head(0).await?.origin,
         Form::Parquet => {
-            return Err(Error::usage("Parquet needs a file").hint("name it with --out FILE"));
+            return Err(Error::usage("a Parquet export needs an output file")
+                .hint("pass one with --out FILE"));
         }
     };
     printing::json_lines(source.events(query)?, move |stored, lines| {

@@ -29,38 +29,38 @@ const CHANGE_CHARS: usize = 60;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Print events: who changed what, through which tool call, on which worker
+    /// Print the event log: who changed what, in which tool call, on which worker
     Replay(EventOptions),
-    /// Replay the log of each node, and compare the result with the node's current state; or verify an export
+    /// Replay each node's log and compare the result with the node's current state, or verify an export
     Verify(verify::Args),
-    /// Write events as JSON lines
+    /// Export events as JSON lines
     Export(export::Args),
-    /// Print the latest events, then new events as they arrive
+    /// Print the latest events and follow new ones
     Tail(tail::Args),
-    /// Print the contents of sessions at a past moment
+    /// Print the state of sessions at a point in time
     State {
-        /// Position in the log, or a time such as 2026-11-26T12:00:00Z
+        /// Log position, or a time such as 2026-11-26T12:00:00Z
         #[arg(long, value_name = "POSITION|TIME")]
         at: MomentArg,
         #[command(flatten)]
         scope: state::Scope,
     },
-    /// Print what changed between two moments
+    /// Print what changed between two points in time
     Diff {
-        /// First moment: a position in the log, or a time
+        /// Start: a log position or a time
         #[arg(value_name = "POSITION|TIME")]
         from: MomentArg,
-        /// Second moment
+        /// End: a log position or a time
         #[arg(value_name = "POSITION|TIME")]
         to: MomentArg,
         #[command(flatten)]
         scope: state::Scope,
     },
-    /// Print who wrote the current value of each variable, and through which tool call
+    /// Show who wrote the current value of each variable, and in which tool call
     Blame {
         /// Session id
         session: String,
-        /// Print all writes of this variable, as `var blame` does
+        /// Show all writes to this variable, like `var blame`
         #[arg(long, hide = true, value_name = "NAME")]
         variable: Option<String>,
         /// Only this version of the variable
@@ -69,19 +69,20 @@ pub(crate) enum Verb {
         #[command(flatten)]
         options: BlameOptions,
     },
-    /// Print a signed checkpoint: the size of the log, and the root of its Merkle tree
+    /// Print a signed checkpoint: the log's size and Merkle root
     Checkpoint(tree::Checkpoint),
-    /// Print a proof that the log contains an event, or that nothing has changed in an earlier part of the log
+    /// Print a Merkle proof that the log contains an event (inclusion), or that its earlier events are unchanged
+    /// (consistency)
     Prove(tree::Prove),
-    /// Move old events from the databases of all nodes into segment files
+    /// Move old events out of every node's database into segment files
     Archive {
-        /// Last event to archive: a position in the log, or a time
+        /// Last event to archive: a log position or a time
         #[arg(long, value_name = "POSITION|TIME")]
         through: MomentArg,
     },
     /// List the segment files of archived events
     Segments,
-    /// Create a key that signs checkpoints
+    /// Generate a checkpoint signing key
     Keygen(tree::Keygen),
 }
 
@@ -133,10 +134,10 @@ async fn explain_missing(source: &LogSource, session: String) -> Result {
         ..Default::default()
     })?;
     match events.next().await {
-        None => note!("there never was a session {session}"),
+        None => note!("session {session} never existed"),
         Some(event) => {
             event?;
-            note!("session {session} has no such events");
+            note!("session {session} has no matching events");
         }
     }
     Ok(())

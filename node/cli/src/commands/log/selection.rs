@@ -11,7 +11,7 @@ use crate::{Error, Result};
 /// Selects events, and the source to read them from.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct EventOptions {
-    /// Only events of this session
+    /// Only events in this session
     #[arg(short, long, value_name = "ID")]
     pub session: Option<String>,
     /// First position to read
@@ -25,7 +25,7 @@ pub(crate) struct EventOptions {
     pub to: Option<u64>,
     #[command(flatten)]
     pub filters: Filters,
-    /// Data directory of a stopped node, or a backup, instead of a running cluster
+    /// Read from a backup or a stopped node's data directory instead of a running cluster
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
@@ -36,19 +36,19 @@ pub(crate) struct Filters {
     /// Only events of this kind, for example VariableSet; may be repeated
     #[arg(long = "event", value_name = "KIND")]
     events: Vec<String>,
-    /// Only events of this variable
+    /// Only events for this variable
     #[arg(long, value_name = "NAME")]
     variable: Option<String>,
     /// Only events caused by this principal
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
-    /// Only calls of this tool, and the changes they made
+    /// Only calls to this tool, and the changes they made
     #[arg(long, value_name = "TOOL")]
     tool: Option<String>,
     /// Only calls on this worker, and the changes they made
     #[arg(long, value_name = "ID")]
     worker: Option<String>,
-    /// Only events whose request this node received
+    /// Only events from requests that this node received
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
     /// Only events at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago

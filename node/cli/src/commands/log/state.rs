@@ -16,7 +16,7 @@ pub(crate) struct Scope {
     /// Only this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
-    /// Data directory of a stopped node, or a backup, instead of a running cluster
+    /// Read from a backup or a stopped node's data directory instead of a running cluster
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

@@ -17,7 +17,7 @@ const PAST_EVENTS: u64 = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only events of this session
+    /// Only events in this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
     /// First position to print [default: the last ten events]
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     from: Option<u64>,
     #[command(flatten)]
     filters: Filters,
-    /// Number of events after which to stop; 0 to continue until Ctrl-C
+    /// Stop after this many events; 0 follows until Ctrl-C
     #[arg(long, default_value_t = 0, value_name = "N")]
     limit: u64,
 }
@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         columns::follow(event::HEADERS.to_vec(), flexible(is_wide), rows).await
     };
     if let Some(next) = next {
-        note!("continue with --from {next}");
+        note!("resume with --from {next}");
     }
     result
 }

@@ -17,7 +17,7 @@ use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Checkpoint {
-    /// Number of events in the tree; 0 for all events of the log
+    /// Tree size in events; 0 for the whole log
     #[arg(long, default_value_t = 0, value_name = "N")]
     size: u64,
     /// Output file [default: standard output]
@@ -31,10 +31,10 @@ pub(crate) struct Prove {
     /// Prove that the log contains the event at this position
     #[arg(conflicts_with = "old", value_name = "POSITION")]
     position: Option<u64>,
-    /// Prove that the first SIZE events have not changed since the log had this size
+    /// Prove that the first SIZE events are unchanged since the log had that size
     #[arg(long, value_name = "SIZE")]
     old: Option<u64>,
-    /// Number of events in the tree; 0 for all events of the log
+    /// Tree size in events; 0 for the whole log
     #[arg(long, default_value_t = 0, value_name = "SIZE")]
     size: u64,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Prove {
 pub(crate) struct Keygen {
     /// Output file for the secret key
     file: PathBuf,
-    /// Name of the key in signatures, for example snakepit/CLUSTER
+    /// Key name to use in signatures, for example snakepit/CLUSTER
     #[arg(long, default_value = "snakepit")]
     name: String,
 }

@@ -14,17 +14,17 @@ use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// File that `log export --out` wrote, with its manifest in the same folder [default: the logs of the nodes]. This
-    /// runs `python -m snakepit.verify`
+    /// Export to verify with `python -m snakepit.verify`: a file written by `log export --out`, with its manifest in
+    /// the same directory [default: verify the nodes' logs]
     #[arg(conflicts_with = "dir")]
     export: Option<PathBuf>,
-    /// Data directory of a stopped node, the directory of a stopped local cluster, or a backup; may be repeated
+    /// Verify a backup, a stopped node's data directory, or a stopped local cluster's directory; may be repeated
     #[arg(long, value_name = "DIR")]
     dir: Vec<PathBuf>,
     /// Signed checkpoint that the log must match
     #[arg(long, value_name = "FILE", requires = "key")]
     checkpoint: Option<PathBuf>,
-    /// Public key that verifies the checkpoint or the export: its text, or a file that contains it
+    /// Public key to verify the checkpoint or export with, or a file that contains it
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
 }
@@ -81,7 +81,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         return Ok(());
     }
     Err(Error::unavailable("some nodes did not respond")
-        .hint("verify them when they run again, or verify their directories with --dir"))
+        .hint("verify them once they are running again, or verify their directories with --dir"))
 }
 
 /// Run the verifier of exports, which shares no code with the nodes.
@@ -102,8 +102,9 @@ fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
         command.arg("--json");
     }
     let status = command.status().map_err(|error| {
-        failed!("cannot run {python}: {error}")
-            .hint("set SNAKEPIT_PYTHON to a Python that has the package snakepit-cluster")
+        failed!("cannot run {python}: {error}").hint(
+            "set SNAKEPIT_PYTHON to an interpreter that has the snakepit-cluster package installed",
+        )
     })?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     match code.unwrap_or(FAILED) {

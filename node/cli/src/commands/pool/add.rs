@@ -18,24 +18,24 @@ const WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Name of the pool: letters, digits, `-` and `_`
+    /// Pool name: letters, digits, `-` and `_`
     name: String,
-    /// Adapter of the workers: pkg.mod or pkg.mod.Class
+    /// Adapter (Python module or class with tools) for the workers to load: pkg.mod or pkg.mod.Class
     #[arg(long, value_name = "PATH")]
     adapter: Option<String>,
-    /// Number of workers on each node [default: number of its cores]
+    /// Number of workers per node [default: the node's number of CPU cores]
     #[arg(long, value_name = "N")]
     size: Option<u32>,
-    /// Environment variable of the workers; may be repeated
+    /// Environment variable for the workers; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     env: Vec<(String, String)>,
     /// Python interpreter: a path on the nodes, or a name in their PATH
     #[arg(long, value_name = "PYTHON")]
     python: Option<String>,
-    /// Number of calls that a worker runs at the same time (slots)
+    /// Number of concurrent calls per worker (slots)
     #[arg(long, hide = true, value_name = "N")]
     slots: Option<u32>,
-    /// How a worker runs several calls (concurrency)
+    /// How a worker runs concurrent calls (concurrency)
     #[arg(long, hide = true, value_name = "MODE")]
     concurrency: Option<String>,
     /// Virtual environment on the nodes (venv)
@@ -44,17 +44,17 @@ pub(crate) struct Args {
     /// Working directory on the nodes (cwd)
     #[arg(long, hide = true, value_name = "DIR")]
     cwd: Option<String>,
-    /// Label that a node must have (placement); may be repeated
+    /// Run workers only on nodes with this label (placement); may be repeated
     #[arg(long, hide = true, value_parser = pair, value_name = "LABEL=VALUE")]
     place: Vec<(String, String)>,
-    /// Any other setting, as in TOML (see docs/reference/settings.md); may be repeated
+    /// Any other pool setting, in TOML syntax (see docs/reference/settings.md); may be repeated
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
-    /// Maximum time to wait until each node has a worker, or a worker fails; 0 does not wait. If this is given, the
-    /// command fails if a worker fails [default: 10s]
+    /// Maximum time to wait until every node has a worker or a worker fails; 0 returns immediately. If you pass this
+    /// option, a failed worker also fails the command [default: 10s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Send secrets in the environment without a warning
+    /// Do not warn about secrets in environment variables
     #[arg(short, long)]
     yes: bool,
 }

@@ -14,40 +14,40 @@ use crate::{Context, Error, Result, bulk};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// List pools
+    /// List worker pools
     Ls,
-    /// Show the settings and tools of a pool, and its workers on each node
+    /// Show a pool's settings, tools and workers per node
     Show {
-        /// Name of the pool
+        /// Pool name
         name: String,
     },
-    /// Add a pool to the cluster
+    /// Add a worker pool to the cluster
     Add(Box<add::Args>),
-    /// Change settings of a pool
+    /// Change a pool's settings
     Set {
-        /// Name of the pool
+        /// Pool name
         name: String,
-        /// Settings and values, as in TOML: size=4, env.A=1, journal=full; KEY= restores the default
+        /// Settings in TOML syntax, such as size=4, env.A=1 or journal=full; KEY= resets a setting to its default
         #[arg(required = true, value_parser = assignment, value_name = "KEY=VALUE")]
         settings: Vec<Assignment>,
-        /// Send secrets in `env` without a warning
+        /// Do not warn about secrets in `env`
         #[arg(short, long)]
         yes: bool,
     },
-    /// Change the number of workers on each node
+    /// Change the number of workers per node
     Resize {
-        /// Name of the pool
+        /// Pool name
         name: String,
-        /// Number of workers on each node
+        /// Number of workers per node
         size: u32,
     },
-    /// Remove pools; their workers finish running calls
+    /// Remove pools; their workers finish running calls first
     Rm {
-        /// Names of the pools
+        /// Pool names
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Show statistics of calls and workers, for each pool and node
+    /// Show call and worker statistics per pool and node
     Stats {
         /// Show only this pool
         name: Option<String>,

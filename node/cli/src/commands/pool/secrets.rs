@@ -22,7 +22,7 @@ pub(super) fn warn(before: Option<&Json>, settings: &Map<String, Json>, is_confi
     let names = new_secrets(before, settings.get("env"));
     if !names.is_empty() && !is_confirmed {
         note!(
-            "warning: the event log keeps the value of {} for ever, and shows it to everybody who may read the log\nhint: {REMEDY}",
+            "warning: the event log keeps the value of {} permanently, where anyone who can read the log can see it\nhint: {REMEDY}",
             names.join(", ")
         );
     }

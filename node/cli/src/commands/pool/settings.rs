@@ -26,7 +26,7 @@ pub(super) fn assignment(text: &str) -> Result<Assignment, String> {
     };
     if setting.is_empty() || key.as_deref() == Some("") {
         return Err(format!(
-            "{path:?} is not a setting: write SETTING or SETTING.KEY"
+            "{path:?} is not a setting: use SETTING or SETTING.KEY"
         ));
     }
     let value = match setting {
@@ -70,7 +70,7 @@ pub(super) fn apply(settings: &mut Map<String, Json>, assignments: Vec<Assignmen
                 }
                 let Json::Object(table) = table else {
                     let message = format!("{setting} is {table}, not a table");
-                    return Err(Error::usage(message).hint(format!("write {setting}=VALUE")));
+                    return Err(Error::usage(message).hint(format!("use {setting}=VALUE")));
                 };
                 (table, key)
             }

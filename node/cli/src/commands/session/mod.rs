@@ -18,11 +18,11 @@ use crate::{Context, Result, bulk, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Create a session and print its id; if the session exists, it is not changed
+    /// Create a session and print its id; an existing session is left unchanged
     Create(Create),
     /// List sessions
     Ls(List),
-    /// Print the details of a session
+    /// Show a session's details
     Show {
         /// Session id
         id: String,
@@ -35,33 +35,33 @@ pub(crate) enum Verb {
         #[arg(long)]
         force: bool,
     },
-    /// Write a consistent copy of a session as JSON
+    /// Export a consistent snapshot of a session as JSON
     Export {
         /// Session id
         id: String,
-        /// Output file; an existing one is replaced when the new one is complete [default: standard output]
+        /// Output file; an existing file is replaced only once the export is complete [default: standard output]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Create a copy of a session as it was at a past moment
+    /// Copy a session as it was at a point in time
     Fork {
-        /// Id of the session to copy; the session may have been deleted since
+        /// Id of the session to copy, even if it has since been deleted
         id: String,
-        /// Position in the log, or a time such as 2026-11-26T12:00:00Z
+        /// Log position, or a time such as 2026-11-26T12:00:00Z
         #[arg(long, value_name = "POSITION|TIME")]
         at: MomentArg,
         /// Id of the new session
         #[arg(long = "as", value_name = "ID")]
         new: String,
     },
-    /// Bring the variables of a session back to their state at a past moment
+    /// Roll back a session's variables to a point in time
     ///
-    /// Variables that were deleted since then come back, and new ones are deleted. All changes are made in one step, or
-    /// none of them. Access rules, programs and tools stay as they are.
+    /// Variables deleted since then are restored, and variables created since then are deleted. The rollback is atomic.
+    /// Access rules, programs and tools are not affected.
     Rollback(rollback::Args),
-    /// Create a session from a file that `export` wrote
+    /// Create a session from an export
     Import {
-        /// File that `export` wrote; - for standard input
+        /// File written by `session export`; - for standard input
         file: PathBuf,
         /// Id of the new session [default: the id of the exported session]
         #[arg(long = "as", value_name = "ID")]
@@ -73,13 +73,13 @@ pub(crate) enum Verb {
 pub(crate) struct Create {
     /// Session id [default: a new UUID]
     id: Option<String>,
-    /// Lifetime of the session after its last use [default: the node's session.default_ttl_s, which is 1h unless it is set]
+    /// TTL of the session, counted from its last use [default: the node's session.default_ttl_s, which defaults to 1h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
     /// Metadata; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Allow nodes to answer reads from their own data if it is at most this old [default without TIME: 5s]
+    /// Let nodes serve reads locally from data that is at most this stale [default without TIME: 5s]
     #[arg(
         long,
         value_parser = duration,
@@ -89,23 +89,24 @@ pub(crate) struct Create {
         default_missing_value = "0"
     )]
     cache: Option<Duration>,
-    /// Encrypt the values with the key of this subject, so that they can be erased; the id must start with `sealed:`
+    /// Encrypt the values with this data subject's key, so that you can erase them later; the session id must start
+    /// with `sealed:`
     #[arg(long, value_name = "NAME")]
     subject: Option<String>,
-    /// Write one line to the nodes' log files for each request of the session
+    /// Log every request for this session in the nodes' log output
     #[arg(long)]
     telemetry: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Pattern for ids, with the wildcards * and ?
+    /// Only ids that match this pattern (wildcards: * and ?)
     #[arg(default_value = "", hide_default_value = true)]
     pattern: String,
     /// Only sessions with this metadata; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Only sessions that were not used for this long; accurate to about a tenth of their TTL
+    /// Only sessions that have been idle for this long; accurate to about 10% of their TTL
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "0")]
     idle: Duration,
     /// Maximum number of sessions to list; 0 for all

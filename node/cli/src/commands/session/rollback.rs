@@ -21,10 +21,10 @@ const LIMITS: [&str; 3] = ["batch_variables_max", "change_bytes_max", "value_byt
 pub(crate) struct Args {
     /// Session id
     id: String,
-    /// Position in the log, or a time such as 2026-11-26T12:00:00Z
+    /// Log position, or a time such as 2026-11-26T12:00:00Z
     #[arg(long, value_name = "POSITION|TIME")]
     at: MomentArg,
-    /// Only print what would change
+    /// Print what would change without changing it
     #[arg(long)]
     dry_run: bool,
 }
@@ -63,7 +63,7 @@ fn print(context: &Context, args: &Args, position: u64, changes: &[Change]) -> R
         context.table_of(&SHOWN, CHANGES, changes)?;
     }
     match *dry_run && !changes.is_empty() {
-        true => note!("nothing was changed, because of --dry-run"),
+        true => note!("dry run: nothing was changed"),
         false => note!("the variables of {id} are as they were after event {position}"),
     }
     Ok(())
@@ -94,7 +94,7 @@ fn commit(now: &SessionExport, past: &SessionExport, changes: &[Change]) -> Resu
     }
     if !simplified.is_empty() {
         note!(
-            "these deleted variables come back without their types, constraints, metadata and dependencies: {}",
+            "these deleted variables are restored without their types, constraints, metadata and dependencies: {}",
             simplified.join(", ")
         );
     }
@@ -156,7 +156,7 @@ fn has_more_than_a_value(variable: &Variable) -> bool {
 /// The error of a refused commit, which has changed nothing.
 fn refusal(id: &str, error: ClientError) -> Error {
     if matches!(error, ClientError::Conflict(_)) {
-        return failed!("session {id} has changed meanwhile, so nothing was rolled back")
+        return failed!("session {id} was modified concurrently, so nothing was rolled back")
             .hint("run the command again");
     }
     if error.limit().is_some_and(|limit| LIMITS.contains(&limit)) {

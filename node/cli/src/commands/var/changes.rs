@@ -39,7 +39,7 @@ pub(crate) struct Watch {
     /// Print the current values first
     #[arg(long, conflicts_with = "after")]
     initial: bool,
-    /// Continue after the change at this position
+    /// Resume after the change at this log position
     #[arg(long, value_name = "POSITION", value_parser = clap::value_parser!(u64).range(1..))]
     after: Option<u64>,
     #[command(flatten)]
@@ -200,7 +200,7 @@ pub(super) async fn watch(context: &Context, args: Watch) -> Result {
         columns::follow(titles, (!is_wide).then_some("value"), rows).await
     };
     if position > 0 {
-        note!("continue with --after {position}");
+        note!("resume with --after {position}");
     }
     result
 }

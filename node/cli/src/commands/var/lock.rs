@@ -14,13 +14,13 @@ use crate::{Context, Result, failed, note};
 pub(crate) struct Lock {
     #[command(flatten)]
     variable: Named,
-    /// Id of the optimizer; the same id renews the lock
+    /// Optimizer id; locking again with the same id renews the lock
     #[arg(long, value_name = "ID")]
     optimizer: String,
-    /// Lifetime of the lock after its owner's last write or renewal [default: 30s]
+    /// Lease duration, counted from the owner's last write or renewal [default: 30s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     lease: Option<Duration>,
-    /// Configuration of the optimizer, stored with the lock; may be repeated
+    /// Optimizer configuration to store with the lock; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     config: Vec<(String, String)>,
 }
@@ -29,10 +29,10 @@ pub(crate) struct Lock {
 pub(crate) struct Unlock {
     #[command(flatten)]
     variable: Named,
-    /// Id of the optimization; not needed if you locked the variable yourself
+    /// Optimization id; not needed if you locked the variable yourself
     #[arg(long, value_name = "ID")]
     optimization_id: Option<String>,
-    /// Unlock the variable even if somebody else locked it
+    /// Unlock the variable even if someone else locked it
     #[arg(long)]
     force: bool,
 }

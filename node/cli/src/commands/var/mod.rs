@@ -17,25 +17,25 @@ use crate::{Context, Result, bulk, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Set the value of a variable; registers the variable if it does not exist
+    /// Set a variable's value, creating the variable if needed
     Set(write::Set),
-    /// Add to a number, also while others change it; a missing variable counts as 0
+    /// Atomically add to a number; a missing variable counts as 0
     Add(small_changes::Add),
-    /// Add items to the end of a list; a missing variable counts as an empty list
+    /// Append items to a list; a missing variable counts as an empty list
     Append(small_changes::Append),
     /// Print a variable's value as JSON
     Get {
         #[command(flatten)]
         variable: Named,
-        /// Print all details, as `show` does
+        /// Print all details, like `var show`
         #[arg(long, hide = true)]
         all: bool,
     },
-    /// Print all details of a variable
+    /// Show a variable's details
     Show(Named),
     /// List variables
     Ls {
-        /// Pattern for names, with the wildcards * and ?
+        /// Only names that match this pattern (wildcards: * and ?)
         #[arg(default_value = "", hide_default_value = true)]
         pattern: String,
         #[command(flatten)]
@@ -48,13 +48,13 @@ pub(crate) enum Verb {
         #[command(flatten)]
         place: Place,
     },
-    /// Register a variable with a type, constraints and access rules
+    /// Create a variable with a type, constraints and access rules
     Register(write::Register),
     /// Print changes as they happen, until Ctrl-C
     Watch(changes::Watch),
-    /// Print the versions of a variable, newest first
+    /// List a variable's versions, newest first
     History(changes::History),
-    /// Print who wrote each version of a variable, and through which tool call
+    /// Show who wrote each version of a variable, and in which tool call
     Blame {
         #[command(flatten)]
         variable: Named,
@@ -64,7 +64,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         options: BlameOptions,
     },
-    /// Restore the value of an old version, as a new version
+    /// Restore an earlier version's value as a new version
     Rollback(write::Rollback),
     /// Add a dependency between two variables
     Depend {
@@ -76,11 +76,11 @@ pub(crate) enum Verb {
     },
     /// Remove a dependency between two variables
     Undepend(Pair),
-    /// Lock a variable for an optimizer, or renew the lock; prints the id of the optimization
+    /// Lock a variable for an optimizer, or renew the lock, and print the optimization id
     Lock(lock::Lock),
     /// Unlock a variable
     Unlock(lock::Unlock),
-    /// Print or change who may read, write and watch a variable
+    /// Show or change who may read, write and watch a variable
     Access {
         #[command(flatten)]
         variable: Named,
@@ -117,7 +117,7 @@ pub(crate) struct Named {
 /// Two variables, one of which depends on the other.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Pair {
-    /// Variable that depends on the other one
+    /// Dependent variable
     from: String,
     /// Variable that it depends on
     on: String,
@@ -137,7 +137,7 @@ pub(crate) struct Place {
 /// Lets a command write a locked variable.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LockArg {
-    /// Id of the optimization that locks the variable, as printed by `var lock`
+    /// Id of the optimization that holds the lock, as printed by `var lock`
     #[arg(long, value_name = "ID")]
     optimization_id: Option<String>,
 }
@@ -302,7 +302,7 @@ async fn access(context: &Context, variable: &Named, rules: Option<&str>) -> Res
         return match rules.as_str() {
             _ if context.is_json() => context.json(&parse_json(&rules)),
             "" => {
-                note!("{name} has no access rules: everybody can use it");
+                note!("{name} has no access rules: anyone can use it");
                 Ok(())
             }
             // JSON can have line breaks only between its values.
@@ -312,7 +312,7 @@ async fn access(context: &Context, variable: &Named, rules: Option<&str>) -> Res
     let client = context.client()?;
     client.set_access(&variable.session.id, name, rules).await?;
     let sentence = match rules {
-        "" => format!("removed the access rules of {name}: everybody can use it now"),
+        "" => format!("removed the access rules of {name}: anyone can use it now"),
         _ => format!("{name} has new access rules"),
     };
     let json = json!({ "name": name, "access": parse_json(rules) });

@@ -10,7 +10,7 @@ use crate::{Context, Result};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// Name of the variable
+    /// Variable name
     name: String,
     /// Number to add, such as 1 or -0.5
     #[arg(allow_negative_numbers = true)]
@@ -21,16 +21,16 @@ pub(crate) struct Add {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Append {
-    /// Name of the variable
+    /// Variable name
     name: String,
-    /// Items as JSON; anything else is text; - for standard input
+    /// Items as JSON; anything else is stored as a string; - for standard input
     #[arg(
         required_unless_present = "keep_last",
         allow_negative_numbers = true,
         value_name = "ITEM"
     )]
     items: Vec<String>,
-    /// Then drop the oldest items, so that at most this many stay
+    /// Trim the list to its newest items, keeping at most this many
     #[arg(long, value_name = "COUNT")]
     keep_last: Option<u64>,
     #[command(flatten)]

@@ -13,12 +13,12 @@ use crate::{Context, Error, Result, failed};
 /// The options that `set` and `register` have in common.
 #[derive(Debug, clap::Args)]
 struct NewValue {
-    /// Name of the variable; `var set` also accepts its id
+    /// Variable name; `var set` also accepts an id
     name: String,
     #[command(flatten)]
     value: ValueArg,
     /// Type of a new variable: float, integer, string, boolean, choice, module, embedding, tensor, map, list, bytes,
-    /// null, or any for all of them [default: any; for `var register`, detected from the value]
+    /// null, or any [default: any; `var register` infers it from the value]
     #[arg(short, long = "type", value_name = "TYPE")]
     type_name: Option<String>,
     /// Metadata; may be repeated
@@ -35,7 +35,7 @@ pub(crate) struct Set {
     /// Fail if the current version is not VERSION
     #[arg(long, alias = "expect", value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     if_version: Option<u64>,
-    /// Fail if the variable exists
+    /// Fail if the variable already exists
     #[arg(long = "new", conflicts_with_all = ["type_name", "meta", "if_version"])]
     must_be_new: bool,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Set {
 pub(crate) struct Register {
     #[command(flatten)]
     new: NewValue,
-    /// Constraints for its values, such as '{"min": 0}'
+    /// Constraints on the value, such as '{"min": 0}'
     #[arg(long, value_name = "JSON")]
     constraints: Option<String>,
     /// Access rules, such as '{"write": {"principals": ["alice"]}}'
@@ -56,7 +56,7 @@ pub(crate) struct Register {
 pub(crate) struct Rollback {
     #[command(flatten)]
     variable: Named,
-    /// Version whose value is restored
+    /// Version to restore
     #[arg(value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     target: u64,
     /// Fail if the current version is not VERSION
@@ -116,8 +116,7 @@ async fn create(context: &Context, client: &Client, session: &str, new: &Registr
     match client.commit(session, commit).await {
         Ok(changed) => print_version(context, name, changed[name].version),
         Err(ClientError::Conflict(_)) => {
-            Err(failed!("variable {name} exists")
-                .hint("without --new, the command replaces its value"))
+            Err(failed!("variable {name} already exists").hint("omit --new to overwrite its value"))
         }
         Err(error) => Err(error.into()),
     }
@@ -151,7 +150,7 @@ pub(super) async fn refusal(
         && let Some(lock) = &variable.lock
     {
         let expires = time(lock.expires_ms);
-        error.message += &format!("; the lock ends at {expires}, unless its owner renews it");
+        error.message += &format!("; the lock expires at {expires}, unless its owner renews it");
     }
     error
 }

@@ -20,37 +20,38 @@ use crate::{Context, Error, Result, failed, note};
 pub(crate) enum Verb {
     /// List workers
     Ls {
-        /// List only workers of this pool
+        /// Only workers in this pool
         #[arg(long, value_name = "POOL")]
         pool: Option<String>,
-        /// Also show restarts, place, generation, Python, concurrency, taint, who offers the tools, and the last problem
+        /// Also show restarts, place (the worker's index), generation, Python version, concurrency, taint, the user
+        /// behind an external worker, and the last problem
         #[arg(short, long)]
         wide: bool,
     },
-    /// Replace workers, to load new code: the new ones start first, then the old ones finish their calls
+    /// Restart workers gracefully to load new code: the new workers start first, then the old ones finish their calls
     Restart {
-        /// Id of the worker, or the beginning of the id
+        /// Worker id, or a unique prefix of it
         #[arg(required_unless_present_any = ["pool", "all"], conflicts_with_all = ["pool", "all"])]
         id: Option<String>,
-        /// Restart all workers of a pool, on all nodes
+        /// Restart all of this pool's workers, on every node
         #[arg(long, value_name = "POOL", conflicts_with = "all")]
         pool: Option<String>,
-        /// Restart all workers of all nodes
+        /// Restart all workers on every node
         #[arg(long)]
         all: bool,
-        /// Maximum time to wait until all workers are replaced, or a new one fails; 0 does not wait. If this is given,
-        /// the command fails if a new worker fails [default: 10s]
+        /// Maximum time to wait until all workers are replaced or a new one fails; 0 returns immediately. If you pass
+        /// this option, a failed worker also fails the command [default: 10s]
         #[arg(long, value_parser = duration, value_name = "TIME")]
         wait: Option<Duration>,
     },
     /// Let a worker finish its calls, then replace it
     Drain {
-        /// Id of the worker, or the beginning of the id
+        /// Worker id, or a unique prefix of it
         id: String,
     },
     /// Kill a worker; its running calls are lost
     Kill {
-        /// Id of the worker, or the beginning of the id
+        /// Worker id, or a unique prefix of it
         id: String,
     },
 }
@@ -124,7 +125,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let node = client.at(members.node(worker.node_id)?)?;
     let ids = node.control_workers(action, &worker.id, "").await?.value;
     if ids.is_empty() {
-        let error = failed!("worker {} has already ended", worker.id);
+        let error = failed!("worker {} has already exited", worker.id);
         return Err(error.hint("`snakepit worker ls` lists the running workers"));
     }
     print(context, action, &ids)?;
@@ -162,7 +163,7 @@ async fn restart_all(
         }
         None if workers.is_empty() && !pool.is_empty() => {
             let error = failed!("pool {pool} has no workers");
-            Err(error.hint("`snakepit pool ls` shows all pools and their numbers of workers"))
+            Err(error.hint("`snakepit pool ls` shows all pools and their worker counts"))
         }
         None => Ok((workers, None)),
     }
@@ -260,7 +261,7 @@ impl Members {
                     .hint("`snakepit worker ls` lists all workers"))
             }
             [_, _, ..] => Err(failed!("several workers have ids that begin with {id}")
-                .hint("use a longer part of the id")),
+                .hint("use a longer prefix")),
         }
     }
 

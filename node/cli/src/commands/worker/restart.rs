@@ -92,11 +92,11 @@ impl Replacement {
         match self {
             Self::Replaced => note!("the new workers are ready"),
             Self::Starting(count) => note!(
-                "{count} new workers are still starting, and the old ones continue until then; check them with `snakepit pool ls`"
+                "{count} new workers are still starting, and the old ones keep serving until they are ready; check them with `snakepit pool ls`"
             ),
             Self::Failed(reason) => {
-                let error = failed!("a new worker does not start: {reason}");
-                let error = error.further_hint("until then, the old workers continue");
+                let error = failed!("a new worker failed to start: {reason}");
+                let error = error.further_hint("until then, the old workers keep serving");
                 if must_work {
                     return Err(error);
                 }

@@ -1,6 +1,6 @@
 """{{class}}: an adapter in the style of Snakepit for Elixir, run by the workers of a Snakepit cluster.
 
-To try it, run these commands in the directory of this file:
+To try it, run these commands in this file's directory:
 
     snakepit cluster up --adapter {{adapter}} --detach
     snakepit tool ls
@@ -9,7 +9,7 @@ To try it, run these commands in the directory of this file:
     snakepit call add_up amount=2.5 --session demo
     snakepit call count to=3
 
-To add it to a cluster that runs already:
+To add it to a running cluster:
 
     snakepit pool add {{name}} --adapter {{adapter}}
 """
@@ -25,17 +25,17 @@ from snakepit_bridge.base_adapter import BaseAdapter, tool
 
 
 class {{class}}(BaseAdapter):
-    """One instance serves one request."""
+    """Each request gets a new instance."""
 
     def __init__(self) -> None:
         self.greeting = ""
 
     async def initialize(self) -> None:
-        """Called before the tool: open what the request needs."""
+        """Runs before the tool. Acquire the resources that the request needs here."""
         self.greeting = "hello"
 
     async def cleanup(self) -> None:
-        """Called after the tool, even if it failed: clean up."""
+        """Runs after the tool, even if it failed. Release resources here."""
         self.greeting = ""
 
     @tool(description="Greet somebody", idempotent=True)
@@ -49,12 +49,12 @@ class {{class}}(BaseAdapter):
         """Sessions are replicated, so the total survives a failure of this worker or its node."""
         if self.session_context is None:
             raise RuntimeError("there is no session")
-        # Creates the total if necessary. Calls at the same time lose no amount.
+        # `add` is atomic, so concurrent calls lose no updates. It creates the total if needed.
         return float(self.session_context.session.add(name, amount))
 
     @tool(description="Count up, a number at a time", supports_streaming=True)
     def count(self, to: int = 3, delay_ms: float = 0.0) -> Iterator[StreamChunk]:
-        """The generator waits if the caller reads slowly."""
+        """The generator waits when the caller falls behind (backpressure)."""
         for number in range(1, to + 1):
             if delay_ms:
                 time.sleep(delay_ms / 1000)

@@ -1,6 +1,6 @@
 """{{class}}: a class of tools, run by the workers of a Snakepit cluster.
 
-To try it, run these commands in the directory of this file:
+To try it, run these commands in this file's directory:
 
     snakepit cluster up --adapter {{adapter}} --detach
     snakepit tool ls
@@ -9,7 +9,7 @@ To try it, run these commands in the directory of this file:
     snakepit call add_up amount=2.5 --session demo
     snakepit call count to=3
 
-To add it to a cluster that runs already:
+To add it to a running cluster:
 
     snakepit pool add {{name}} --adapter {{adapter}}
 """
@@ -24,7 +24,7 @@ from snakepit import Adapter, StreamChunk, Transaction, tool
 
 
 class {{class}}(Adapter):
-    """One instance serves one request."""
+    """Each request gets a new instance."""
 
     # "worker": one instance serves all requests of its worker. Use it for a model that is slow to load.
     instance: ClassVar[Literal["request", "worker"]] = "request"
@@ -34,12 +34,12 @@ class {{class}}(Adapter):
         self.greeting = ""
 
     def initialize(self) -> None:
-        """Called before the tool: open what the request needs."""
+        """Runs before the tool. Acquire the resources that the request needs here."""
         self.began = time.monotonic()
         self.greeting = "hello"
 
     def cleanup(self) -> None:
-        """Called after the tool, even if it failed: clean up."""
+        """Runs after the tool, even if it failed. Release resources here."""
         self.greeting = ""
 
     @tool("Greet somebody.", idempotent=True)
@@ -51,15 +51,16 @@ class {{class}}(Adapter):
     @tool("Add to a total in the caller's session.")
     def add_up(self, session: Transaction, amount: float, name: str = "total") -> float:
         """Sessions are replicated, so the total survives a failure of this worker or its node."""
-        # The changes are written when the tool returns. If another call has changed the total meanwhile, the tool
-        # runs again. A slow tool takes `session: Session` instead, and changes it with `add`, `append` or `transact`.
+        # Taking a `Transaction` makes the tool atomic: its writes commit when it returns, and it reruns if
+        # another call changed the total in the meantime. For a slow tool, take `session: Session` instead,
+        # and write with `add`, `append` or `transact`.
         total = float(session.get(name, 0.0)) + amount
         session[name] = total
         return total
 
     @tool("Count up, a number at a time.")
     def count(self, to: int = 3, delay_ms: float = 0.0) -> Iterator[StreamChunk]:
-        """A generator is a streaming tool. It waits if the caller reads slowly."""
+        """A generator is a streaming tool. It waits when the caller falls behind (backpressure)."""
         for number in range(1, to + 1):
             if delay_ms:
                 time.sleep(delay_ms / 1000)

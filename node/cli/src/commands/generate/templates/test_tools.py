@@ -1,4 +1,4 @@
-"""Tests of {{name}}, without a cluster. Run `pytest` in the directory of this file."""
+"""Tests of {{name}}, without a cluster. Run `pytest` in this file's directory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import {{name}}
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """Runs the tools in this process, as a worker does, with sessions in memory."""
+    """Run the tools in this process, like a worker would, with in-memory sessions."""
     with testing.connect({{name}}) as client:
         yield client
 

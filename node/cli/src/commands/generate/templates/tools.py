@@ -1,6 +1,6 @@
 """Tools of {{name}}: plain functions, run by the workers of a Snakepit cluster.
 
-To try it, run these commands in the directory of this file:
+To try it, run these commands in this file's directory:
 
     snakepit cluster up --adapter {{adapter}} --detach
     snakepit tool ls
@@ -9,7 +9,7 @@ To try it, run these commands in the directory of this file:
     snakepit call add_up amount=2.5 --session demo
     snakepit call count to=3
 
-To add it to a cluster that runs already:
+To add it to a running cluster:
 
     snakepit pool add {{name}} --adapter {{adapter}}
 """
@@ -33,8 +33,9 @@ def greet(name: str, loud: bool = False) -> dict[str, Any]:
 @tool("Add to a total in the caller's session.")
 def add_up(session: Transaction, amount: float, name: str = "total") -> float:
     """Sessions are replicated, so the total survives a failure of this worker or its node."""
-    # The changes are written when the tool returns. If another call has changed the total meanwhile, the tool
-    # runs again. A slow tool takes `session: Session` instead, and changes it with `add`, `append` or `transact`.
+    # Taking a `Transaction` makes the tool atomic: its writes commit when it returns, and it reruns if
+    # another call changed the total in the meantime. For a slow tool, take `session: Session` instead,
+    # and write with `add`, `append` or `transact`.
     total = float(session.get(name, 0.0)) + amount
     session[name] = total
     return total
@@ -42,7 +43,7 @@ def add_up(session: Transaction, amount: float, name: str = "total") -> float:
 
 @tool("Count up, a number at a time.")
 def count(to: int = 3, delay_ms: float = 0.0) -> Iterator[StreamChunk]:
-    """A generator is a streaming tool. It waits if the caller reads slowly."""
+    """A generator is a streaming tool. It waits when the caller falls behind (backpressure)."""
     for number in range(1, to + 1):
         if delay_ms:
             time.sleep(delay_ms / 1000)

@@ -14,7 +14,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: '{{ or $labels.job "Snakepit" }} has no leader with a majority, so it serves no requests'
+          summary: '{{ or $labels.job "Snakepit" }} is unavailable: it has no leader with a quorum'
           runbook: docs/operations/operating.md#the-cluster-does-not-respond
 
       # May another node fail?
@@ -23,7 +23,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} stops if another node fails"
+          summary: "{{ $labels.job }} will lose quorum if one more node fails"
           runbook: docs/operations/operating.md#a-machine-died
 
       # Does a node lag, or a change hang?
@@ -34,14 +34,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} of {{ $labels.job }} lacks more and more entries: {{ $value }} each second"
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is falling behind by {{ $value }} log entries per second"
           runbook: docs/operations/operating.md#a-node-lags
 
       - alert: SnakepitChangeHangs
         expr: max by (job) (snakepit_change_seconds) > 3600
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has not finished a change of its members for {{ $value | humanizeDuration }}"
+          summary: "A membership change in {{ $labels.job }} has been pending for {{ $value | humanizeDuration }}"
           runbook: docs/operations/operating.md#the-cluster-needs-more-nodes-or-fewer
 
       # Is there a backup?
@@ -50,7 +50,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has no backup of the last 26 hours"
+          summary: "{{ $labels.job }} has not been backed up in the last 26 hours"
           runbook: docs/operations/operating.md#back-up
 
       # Will the disk fill up?
@@ -59,14 +59,14 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          summary: "The disk on {{ $labels.instance }} is predicted to fill up within a day"
           runbook: docs/operations/operating.md#the-disk-is-full
       - alert: SnakepitDiskNearlyFull
         expr: snakepit_disk_free_bytes < 4 * 1024 ^ 3
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
+          summary: "The disk on {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
           runbook: docs/operations/operating.md#the-disk-is-full
 
       # Is the data right?
@@ -75,28 +75,28 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has other data than the other nodes, or has found an error in its own"
+          summary: "{{ $labels.instance }} has diverged from its peers or detected corruption in its own data"
           runbook: docs/operations/operating.md#the-data-of-a-node-is-wrong
       - alert: SnakepitDataMissing
         expr: snakepit_missing_keys > 0 or snakepit_missing_segments > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks keys of sealed sessions, or archived segments"
+          summary: "{{ $labels.instance }} is missing encryption keys or archive segments"
           runbook: docs/operations/operating.md#keys-or-segments-are-missing
       - alert: SnakepitDataLost
         expr: snakepit_lost_keys > 0 or snakepit_lost_segments > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} lacks keys or segments that no responding node of {{ $labels.job }} has"
+          summary: "{{ $labels.instance }} is missing keys or segments that no reachable node in {{ $labels.job }} has"
           runbook: docs/operations/operating.md#keys-or-segments-are-missing
       - alert: SnakepitClockWrong
         expr: abs(snakepit_clock_offset_seconds) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          summary: "The clock on {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
           runbook: docs/operations/operating.md#a-clock-is-wrong
 
       # Do requests and calls work?
@@ -107,7 +107,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.job }} are failing"
           runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitCallsLost
         expr: >-
@@ -116,7 +116,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls of pool {{ $labels.pool }} are lost"
+          summary: "{{ $value | humanizePercentage }} of calls to pool {{ $labels.pool }} are being lost"
           runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitPoolWithoutWorkers
         # A pool that was removed or has the size 0 has no workers either, but none of them fails.
@@ -126,7 +126,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "Pool {{ $labels.pool }} of {{ $labels.job }} has no workers, because they fail"
+          summary: "Pool {{ $labels.pool }} of {{ $labels.job }} has no ready workers: they crash or fail to start"
           runbook: docs/operations/operating.md#requests-or-calls-fail
       - alert: SnakepitJobsStuck
         # Quick jobs can all begin and end between two samples.
@@ -137,7 +137,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} jobs of tool {{ $labels.tool }} in {{ $labels.job }} are ready, but none runs"
+          summary: "{{ $value }} jobs for tool {{ $labels.tool }} in {{ $labels.job }} are ready, but none is running"
           runbook: docs/operations/operating.md#jobs-do-not-start
 
       # Is the upgrade complete?
@@ -146,5 +146,5 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has run two releases for a day"
+          summary: "{{ $labels.job }} has been running mixed releases for a day"
           runbook: docs/operations/operating.md#upgrade

@@ -55,7 +55,7 @@ async function refresh() {
     const signal = AbortSignal.any([own.signal, AbortSignal.timeout(TIMEOUT_MS)]);
     const response = await fetch(location.href, { signal });
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
-    if (!response.ok) return showProblem(page.querySelector(".note")?.textContent ?? "The page cannot be read.");
+    if (!response.ok) return showProblem(page.querySelector(".note")?.textContent ?? "The page could not be loaded.");
     let isComplete = true;
     for (const next of page.querySelectorAll("main > section")) {
       const part = document.getElementById(next.id);
@@ -66,7 +66,7 @@ async function refresh() {
     main.dataset.version = isComplete ? page.querySelector("main").dataset.version : "";
     offline.replaceChildren();
   } catch {
-    if (!own.signal.aborted) showProblem("The console does not answer.");
+    if (!own.signal.aborted) showProblem("The console is not responding.");
   } finally {
     if (loading === own) loading = null;
   }
@@ -92,12 +92,12 @@ function showProblem(text) {
 async function poll() {
   try {
     const response = await fetch(main.dataset.poll, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!response.ok) return showProblem("The cluster gives no answer.");
+    if (!response.ok) return showProblem("The cluster is not responding.");
     const present = await response.json();
     others = present.others;
     if (present.version !== main.dataset.version && !loading && !isPaused) await refresh();
   } catch {
-    showProblem("The console does not answer.");
+    showProblem("The console is not responding.");
   }
 }
 

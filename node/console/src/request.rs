@@ -44,7 +44,7 @@ impl FromRequest<Console> for Request {
         let form = match *request.method() {
             Method::POST => Bytes::from_request(request, &()).await.map_err(|_| {
                 let message =
-                    "the form has more than 2 MB; hint: send large values with `snakepit call`";
+                    "the form is larger than 2 MB; hint: send large values with `snakepit call`";
                 Problem::new(StatusCode::PAYLOAD_TOO_LARGE, message)
             })?,
             _ => request.uri().query().unwrap_or_default().to_owned().into(),
@@ -73,7 +73,7 @@ impl Request {
     pub fn required(&self, name: &str) -> Result<&str> {
         match self.text(name) {
             "" => Err(Problem::invalid(format!(
-                "the address lacks {name}; hint: follow a link of another page"
+                "the URL is missing the parameter {name}; hint: open this page through a link in the console"
             ))),
             text => Ok(text),
         }
@@ -82,9 +82,8 @@ impl Request {
     /// The number in a field; 0 if it is empty.
     pub fn number(&self, name: &str) -> Result<u64> {
         let text = self.text(name);
-        number(text).ok_or_else(|| {
-            Problem::invalid(format!("{name} is {text:.100}; hint: give a whole number"))
-        })
+        number(text)
+            .ok_or_else(|| Problem::invalid(format!("{name} is {text:.100}; hint: use an integer")))
     }
 }
 

@@ -97,13 +97,13 @@ impl Parameter {
 
     fn hint(&self) -> String {
         let kind = match self.type_name() {
-            "string" if self.schema["contentEncoding"] == "base64" => "bytes in Base64",
+            "string" if self.schema["contentEncoding"] == "base64" => "Base64-encoded bytes",
             "string" => "text",
-            "integer" => "whole number",
+            "integer" => "integer",
             "number" => "number",
             "boolean" => "true or false",
-            "array" => "list in JSON",
-            "object" => "map in JSON",
+            "array" => "JSON array",
+            "object" => "JSON object",
             _ => "JSON or text",
         };
         let need = match (self.is_required, self.schema.get("default")) {
@@ -149,7 +149,7 @@ impl Parameter {
                 Err(format!("{name} must be a number, such as 2 or 0.5."))
             }
             (_, "array" | "object") if let Err(error) = json::read(&text) => {
-                Err(format!("{name} is not JSON: {error}."))
+                Err(format!("{name} is not valid JSON: {error}."))
             }
             (value, _) => Ok(Some(value)),
         }
@@ -174,7 +174,7 @@ mod tests {
             ),
             (json!({"type": "number"}), " 0.5 ", Ok(Some(json!(0.5)))),
             (json!({"type": "number"}), "0,5", Err("x must be a number")),
-            (json!({"type": "array"}), "[1,", Err("x is not JSON")),
+            (json!({"type": "array"}), "[1,", Err("x is not valid JSON")),
             (json!({}), "[1]", Ok(Some(json!([1])))),
             (json!({}), "a word", Ok(Some(json!("a word")))),
         ] {

@@ -14,7 +14,8 @@ pub(crate) async fn cancel_form(request: Request) -> Result {
     if !job.is_open() {
         return Err(has_ended(&job));
     }
-    let effect = "This ends the job, and stops its tool if that runs. What the job has written or submitted stays.";
+    let effect = "This cancels the job and stops its tool if it is running. Changes that the job has already written, \
+        and jobs that it has submitted, are kept.";
     Ok(form(&job, "/cancel", "Cancel", effect))
 }
 
@@ -34,12 +35,12 @@ pub(crate) async fn retry_form(request: Request) -> Result {
     let job = request.client.job_status(&id(&request)?).await?;
     if !job.can_retry() {
         return Err(conflict(format!(
-            "the state of job {} is {}; hint: retry jobs that have failed or are cancelled",
+            "the state of job {} is {}; hint: only failed or cancelled jobs can be retried",
             job.id(),
             job.state
         )));
     }
-    let effect = "This submits the job again in your name, with the same arguments and options. It waits for no delay and no other jobs, but a cron job waits for its next time. What earlier attempts have done may happen again.";
+    let effect = "This resubmits the job as you, with the same arguments and options. Delays and dependencies are skipped, but a cron job waits for its next scheduled time. Side effects of earlier attempts may be repeated.";
     Ok(form(&job, "/retry", "Retry", effect))
 }
 
@@ -72,7 +73,7 @@ async fn confirmed(request: &Request) -> Result<Job> {
     let job = request.client.job_status(&id(request)?).await?;
     if job.position != request.number("position")? {
         return Err(conflict(format!(
-            "job {} was submitted again meanwhile, so nothing was changed; hint: open its page again",
+            "job {} was submitted again meanwhile, so nothing was changed; hint: reload the job's page",
             job.id()
         )));
     }
@@ -81,7 +82,7 @@ async fn confirmed(request: &Request) -> Result<Job> {
 
 fn has_ended(job: &Job) -> Problem {
     conflict(format!(
-        "job {} has ended already; hint: its page says how",
+        "job {} has already finished; hint: see the job's page for its outcome",
         job.id()
     ))
 }

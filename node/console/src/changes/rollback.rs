@@ -35,7 +35,7 @@ pub(crate) async fn form(request: Request) -> Result {
         },
     );
     let effect = format!(
-        "This writes the value of version {version} as version {}. All versions stay in the history. If somebody changes the variable before you confirm, nothing happens.",
+        "This restores the value of version {version} as version {}. The history keeps all versions. If the variable changes before you confirm, the rollback is rejected.",
         now.version + 1
     );
     let fields = [

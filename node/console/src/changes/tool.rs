@@ -63,8 +63,9 @@ impl<'a> Draft<'a> {
             .into_iter()
             .map(|tool| tool.spec)
             .find(|spec| spec.name == name);
-        let spec = spec
-            .ok_or_else(|| Problem::not_found(format!("no running worker has the tool {name}")))?;
+        let spec = spec.ok_or_else(|| {
+            Problem::not_found(format!("no running worker provides the tool {name}"))
+        })?;
         let parameters = parameters(&spec);
         Ok(Self {
             request,
@@ -100,8 +101,8 @@ impl<'a> Draft<'a> {
         let session = self.spec.uses_session().then(|| {
             let field = Field::new("session", "Session", self.session(), Input::Line);
             field.hint(match self.spec.session_use() {
-                SessionUse::Required => "The id of a session that exists (required)",
-                _ => "The id of a session that exists (optional)",
+                SessionUse::Required => "The id of an existing session (required)",
+                _ => "The id of an existing session (optional)",
             })
         });
         let arguments = self

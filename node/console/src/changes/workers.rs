@@ -31,7 +31,7 @@ pub(crate) async fn form(request: Request) -> Result {
     let asks = !request.text("action").is_empty();
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(asks)];
     let table = Table::new("Workers", columns, workers.iter().take(ROWS).map(row));
-    let mut blocks = vec![table.or("No workers were found.")];
+    let mut blocks = vec![table.or("No workers found.")];
     if workers.len() > ROWS {
         blocks.push(Block::Text(Text::dim(format!(
             "{} are not shown.",
@@ -55,8 +55,8 @@ pub(crate) async fn form(request: Request) -> Result {
             url("/log", &[("event", "WorkersControlled")]),
         );
         blocks.push(Block::Steps(vec![
-            all("Restart all of them", "restart"),
-            all("Drain all of them", "drain"),
+            all("Restart all", "restart"),
+            all("Drain all", "drain"),
             log,
         ]));
         return Ok(Page::new("Workers")
@@ -67,11 +67,13 @@ pub(crate) async fn form(request: Request) -> Result {
     let (verb, effect) = match action(&request)? {
         WorkerAction::Drain => (
             "Drain",
-            "Each worker finishes its running calls, ends, and is then replaced. Until then, new calls wait or go to other workers.",
+            "Each worker finishes its running calls, exits, and is then replaced. In the meantime, new calls queue or \
+             go to other workers.",
         ),
         _ => (
             "Restart",
-            "Each worker gets a successor first. Then it finishes its running calls, and ends. No call is lost.",
+            "Each worker's replacement starts first. The old worker then finishes its running calls and exits, so no \
+             calls are lost.",
         ),
     };
     let title = format!("{verb} {}", plural(workers.len() as u64, "worker"));
@@ -95,7 +97,7 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
     let (action, pool) = (action(&request)?, request.text("pool"));
     let nodes = selected(&request).await?;
     if nodes.is_empty() {
-        return Err(Problem::not_found("these workers have ended already"));
+        return Err(Problem::not_found("these workers have already exited"));
     }
     for (client, _) in nodes {
         let client = client.with_timeout(request.client.options().timeout);

@@ -191,8 +191,8 @@ impl IntoResponse for Problem {
         let title = match self.status {
             StatusCode::NOT_FOUND => "Not found",
             StatusCode::FORBIDDEN => "Not allowed",
-            StatusCode::SERVICE_UNAVAILABLE => "The cluster gives no answer",
-            _ => "This does not work",
+            StatusCode::SERVICE_UNAVAILABLE => "Cluster unavailable",
+            _ => "Request failed",
         };
         let mut sentences = sentences(&self.message).into_iter().map(Text::plain);
         let cause = sentences.next().map(Block::Note);

@@ -15,9 +15,7 @@ pub(super) async fn charts(nodes: &BTreeMap<u64, Node>) -> Block {
     let samples = join_all(nodes.values().map(|node| node.client.list_samples())).await;
     let samples = add(samples.into_iter().flatten().collect());
     let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
-        return Block::Text(Text::dim(
-            "The first figures come ten seconds after the start of a node.",
-        ));
+        return Block::Text(Text::dim("Metrics appear ten seconds after a node starts."));
     };
     let chart = |title, value: fn(&Sample) -> f64| {
         let points: Vec<_> = samples
@@ -31,13 +29,13 @@ pub(super) async fn charts(nodes: &BTreeMap<u64, Node>) -> Block {
         chart("Requests per second", |sample| {
             sample.requests as f64 / SAMPLE_S
         }),
-        chart("Mean time of a request, ms", |sample| {
+        chart("Mean request latency, ms", |sample| {
             sample.requests_us as f64 / sample.requests.max(1) as f64 / 1_000.0
         }),
         chart("Tool calls per second", |sample| {
             sample.calls as f64 / SAMPLE_S
         }),
-        chart("Waiting calls", |sample| sample.queued.into()),
+        chart("Queued calls", |sample| sample.queued.into()),
         chart("Ready workers", |sample| sample.workers_ready.into()),
     ])
 }

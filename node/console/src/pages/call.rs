@@ -35,12 +35,12 @@ pub(crate) async fn page(request: Request) -> Result {
     }
     let facts = match call.call_id.is_empty() {
         true => Block::Note(Text::plain(format!(
-            "Call {id} is not in the journal. It still runs, its pool has the journal off, or it does not exist."
+            "Call {id} is not in the journal. Either it is still running, its pool's journal is off, or it does not exist."
         ))),
         false => facts(&journal),
     };
     let mut wrote =
-        vec![events::table("Changes of the call", &writes).or("No changes were found.")];
+        vec![events::table("Changes made by the call", &writes).or("No changes found.")];
     if has_more {
         let all = url("/log", &[("session", session), ("call", id)]);
         wrote.push(Block::Steps(vec![Text::link("Search further back →", all)]));
@@ -76,7 +76,7 @@ pub(crate) async fn page(request: Request) -> Result {
 fn facts(journal: &Journal) -> Block {
     let call = &journal.call;
     let outcome = match call.outcome.as_str() {
-        "" => Text::plain("has not ended"),
+        "" => Text::plain("not finished"),
         outcome => outcome_name(outcome, &call.error_type),
     };
     let milliseconds = |us: u64| Text::plain(format!("{:.1} ms", us as f64 / 1_000.0));
@@ -89,7 +89,7 @@ fn facts(journal: &Journal) -> Block {
     if let Some(job) = &journal.job {
         let (name, session) = job.id.split_once('@').unwrap_or_default();
         let attempt = format!(", attempt {}, ", job.attempt);
-        let submit = Text::link("its submit", links::event(job.submit_position));
+        let submit = Text::link("submission", links::event(job.submit_position));
         facts.push((
             "Job",
             Text::link(name, links::job(session, name)) + &*attempt + submit,
@@ -169,14 +169,14 @@ fn arguments_and_result(journal: &Journal) -> Vec<Block> {
             .starts_with(snakepit_machine::SEALED_PREFIX) =>
         {
             blocks.push(Block::Text(Text::dim(
-                "The session is sealed, so the log has no readable arguments.",
+                "The session is sealed, so its arguments are not readable in the log.",
             )));
         }
         _ => {
             let pool = Some(journal.call.pool.as_str()).filter(|pool| !pool.is_empty());
             let command = format!("snakepit pool set {} journal=full", pool.unwrap_or("POOL"));
             let text = Text::dim(
-                "The log has arguments and results only if the pool's journal is full. Turn it on with ",
+                "Arguments and results are recorded only when the pool's journal is set to full. Enable that with ",
             );
             blocks.push(Block::Text(
                 text + Text::plain(command).code() + Text::dim(", or in the pool's settings file."),
@@ -226,7 +226,7 @@ async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block
     let rows = shown.iter().map(|read| {
         let link = versions.link(call, read, last_write);
         let Some(seen) = versions.seen(read, journal.end_position) else {
-            return vec![link, Text::dim("not available any more"), Text::none()];
+            return vec![link, Text::dim("no longer available"), Text::none()];
         };
         let value = match seen.kind.as_str() {
             "list_change" => Text::link(
@@ -238,7 +238,7 @@ async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block
         vec![link, value, events::author(&seen.cause)]
     });
     let table = Table::new(
-        "Reads of the call",
+        "Variables read by the call",
         &["Variable", "Value", "Written by"],
         rows,
     );
@@ -246,10 +246,10 @@ async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block
     let more = (more > 0).then(|| {
         Block::Text(Text::dim(format!(
             "{} not shown.",
-            plural(more, "further read")
+            plural(more, "more read")
         )))
     });
-    [table.or("The journal has no reads.")]
+    [table.or("No reads were recorded.")]
         .into_iter()
         .chain(more)
         .collect()

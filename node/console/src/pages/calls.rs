@@ -21,7 +21,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let [outcome, tool, session] = FILTERS.map(|name| request.text(name));
     if !outcome.is_empty() && ListedCall::outcomes().all(|known| known != outcome) {
         return Err(Problem::invalid(format!(
-            "outcome is {outcome:.100}; hint: choose one on the page of calls"
+            "outcome is {outcome:.100}; hint: choose one of the outcomes on the Calls page"
         )));
     }
     let query = CallQuery {
@@ -68,13 +68,17 @@ async fn open(request: &Request, query: &CallQuery) -> Result<Vec<Block>> {
     }
     calls.sort_by_key(|call| Reverse(call.duration_ms));
     hidden += calls.len().saturating_sub(ROWS as usize) as u64;
-    let note = |node| Block::Note(Text::plain(format!("Node {node} does not list its calls.")));
+    let note = |node| {
+        Block::Note(Text::plain(format!(
+            "Could not list the calls on node {node}."
+        )))
+    };
     let mut blocks: Vec<_> = silent.into_iter().map(note).collect();
     let rows = calls.iter().take(ROWS as usize).map(row);
     let columns = &COLUMNS[..COLUMNS.len() - 1];
-    blocks.push(Table::new("Calls that have not ended", columns, rows).or("No calls were found."));
+    blocks.push(Table::new("Calls in progress", columns, rows).or("No calls found."));
     if hidden > 0 {
-        let text = format!("{} not shown.", plural(hidden, "further call"));
+        let text = format!("{} not shown.", plural(hidden, "more call"));
         blocks.push(Block::Text(Text::dim(text)));
     }
     Ok(blocks)
@@ -103,13 +107,9 @@ async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Bl
             }
         });
     let newest = (from.to > 0).then(|| step("Newest calls", CallCursor::default()));
-    let table = Table::new(
-        "Calls that have ended",
-        COLUMNS,
-        found.calls.iter().map(row),
-    );
+    let table = Table::new("Finished calls", COLUMNS, found.calls.iter().map(row));
     vec![
-        table.or("No calls were found. Pools whose journal is off record none."),
+        table.or("No calls found. Pools do not record calls while their journal is off."),
         Block::Steps(newest.into_iter().chain(older).collect()),
     ]
 }

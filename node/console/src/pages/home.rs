@@ -59,7 +59,7 @@ pub(crate) async fn page(request: Request) -> Result {
 
 async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Block> {
     let (answering, members) = (nodes.len(), status.members.len());
-    let answers = Text::plain(format!("{answering} of {members} answer"));
+    let answers = Text::plain(format!("{answering} of {members} responding"));
     let mut facts = vec![
         (
             "Nodes",
@@ -71,11 +71,7 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
             Text::link(plural(status.position, "event"), "/log".into()),
         ),
     ];
-    facts.extend(
-        agreement(nodes)
-            .await
-            .map(|text| ("Logs of the nodes", text)),
-    );
+    facts.extend(agreement(nodes).await.map(|text| ("Node logs", text)));
     facts.extend([
         (
             "Last backup",
@@ -93,7 +89,7 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
         voters.partition(|member| nodes.contains_key(&member.node_id));
     let has_leader = nodes.values().any(|node| node.status.role == "leader");
     let note = (up.len() <= down.len() || !has_leader).then(|| {
-        let note = "The console reaches no leader with a majority of the nodes. Without one, the cluster serves no reads and writes.";
+        let note = "The console cannot reach a leader that has a quorum. Without one, the cluster cannot serve reads or writes.";
         Block::Note(Text::plain(note))
     });
     let notes = note.into_iter().chain(jobs::pauses(status));
@@ -165,7 +161,7 @@ async fn sessions(
         "Variables",
         "Changes",
         "Created",
-        "Ends if unused",
+        "Expires if idle",
     ];
     let table = Table::new("Sessions", &columns, page.items.iter().map(row));
     let step = |label, after| {
@@ -179,13 +175,13 @@ async fn sessions(
         (!page.next.is_empty()).then(|| step("More sessions →", &page.next)),
         (!is_pattern && page.items.is_empty()).then(|| {
             Text::link(
-                "It may have ended: look into its past",
+                "It may have expired or been deleted: view its history",
                 links::session(search, 0),
             )
         }),
     ];
     Ok(vec![
-        table.or("No sessions were found."),
+        table.or("No sessions found."),
         Block::Steps(steps.into_iter().flatten().collect()),
     ])
 }

@@ -89,7 +89,7 @@ pub(crate) fn facts(job: &Job) -> Block {
             "Tool",
             Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
         ),
-        ("Acts for", who(&job.principal, job.principal_verified)),
+        ("Runs as", who(&job.principal, job.principal_verified)),
         ("Submitted", Text::time(job.submitted_ms) + ", " + submitted),
     ];
     if job.is_open() && job.due_ms > job.submitted_ms {
@@ -116,7 +116,7 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
     let awaited = submit.when_ended.iter().take(ROWS as usize);
     let awaited = awaited.map(|name| Text::link(name, links::job(&job.session_id, name)));
     let more = submit.when_ended.len().saturating_sub(ROWS as usize) as u64;
-    let more = (more > 0).then(|| Text::dim(plural(more, "further job")));
+    let more = (more > 0).then(|| Text::dim(plural(more, "more job")));
     let options = [
         ("Cron", given(&submit.cron).map(Text::code)),
         (
@@ -134,8 +134,8 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
             "Retries",
             submit.retries.map(|number| Text::count(number.into())),
         ),
-        ("First pause", submit.retry_delay_ms.map(time)),
-        ("Time limit", submit.timeout_ms.map(time)),
+        ("Initial retry delay", submit.retry_delay_ms.map(time)),
+        ("Timeout", submit.timeout_ms.map(time)),
     ];
     let options = options.into_iter();
     options
@@ -145,22 +145,22 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
 
 fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
     if !job.refusal.is_empty() {
-        let text = format!("They are not shown: {}.", without_hint(&job.refusal));
+        let text = format!("Not shown: {}.", without_hint(&job.refusal));
         return Ok(vec![Block::Text(Text::dim(text))]);
     }
     let arguments = job.arguments()?.unwrap_or_default();
     let mut blocks = vec![match arguments.is_empty() {
-        true => Block::Text(Text::dim("It has no arguments.")),
+        true => Block::Text(Text::dim("No arguments.")),
         false => values::block(&arguments.into()),
     }];
     let options = job.arguments_if_declared()?;
     if !options.is_empty() {
-        let text = Text::plain("The tool also gets these, if it has such parameters:");
+        let text = Text::plain("Also passed to the tool, if it has matching parameters:");
         blocks.extend([Block::Text(text), values::block(&options.into())]);
     }
     if let Some(progress) = job.progress()? {
         blocks.extend([
-            Block::Text(Text::plain("Its progress:")),
+            Block::Text(Text::plain("Progress:")),
             values::block(&progress),
         ]);
     }
@@ -168,7 +168,7 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
         blocks.extend(call::outcome(&answer.outcome));
         for (stream, text) in [("output", &answer.stdout), ("error", &answer.stderr)] {
             if !text.is_empty() {
-                let title = Text::plain(format!("The end of its standard {stream}:"));
+                let title = Text::plain(format!("Last lines of standard {stream}:"));
                 blocks.extend([Block::Text(title), values::lines(text.trim_end())]);
             }
         }
@@ -217,7 +217,7 @@ fn attempts(job: &Job) -> Vec<Block> {
         "Attempt", "Outcome", "Error", "Started", "Duration", "Node", "Call",
     ];
     let rows = job.history.iter().rev().take(ROWS as usize).map(row);
-    let table = Table::new("Attempts", &columns, rows).or("It has not started.");
+    let table = Table::new("Attempts", &columns, rows).or("The job has not started yet.");
     let earlier = (job.history.len() > ROWS as usize).then(|| {
         let fields = [
             ("event", "JobStarted"),

@@ -53,7 +53,7 @@ pub(crate) async fn page(request: Request) -> Result {
         (!found.next.is_empty()).then(|| step(more, &found.next)),
     ];
     let list = [
-        table("Jobs", &found.jobs).or("No jobs were found."),
+        table("Jobs", &found.jobs).or("No jobs found."),
         Block::Steps(steps.into_iter().flatten().collect()),
     ];
     let fields = [
@@ -77,7 +77,7 @@ pub(crate) async fn page(request: Request) -> Result {
 pub(super) fn pauses(status: &StatusResponse) -> Option<Block> {
     let pauses = Pauses::from(status);
     pauses.any().then(|| {
-        let text = Text::plain(format!("At present, {pauses}. To start them again, run "));
+        let text = Text::plain(format!("Currently, {pauses}. To resume them, run "));
         Block::Note(text + Text::plain("snakepit job resume").code() + ".")
     })
 }

@@ -66,7 +66,7 @@ pub(crate) async fn page(request: Request) -> Result {
         .then(|| step("Newest events", 0))
         .into_iter()
         .chain(older);
-    let table = events::table("Events", &found).or("No events were found.");
+    let table = events::table("Events", &found).or("No events found.");
     let page = Page::new(match to {
         0 => "Log".to_owned(),
         to => format!("Log up to event {}", count(to)),

@@ -69,7 +69,7 @@ pub(super) fn table(status: &StatusResponse, nodes: &BTreeMap<u64, Node>, pools:
             Text::plain(&member.client_address).unbroken(),
         ];
         let Some(Node { status, .. }) = nodes.get(&id) else {
-            cells.push(Text::bad("no answer"));
+            cells.push(Text::bad("not responding"));
             cells.resize(8, Text::none());
             return cells;
         };
@@ -149,7 +149,14 @@ pub(super) fn pool_table(pools: &[Pool]) -> Block {
         ]
     });
     let columns = [
-        "Pool", "Workers", "Running", "Waiting", "Ended ok", "Raised", "Lost", "Circuits",
+        "Pool",
+        "Workers",
+        "Running",
+        "Waiting",
+        "Succeeded",
+        "Raised",
+        "Lost",
+        "Circuits",
     ];
     Table::new("Pools", &columns, rows).or("There are no pools. Add one with: snakepit pool add")
 }

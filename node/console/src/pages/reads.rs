@@ -72,7 +72,7 @@ impl<'a> Versions<'a> {
                 link + " " + Text::dim("(read again)")
             }
             Some(next) if next.cause.call_id != call.call_id => {
-                link + " " + Text::bad(format!("(old: v{} was there)", next.version))
+                link + " " + Text::bad(format!("(stale: v{} already existed)", next.version))
             }
             _ => link,
         }

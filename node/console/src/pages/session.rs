@@ -60,7 +60,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let view = view_at(&request, &address, address.at).await?;
     if view.last_position == 0 {
         return Err(Problem::not_found(format!(
-            "there has never been a session {id}; hint: search it on the page of the cluster"
+            "session {id} has never existed; hint: search for it on the Cluster page"
         )));
     }
     let other = match address.compare {
@@ -74,10 +74,10 @@ pub(crate) async fn page(request: Request) -> Result {
     };
     let moments = [
         Field::hidden("id", id),
-        Field::new("at", "Moment", address.at, Input::Line).hint("now, position or time"),
+        Field::new("at", "Point in time", address.at, Input::Line).hint("now, position or time"),
         Field::new("compare", "Compare with", address.compare, Input::Line)
             .hint("position or time"),
-        Field::new("from", "Names from", address.from, Input::Line).hint("the first one"),
+        Field::new("from", "Start at name", address.from, Input::Line).hint("first variable"),
     ];
     Ok(Page::new(id)
         .above(Text::link("Cluster", "/".into()) + " / Session")
@@ -101,7 +101,8 @@ pub(crate) async fn page(request: Request) -> Result {
 async fn view_at(request: &Request, address: &Address<'_>, moment: &str) -> Result<SessionView> {
     let (at_position, at_ms) = parse_moment(moment).ok_or_else(|| {
         Problem::invalid(format!(
-            "{moment:.100} is no moment; hint: give a position in the log, or a time with its zone, such as 2026-12-22T14:05:00Z"
+            "{moment:.100} is not a valid point in time; hint: use a log position, or a timestamp with a time zone, \
+             such as 2026-12-22T14:05:00Z"
         ))
     })?;
     let view = request.client.view_session(ViewSessionRequest {
@@ -145,7 +146,7 @@ fn facts(id: &str, view: &SessionView) -> Block {
             "Created",
             creator.map_or(created.clone(), |cause| created + " by " + author(cause)),
         ));
-        facts.push(("Ends if unused", Text::time(view.expires_ms)));
+        facts.push(("Expires if idle", Text::time(view.expires_ms)));
         facts.push(("Variables", Text::count(view.variable_count)));
     }
     let log = Text::link("all events", url("/log", &[("session", id)]));
@@ -202,7 +203,7 @@ fn moment(address: &Address<'_>, view: &SessionView) -> Vec<Block> {
     if let Some(earlier) = earlier {
         let (at, compare) = (&field(present.unwrap_or(view.position)), &field(earlier));
         steps.push(Text::link(
-            "Compare with the moment before",
+            "Compare with the previous state",
             Address {
                 at,
                 compare,
@@ -217,7 +218,7 @@ fn moment(address: &Address<'_>, view: &SessionView) -> Vec<Block> {
     let when = if address.at.is_empty() {
         "Now"
     } else {
-        "At this moment"
+        "At this point"
     };
     let event = Text::link(format!("event {position}"), links::event(position));
     let mut last = Text::plain(when).class("good")
@@ -238,8 +239,8 @@ fn variables(address: &Address<'_>, view: &SessionView, other: Option<&SessionVi
     let mut blocks = Vec::new();
     if !view.exists {
         blocks.push(Block::Note(Text::plain(match view.position {
-            0 => "The session does not exist yet at this moment.",
-            _ => "The session has ended at this moment. Move the slider back to see its variables.",
+            0 => "The session did not exist yet at this point.",
+            _ => "The session had expired or been deleted by this point. Move the slider back to see its variables.",
         })));
     }
     let (pairs, next_name) = pairs(view, other);

@@ -26,7 +26,7 @@ const CHART_VERSIONS: u32 = 500;
 /// The record of a call is written within this time after its last change, unless the call takes longer.
 const RECORD_DELAY_MS: i64 = 10_000;
 const COLUMNS: &[&str] = &[
-    "Version", "Value", "When", "Who", "Through", "Had read", "Action",
+    "Version", "Value", "When", "Who", "Through", "Inputs", "Action",
 ];
 /// Where the table has the arguments of calls, if the log has any.
 const ARGUMENTS_COLUMN: usize = 5;
@@ -45,8 +45,9 @@ pub(crate) async fn page(request: Request) -> Result {
     );
     let variable = values::variable(&request.client, (session, name), 0, VALUE_CHARS).await?;
     let Some(variable) = variable.filter(|variable| !variable.value_json.is_empty()) else {
-        let note = Text::plain("This variable does not exist now, or its values were erased. ")
-            + Text::link("The log", all_events)
+        let note = Text::plain(
+            "This variable no longer exists, was never created, or has had its values erased. ",
+        ) + Text::link("The log", all_events)
             + " has its earlier versions, if there are any.";
         let page = page.live(live).part("facts", "", [Block::Note(note)]);
         return Ok(page.part("chart", "", []).part("versions", "", []));
@@ -75,7 +76,7 @@ pub(crate) async fn page(request: Request) -> Result {
     }
     let mut blocks = Vec::from_iter(journals.as_ref().err().map(|error| match error {
         ClientError::Denied(_) => Block::Text(Text::dim(
-            "To see what calls had read, you need the role auditor.",
+            "You need the auditor role to see which variables each call read.",
         )),
         error => Block::problem(error),
     }));
@@ -103,7 +104,7 @@ pub(crate) async fn page(request: Request) -> Result {
         }
         cells
     });
-    let nothing = "These versions have not changed the value.";
+    let nothing = "None of these versions changed the value.";
     blocks.push(Table::new("Versions", &columns, rows).or(nothing));
     let step = |label, version, only_changes: bool| {
         let changes = if only_changes { "&changes=1" } else { "" };
@@ -166,12 +167,11 @@ pub(crate) async fn whole_value(request: Request) -> Result<Response> {
         .filter(|variable| !variable.value_json.is_empty())
         .ok_or_else(|| {
             Problem::not_found(format!(
-                "there is no variable {name} at this moment, or its values were erased"
+                "variable {name} did not exist at this point, or its values were erased"
             ))
         })?;
     if variable.is_shortened {
-        let message =
-            "the list is larger than a value may be; hint: save it with `snakepit session export`";
+        let message = "the list exceeds the maximum size of a value; hint: save it with `snakepit session export`";
         return Err(Problem::invalid(message));
     }
     Ok((
@@ -183,7 +183,7 @@ pub(crate) async fn whole_value(request: Request) -> Result<Response> {
 
 fn facts(session: &str, variable: &VariableView, all_events: String) -> Block {
     let mut facts = vec![
-        ("Value now", values::of_view(session, variable, "code")),
+        ("Current value", values::of_view(session, variable, "code")),
         ("Type", Text::plain(&variable.r#type)),
         ("Version", Text::count(variable.version)),
     ];

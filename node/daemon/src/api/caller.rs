@@ -91,7 +91,7 @@ impl Caller {
         check_length(KEY, text, ID_BYTES_MAX)?;
         if text.is_empty() {
             return Err(Problem::invalid(format!(
-                "{KEY} is empty; hint: send a random text"
+                "{KEY} is empty; hint: send a random string"
             )));
         }
         let user = caller.user.as_ref().map_or("", |user| &user.name);
@@ -141,7 +141,7 @@ impl Caller {
             (None, None) => Ok(None),
             (tag @ Some(_), None) | (tag @ None, Some("*")) => self.tags.seen(name, tag).map(Some),
             _ => Err(Problem::invalid(
-                "a write takes either If-Match with one tag, or `If-None-Match: *`; hint: send one of them",
+                "a write accepts either If-Match with one tag, or `If-None-Match: *`; hint: send only one of them",
             )),
         }
     }
@@ -187,7 +187,7 @@ impl Caller {
                 || problem.0.missing.as_deref() == Some("variable");
             match has_condition && has_changed {
                 true => problem.with_status(StatusCode::PRECONDITION_FAILED),
-                false => problem.with_hint_for(&[ErrorKind::Unknown], "repeat the request if it has an Idempotency-Key; otherwise, check whether it has taken effect"),
+                false => problem.with_hint_for(&[ErrorKind::Unknown], "retry the request if it has an Idempotency-Key; otherwise, check whether it took effect"),
             }
         })
     }

@@ -36,7 +36,7 @@ impl Tags {
                 parts.and_then(|(number, version)| number.parse().ok().zip(version.parse().ok()));
             let Some((number, version @ 1..)) = parts else {
                 return Err(Problem::invalid(format!(
-                    "{tag} is no ETag of a variable; hint: send the `etag` of one version, such as \"17.3\""
+                    "{tag} is not a valid variable ETag; hint: send the `etag` of one version, such as \"17.3\""
                 )));
             };
             (seen.variable_id, seen.version) = (

@@ -36,7 +36,7 @@ pub(super) fn query<T: DeserializeOwned>(text: &str) -> Result<T> {
         .any(|pair| matches!(pair, "session" | "session="))
     {
         return Err(Problem::invalid(
-            "the parameter session is empty; hint: give an id, or leave the parameter out",
+            "the session parameter is empty; hint: pass a session id, or omit the parameter",
         ));
     }
     let parser = serde_html_form::Deserializer::from_bytes(text.as_bytes());
@@ -60,7 +60,7 @@ impl Input for () {
         match body.trim_ascii() {
             b"" | b"{}" => Ok(()),
             _ => Err(Problem::invalid(
-                "this route takes no body; hint: put its parameters into the query",
+                "this route takes no body; hint: pass its parameters in the query string",
             )),
         }
     }
@@ -115,17 +115,19 @@ fn object(body: &[u8]) -> Result<Text<'_>> {
         return Ok(Text::trusted("{}"));
     }
     let problem = if body.starts_with(b"--") {
-        "is a multipart form; hint: send JSON, with the content of a file as Base64 text".to_owned()
+        "is a multipart form; hint: send JSON, with file contents as Base64 strings".to_owned()
     } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
         "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
     } else if depth(body) > DEPTH_MAX {
-        format!("has more than {DEPTH_MAX} levels; hint: send flatter values")
+        format!("is nested more than {DEPTH_MAX} levels deep; hint: flatten it")
     } else {
         match Text::parse(body) {
             Ok(text) if text.kind() == JsonType::Object => return Ok(text),
-            Ok(_) => "is no JSON object; hint: name each part, as in {\"value\": 1}".to_owned(),
+            Ok(_) => {
+                "is not a JSON object; hint: send an object, such as {\"value\": 1}".to_owned()
+            }
             Err(error) => format!(
-                "is not JSON: {error}; hint: send an object, with names and texts in double quotes"
+                "is not JSON: {error}; hint: send an object, with keys and strings in double quotes"
             ),
         }
     };

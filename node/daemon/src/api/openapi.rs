@@ -29,7 +29,7 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
     schemas.extend(outputs.take_definitions(true));
     let mut components = json!({
         "schemas": schemas,
-        "responses": {"Problem": {"description": "The request has failed.", "content": problem}},
+        "responses": {"Problem": {"description": "The request failed.", "content": problem}},
         "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
     });
     // Clients remove the last two names from a path.
@@ -60,7 +60,8 @@ fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGe
     let mut responses = (route.responses)(outputs);
     responses["default"] = json!({"$ref": "#/components/responses/Problem"});
     if route.verb == "GET" && route.headers.contains(&IF_NONE_MATCH) {
-        responses["304"] = json!({"description": "The variable still has this version."});
+        responses["304"] =
+            json!({"description": "Not modified: the variable still has this ETag."});
     }
     let mut operation = json!({"operationId": route.name, "summary": route.summary, "parameters": parameters, "responses": responses});
     if let Some(schema) = (route.body)(inputs) {
@@ -91,12 +92,12 @@ fn parameter(name: &str, mut schema: Value, is_required: bool) -> Value {
 
 fn header(name: &str) -> Value {
     let description = match name {
-        KEY => "A random text. A repeated request with it takes effect once.",
+        KEY => "A unique random string. Retries with the same key take effect only once.",
         IF_MATCH => "Write only if the variable has this ETag.",
         IF_NONE_MATCH => {
-            "In a read: the ETag that you have. In a write: `*`, if the variable must not exist."
+            "For a read, the ETag of your cached copy. For a write, `*` to require that the variable does not exist."
         }
-        _ => "Continue after the event with this id.",
+        _ => "Resume the stream after the event with this id.",
     };
     json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}})
 }

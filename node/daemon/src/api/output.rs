@@ -57,7 +57,7 @@ impl<T: Serialize + JsonSchema> Output for Accepted<T> {
     }
 
     fn describe(generator: &mut SchemaGenerator) -> Value {
-        json!({"202": with_json::<T>("The job is written.", generator)})
+        json!({"202": with_json::<T>("The job was accepted and stored.", generator)})
     }
 }
 
@@ -81,12 +81,12 @@ impl<T: Serialize + JsonSchema> Output for Tagged<T> {
     }
 }
 
-/// A part of a list.
+/// One page of results.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "{T}Page")]
 pub(super) struct Page<T> {
     items: Vec<T>,
-    /// The parameter `page` for the next request; null after the last page. Earlier pages can be short or empty.
+    /// Pass this as `page` to get the next page; null on the last page. Earlier pages can be short or empty.
     next_page: Option<String>,
 }
 
@@ -101,7 +101,7 @@ pub(super) fn page<T>(items: impl IntoIterator<Item = Result<T>>, next_page: Str
     }))
 }
 
-/// The size of a page.
+/// Maximum number of items per page.
 #[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(try_from = "u16")]
 #[schemars(inline, extend("minimum" = 1, "maximum" = Self::MAX, "default" = Self::default().0))]

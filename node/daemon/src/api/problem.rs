@@ -20,28 +20,28 @@ pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 #[serde(transparent)]
 pub(super) struct Problem(pub(super) Box<Fields>);
 
-/// Why a request has failed.
+/// Why a request failed.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 #[schemars(rename = "Problem")]
 pub(super) struct Fields {
     status: u16,
     title: &'static str,
-    /// What has happened, for programs: `invalid`, `not_found`, `conflict`, `tool`, and others.
+    /// Machine-readable error kind, such as `invalid`, `not_found`, `conflict` or `tool`.
     pub(super) kind: &'static str,
-    /// What has happened, for people.
+    /// Human-readable description of the error.
     detail: String,
-    /// What to do.
+    /// Suggested fix.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
     /// Whether the request may have taken effect.
     maybe_done: bool,
-    /// What does not exist: `session`, `variable` or `job`.
+    /// What was not found: `session`, `variable` or `job`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) missing: Option<String>,
-    /// The setting whose limit is reached.
+    /// Name of the setting whose limit was reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<String>,
-    /// The id of the job that the call has become.
+    /// The job id, if the call was submitted as a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,10 +50,10 @@ pub(super) struct Fields {
     retry_after_ms: Option<u64>,
 }
 
-/// What a tool has raised.
+/// An exception raised by a tool.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Exception {
-    /// The name of its class.
+    /// The exception's class name.
     r#type: String,
     message: String,
     traceback: String,

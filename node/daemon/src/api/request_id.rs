@@ -47,6 +47,7 @@ pub(super) async fn with_content(
         return Ok(id);
     }
     Err(Failure::Invalid(
-        "this Idempotency-Key was used for another request, which has taken effect; hint: repeat a request unchanged, and give only new work a new key".into(),
+        "this Idempotency-Key was already used for a different request, which took effect; hint: retry requests \
+         unchanged, and use a new key for each new request".into(),
     ))
 }

@@ -103,7 +103,7 @@ impl Route {
         {
             None => Ok(()),
             Some(name) => Err(Problem::invalid(format!(
-                "{} {} cannot obey the header {name}; hint: leave it out; this route takes {}",
+                "{} {} does not support the header {name}; hint: omit it; this route takes {}",
                 self.verb,
                 self.path,
                 self.headers.join(", ")
@@ -143,10 +143,11 @@ pub(super) fn find<'a>(
         .join(", ");
     if verbs.is_empty() {
         return Err(Status::not_found(format!(
-            "there is no route {path:.200}; hint: /v1/openapi.json lists all routes; ids go into the query, as in /v1/session?session=ID"
+            "there is no route {path:.200}; hint: /v1/openapi.json lists all routes; ids go in the query string, as in \
+             /v1/session?session=ID"
         )).into());
     }
     added.extend(HeaderValue::from_str(&verbs).map(|verbs| (header::ALLOW, verbs)));
-    let problem = Problem::invalid(format!("{path} does not take {verb}; hint: use {verbs}"));
+    let problem = Problem::invalid(format!("{path} does not support {verb}; hint: use {verbs}"));
     Err(problem.with_status(StatusCode::METHOD_NOT_ALLOWED))
 }

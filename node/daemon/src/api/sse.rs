@@ -69,7 +69,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
                     let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];
                     let problem = problem.with_hint_for(
                         &passing,
-                        "continue on another node, with the last id as Last-Event-ID",
+                        "reconnect to another node, and send the last id as Last-Event-ID",
                     );
                     encode(Some("problem"), None, &problem.maybe_done_if(has_effect))
                 }
@@ -84,7 +84,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
 
     fn describe(generator: &mut SchemaGenerator) -> Value {
         let description = format!(
-            "Server-sent events. The data of a message is a {}. The last event is `end`, or `problem` with a Problem.",
+            "Server-sent events. Each message's data is a {}. The last event is `end`, or `problem` with a Problem.",
             T::schema_name()
         );
         let text = json!({"type": "string"});
@@ -99,5 +99,10 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
 pub(super) fn parse_id<T: std::str::FromStr>(id: &str) -> Result<(u64, T)> {
     let parts = id.split_once('.').filter(|(_, rest)| !rest.is_empty());
     let parts = parts.and_then(|(number, rest)| number.parse().ok().zip(rest.parse().ok()));
-    parts.ok_or_else(|| Problem::invalid(format!("{id:?} is no id of an event of this route; hint: send the last `id` of the stream unchanged")))
+    parts.ok_or_else(|| {
+        Problem::invalid(format!(
+            "{id:?} is not a valid event id for this route; hint: send the last \
+        `id` of the stream unchanged"
+        ))
+    })
 }

@@ -76,7 +76,7 @@ impl Value {
 
 fn unreadable(error: impl std::fmt::Display) -> Problem {
     let message = format!(
-        "a value of the response has no form in JSON: {error}; hint: read it with the Python client"
+        "a value in the response cannot be represented as JSON: {error}; hint: read it with the Python client"
     );
     Failure::uncertain(ErrorKind::Unknown, message).into()
 }
@@ -91,7 +91,7 @@ impl JsonSchema for Value {
     }
 }
 
-/// A time in RFC 3339, such as `2030-01-31T12:00:00Z`.
+/// An RFC 3339 timestamp, such as `2030-01-31T12:00:00Z`.
 #[derive(Debug, Deserialize, Serialize, JsonSchema)]
 #[schemars(inline, extend("format" = "date-time"))]
 pub(super) struct Time(String);
@@ -113,7 +113,10 @@ impl Time {
             return Ok(0);
         };
         let time: jiff::Timestamp = text.parse().map_err(|_| {
-            Problem::invalid(format!("{text:?} is no time with a zone; hint: write it like 2030-01-31T12:00:00Z; in a query, + is %2B"))
+            Problem::invalid(format!(
+                "{text:?} is not a timestamp with a time zone; hint: write it like \
+                2030-01-31T12:00:00Z; in a query, + is %2B"
+            ))
         })?;
         Ok(time.as_millisecond().max(1).unsigned_abs())
     }

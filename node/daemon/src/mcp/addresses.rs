@@ -27,8 +27,7 @@ pub(crate) fn add_routes(router: Router, endpoint: Arc<Endpoint>) -> Router {
 }
 
 fn elsewhere(status: StatusCode) -> Response {
-    let reason =
-        "this is not the address for MCP; hint: use /mcp, with the transport Streamable HTTP";
+    let reason = "this is not the MCP endpoint; hint: use /mcp with the Streamable HTTP transport";
     Fault::request(status, reason).response()
 }
 
@@ -36,7 +35,8 @@ fn elsewhere(status: StatusCode) -> Response {
 fn no_oauth() -> Response {
     let error = json!({
         "error": "invalid_client_metadata",
-        "error_description": "the token is missing or wrong, and Snakepit has no OAuth; hint: send the token of a user in the header `Authorization: Bearer TOKEN`",
+        "error_description": "the token is missing or invalid, and Snakepit does not support OAuth; hint: send a \
+            user's token in the header `Authorization: Bearer TOKEN`",
     });
     json_response(StatusCode::BAD_REQUEST, error.to_string())
 }

@@ -223,7 +223,7 @@ impl Chunks {
         if self.count > 0 {
             content
                 .blocks
-                .push(text_block("Before this error, the tool has sent:"));
+                .push(text_block("Output from the tool before this error:"));
             content.blocks.extend(self.into_content().blocks);
         }
         content
@@ -252,7 +252,7 @@ impl Chunks {
         content.is_error = is_error;
         if left_out > 0 {
             let note = format!(
-                "The first {left_out} chunks are left out, because the result is too large."
+                "The first {left_out} chunks were omitted because the result is too large."
             );
             content.blocks.insert(0, text_block(&note));
         }
@@ -322,6 +322,6 @@ mod tests {
         );
         let content = chunks.into_content();
         assert_eq!(content.structured.unwrap(), r#"{"result":[2,"not JSON"]}"#);
-        assert!(content.blocks[0].contains("The first 2 chunks are left out"));
+        assert!(content.blocks[0].contains("The first 2 chunks were omitted"));
     }
 }

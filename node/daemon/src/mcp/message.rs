@@ -89,7 +89,7 @@ impl Messages {
         let version = header_text(headers, VERSION_HEADER);
         if version.is_some_and(|version| !BATCH_VERSIONS.contains(&version.as_str())) {
             return Err(no_request(
-                "this revision has no batches; hint: send each message by itself",
+                "this protocol revision does not support batches; hint: send each message separately",
             ));
         }
         if text.items().nth(BATCH_MAX).is_some() {
@@ -103,7 +103,7 @@ impl Messages {
 }
 
 fn no_request(reason: &str) -> Fault {
-    let reason = format!("the body is no JSON-RPC request: {reason}");
+    let reason = format!("the body is not a JSON-RPC request: {reason}");
     Fault::request(StatusCode::BAD_REQUEST, reason)
 }
 
@@ -119,7 +119,7 @@ fn fields<'a, const N: usize>(
     // Some languages write an empty map as an empty list.
     let is_empty_list = map.kind() == JsonType::Array && map.items().next().is_none();
     if map.kind() != JsonType::Object && !is_empty_list {
-        return Err(format!("{place} is no object"));
+        return Err(format!("{place} is not an object"));
     }
     for (key, value) in map.members() {
         let key = key.name();
@@ -127,7 +127,7 @@ fn fields<'a, const N: usize>(
             && values[index].replace(value).is_some()
         {
             // A proxy could read the other one.
-            return Err(format!("{place} has {key} twice"));
+            return Err(format!("{place} has the duplicate key {key}"));
         }
     }
     Ok(values.map(|value| value.filter(|value| !value.is_null())))
@@ -137,7 +137,7 @@ fn short_text(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, Str
     let read = |value: Text<'_>| {
         let text = (value.as_str().len() <= FIELD_BYTES_MAX).then(|| value.string());
         let text = text.flatten().map(String::from);
-        text.ok_or_else(|| format!("{name} must be a short text"))
+        text.ok_or_else(|| format!("{name} must be a short string"))
     };
     value.map(read).transpose()
 }
@@ -147,7 +147,7 @@ fn id_of(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> 
         JsonType::Number | JsonType::String if value.as_str().len() <= ID_BYTES_MAX => {
             Ok(value.as_str().to_owned())
         }
-        _ => Err(format!("{name} must be a number or a short text")),
+        _ => Err(format!("{name} must be a number or a short string")),
     };
     value.map(read).transpose()
 }
@@ -181,7 +181,7 @@ impl Params {
                 Some(map) if map.kind() == JsonType::Object => {
                     body.slice_ref(map.as_str().as_bytes())
                 }
-                Some(_) => return Err("params.arguments is no object".into()),
+                Some(_) => return Err("params.arguments is not an object".into()),
             },
             // What cannot be an id cancels nothing, and a wrong trace is left out.
             request_id: id_of("", request_id).unwrap_or_default(),

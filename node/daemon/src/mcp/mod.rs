@@ -42,7 +42,8 @@ use crate::services::Node;
 use crate::web_client::WebClient;
 
 /// What models should know about all tools.
-const INSTRUCTIONS: &str = "Tools with the argument session_id keep their state in a session. Call create_session once, and pass its session_id to all of them.";
+const INSTRUCTIONS: &str = "Tools that take a session_id argument keep their state in a session. Call create_session \
+    once, and pass its session_id to all of them.";
 /// How long clients may keep the description of the server, in milliseconds.
 const DISCOVERY_TTL_MS: u64 = 60_000;
 /// The metadata of a tool with the JSON of its annotations.
@@ -232,7 +233,7 @@ impl Endpoint {
 async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     if head.method != Method::POST {
-        let page = "this is the address for MCP clients, which send POST requests\n";
+        let page = "this is the MCP endpoint; MCP clients send POST requests to it\n";
         return (
             StatusCode::METHOD_NOT_ALLOWED,
             [(header::ALLOW, "POST")],

@@ -210,7 +210,7 @@ impl Fault {
     }
 
     pub(super) fn unknown_version(versions: Json) -> Self {
-        let message = "this node does not know this version of the protocol";
+        let message = "this node does not support this protocol version";
         Self {
             data: Some(Box::new(versions)),
             ..Self::new(StatusCode::BAD_REQUEST, -32022, message)
@@ -219,7 +219,7 @@ impl Fault {
 
     pub(super) fn missing_extension(name: &str) -> Self {
         let message = format!(
-            "the request does not declare the extension {name}; hint: add it to the capabilities of the client"
+            "the request does not declare the extension {name}; hint: add it to the client's capabilities"
         );
         let data = json!({"requiredCapabilities": {"extensions": {name: {}}}});
         Self {
@@ -234,7 +234,8 @@ impl Fault {
             true => StatusCode::NOT_FOUND,
             false => StatusCode::OK,
         };
-        let message = format!("there is no method {method:.100}; hint: a node offers only tools");
+        let message =
+            format!("there is no method {method:.100}; hint: Snakepit provides only tools");
         Self::new(status, -32601, message)
     }
 

@@ -55,16 +55,16 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
         }
     };
     let create = format!(
-        "Create a session, in which other tools keep their state. Pass the returned session_id to them, and use the same one for the whole task. The session ends {life} after its last use."
+        "Create a session in which other tools keep their state. Pass the returned session_id to them, and use the same one for the whole task. The session expires {life} after its last use."
     );
     let ttl = json!({"ttl_s": {
         "type": "integer",
         "minimum": min,
         "maximum": max,
         "default": default,
-        "description": "Seconds after its last use at which the session ends.",
+        "description": "Seconds of inactivity after which the session expires.",
     }});
-    let end = "End a session that is no longer needed, and delete its state.".to_owned();
+    let end = "Delete a session that is no longer needed, along with its state.".to_owned();
     [
         spec(CREATE_SESSION, create, ttl, SessionUse::None),
         spec(END_SESSION, end, json!({}), SessionUse::Required),
@@ -80,7 +80,7 @@ pub(super) async fn create(
     let session_id = new_id(patterns, &format!("mcp-{}", random_id())).ok_or_else(|| {
         let sessions = patterns.join(", ");
         Status::permission_denied(format!(
-            "this user cannot have more sessions; hint: pass one of these as session_id: {sessions}"
+            "this user cannot create more sessions; hint: pass one of these as session_id: {sessions}"
         ))
     })?;
     let ttl_s = any_to_json(call.parameters.get("ttl_s"), &[]).unwrap_or_default();

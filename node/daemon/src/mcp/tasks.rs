@@ -38,20 +38,20 @@ pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
     }
     let wait_max_s = WAIT_MAX.as_secs();
     let properties = json!({
-        "job_id": {"type": "string", "description": "The job_id that another tool has returned."},
+        "job_id": {"type": "string", "description": "The job_id returned by another tool."},
         "wait_s": {
             "type": "integer",
             "minimum": 0,
             "maximum": wait_max_s,
             "default": wait_max_s,
-            "description": "Seconds to wait at most.",
+            "description": "Maximum time to wait, in seconds.",
         },
     });
     let schema = json!({"type": "object", "properties": properties, "required": ["job_id"], "additionalProperties": false});
     let annotations = json!({"readOnlyHint": true, "openWorldHint": false});
     Some(ToolSpec {
         name: WAIT_FOR_JOB.into(),
-        description: "Wait for a slow tool that has returned a job_id instead of its result. Returns this result, or the job_id again if the tool is still running.".into(),
+        description: "Wait for a slow tool that returned a job_id instead of its result. Returns the result, or the job_id again if the tool is still running.".into(),
         input_schema_json: schema.to_string(),
         session: SessionUse::None.into(),
         metadata: [(ANNOTATIONS.to_owned(), annotations.to_string())].into(),
@@ -167,7 +167,7 @@ impl<'a> Task<'a> {
     fn unfinished(&self, state: &str, status: &str) -> Content {
         let next = match wait_spec(&self.client.node) {
             Some(_) => format!("Call {WAIT_FOR_JOB} with this job_id to get its result."),
-            None => "The command `snakepit job wait` with this job_id gets its result.".into(),
+            None => "Run `snakepit job wait` with this job_id to get its result.".into(),
         };
         let message = format!("The tool has not finished. Do not call it again. {next}");
         let value =

@@ -70,7 +70,7 @@ pub(super) async fn list(
 fn report(endpoint: &Endpoint, tool: String, problem: &str) {
     let mut reported = endpoint.reported.locked();
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
-        tracing::warn!(tool, "MCP clients do not get this tool: {problem}");
+        tracing::warn!(tool, "this tool is hidden from MCP clients: {problem}");
     }
 }
 
@@ -129,7 +129,7 @@ fn schema_with_session(spec: &ToolSpec) -> String {
         .unwrap_or_else(|| "{}".into());
     if spec.uses_session() && own.is_none_or(|own| !own.contains_key(SESSION_ID)) {
         let property =
-            json!({"type": "string", "description": "The id that create_session has returned."});
+            json!({"type": "string", "description": "The id returned by create_session."});
         let comma = if own.is_some() { "," } else { "" };
         properties.pop();
         properties += &format!(r#"{comma}"{SESSION_ID}":{property}}}"#);

@@ -27,11 +27,11 @@ use crate::services::cluster::list_calls;
 pub(super) struct CallQuery {
     tool: String,
     session: Option<String>,
-    /// Only this pool may run the call.
+    /// Run the call only in this pool.
     #[serde(default)]
     pool: String,
     timeout_ms: Option<NonZeroU32>,
-    /// The call may run again if its worker is lost.
+    /// Whether the call is safe to retry if its worker is lost.
     #[serde(default)]
     idempotent: bool,
 }
@@ -75,12 +75,12 @@ impl CallQuery {
 pub(super) struct CallResult {
     pub(super) result: Value,
     call_id: String,
-    /// The node whose worker has run the tool.
+    /// The node whose worker ran the tool.
     node: u64,
     /// True if this is the response to an earlier request with the same `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     recorded: Option<bool>,
-    /// The id of the job, if the tool is durable.
+    /// The job id, if the tool is durable.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -183,9 +183,9 @@ pub(super) struct ListQuery {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct RunningCalls {
-    /// The oldest one first.
+    /// Oldest first.
     items: Vec<RunningCall>,
-    /// Number of calls that did not fit into the response.
+    /// Number of calls omitted to limit the response size.
     left_out: u64,
 }
 
@@ -196,7 +196,7 @@ pub(super) struct RunningCall {
     session: Option<String>,
     principal: String,
     pool: String,
-    /// Null while it waits for one.
+    /// Null while the call is queued.
     worker: Option<String>,
     age_ms: u64,
 }

@@ -23,7 +23,7 @@ use crate::api::value::Value;
 use crate::services::bridge::delete_variable;
 use crate::services::{jobs, sessions};
 
-/// One of `set`, `add` and `delete`, or a change of the end of a list.
+/// Exactly one of `set`, `add` and `delete`, or a list operation.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Change {
@@ -34,17 +34,17 @@ struct Change {
         skip_serializing_if = "Option::is_none"
     )]
     set: Option<Value>,
-    /// A missing variable counts as 0.
+    /// Amount to add. A missing variable counts as 0.
     #[schemars(with = "Option<f64>")]
     add: Option<Value>,
     delete: Option<bool>,
     /// First remove this many items from the end of the list.
     remove_last: Option<u64>,
-    /// Then add these items.
+    /// Then append these items.
     append: Option<Vec<Value>>,
-    /// Then drop the oldest items, so that at most this many stay.
+    /// Then drop the oldest items, keeping at most this many.
     keep_last: Option<u64>,
-    /// Another length before the change is a conflict.
+    /// Fail with a conflict unless the list has this length before the change.
     expected_length: Option<u64>,
     return_removed: Option<bool>,
 }
@@ -77,7 +77,7 @@ impl Change {
                 (None, None, false, true) => self.list_action(),
                 _ => {
                     return Err(Problem::invalid(format!(
-                        "the change of {} must have exactly one action; hint: use set, add, delete, or the fields for lists",
+                        "the change to {} must have exactly one action; hint: use set, add, delete, or the list fields",
                         self.name
                     )));
                 }
@@ -189,7 +189,7 @@ pub(super) async fn set(
 #[serde(deny_unknown_fields)]
 pub(super) struct NewItems {
     items: Vec<Value>,
-    /// Drop the oldest items, so that at most this many stay.
+    /// Drop the oldest items, keeping at most this many.
     keep_last: Option<u64>,
 }
 
@@ -227,7 +227,7 @@ pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Resu
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Commit {
-    /// The `etag` that each of these variables must still have; null if it must not exist.
+    /// Preconditions: the `etag` that each variable must still have, or null if it must not exist.
     seen: Option<BTreeMap<String, Option<String>>>,
     changes: Option<Vec<Change>>,
     jobs: Option<Vec<NewJob>>,
@@ -235,9 +235,9 @@ pub(super) struct Commit {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Committed {
-    /// By name, without deleted variables.
+    /// The changed variables by name, excluding deleted ones.
     changed: BTreeMap<String, Written>,
-    /// The ids of the jobs.
+    /// Ids of the submitted jobs.
     jobs: Vec<String>,
 }
 

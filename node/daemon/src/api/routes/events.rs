@@ -53,7 +53,7 @@ impl JsonSchema for LogEvent {
         let text = json_schema!({"type": "string"});
         let map = json_schema!({"type": "object", "additionalProperties": true});
         json_schema!({
-            "description": "An event in the evidence format, which has further fields.",
+            "description": "An event in the evidence format, with additional fields that are not listed here.",
             "type": "object",
             "properties": {
                 "position": {"type": "integer"}, "time": text, "session": text, "event": text,
@@ -72,7 +72,7 @@ macro_rules! with_filter {
         #[serde(default, deny_unknown_fields)]
         pub(super) struct $name {
             session: String,
-            /// Kinds of events, such as `VariableSet`.
+            /// Event kinds, such as `VariableSet`.
             event: Vec<String>,
             variable: String,
             principal: String,
@@ -178,7 +178,7 @@ async fn find_start(
     let id = event_id(position, &hash);
     if after.is_some_and(|after| after != position) || last_id.is_some_and(|last| last != id) {
         return Err(Failure::Refused(
-            "the log does not have the event after which the stream should begin; hint: if the cluster was restored, read the log again".into(),
+            "the event to resume after is not in the log; hint: if the cluster was restored, read the log again".into(),
         ));
     }
     Ok((position, id))
@@ -212,7 +212,7 @@ pub(super) async fn follow(
             && api.node.replica.leader_confirmed()
         {}
     };
-    let end = unavailable("this node stops, or has no contact with a leader");
+    let end = unavailable("this node is stopping, or has no contact with a leader");
     let events = stream::iter([Ok(Event::Ready(id))])
         .chain(events.take_until(cut_off))
         .chain(stream::iter([Err(end.into())]));

@@ -27,7 +27,7 @@ const WAITING_POLL_MS: u64 = 1_000;
 /// A node that needs longer for one look sends its client to another one.
 const LOOK_LIMIT_MS: u32 = 5_000;
 
-/// The id of a job: `NAME@SESSION`.
+/// A job id: `NAME@SESSION`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
@@ -75,18 +75,18 @@ pub(super) struct Job {
     tool: String,
     #[schemars(extend("enum" = ["waiting", "ready", "running", "succeeded", "failed", "cancelled"]))]
     state: String,
-    /// Why it does not run, has failed or was cancelled.
+    /// Why the job is not running yet, or why it failed or was cancelled.
     reason: Option<String>,
-    /// After its end, it has either a result or an error. Lists have neither.
+    /// A finished job has either a result or an error. Listings include neither.
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Problem>,
-    /// What its running attempt has yielded last.
+    /// The latest value yielded by the running attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Value>,
     principal: String,
-    /// The number of its latest attempt; 0 before the first one.
+    /// Number of the latest attempt; 0 before the first one.
     attempt: u32,
     node: Option<u64>,
     cron: Option<String>,
@@ -145,7 +145,7 @@ impl Job {
 #[serde(deny_unknown_fields)]
 pub(super) struct GetQuery {
     id: JobId,
-    /// Wait this long for its end. A node answers after 30 s at the latest, so look at the state.
+    /// How long to wait for the job to finish. The node responds within 30 s regardless, so check the state.
     #[serde(default)]
     wait_ms: u64,
 }
@@ -215,7 +215,8 @@ async fn next_state(
 }
 
 fn check_is_same(job: &session::Job, position: u64) -> Result<(), Failure> {
-    let message = "the job has ended, and its name was submitted again; hint: follow the new job without Last-Event-ID";
+    let message = "the job has finished, and a new job was submitted under its name; hint: follow the new job without \
+        Last-Event-ID";
     match job.position == position {
         true => Ok(()),
         false => Err(Rejection::new(RejectionKind::Conflict, message).into()),
@@ -232,7 +233,7 @@ pub(super) struct ListQuery {
     tool: String,
     #[serde(default)]
     limit: Limit,
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
 }
@@ -255,7 +256,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct JobCancelled {
-    /// False if the job had ended already.
+    /// False if the job had already finished.
     cancelled: bool,
 }
 

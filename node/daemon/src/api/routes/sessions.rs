@@ -34,10 +34,10 @@ pub(super) struct Session {
     metadata: BTreeMap<String, String>,
     created_at: Option<Time>,
     expires_at: Option<Time>,
-    /// It ends after this many seconds without use.
+    /// The session expires after this many seconds of inactivity.
     ttl_s: i64,
     variable_count: i32,
-    /// Whose key seals its values.
+    /// The data subject whose key encrypts the session's values.
     subject: Option<String>,
 }
 
@@ -67,12 +67,12 @@ pub(super) async fn get(caller: Caller, query: SessionQuery, (): ()) -> Result<J
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListQuery {
-    /// For the whole id, with `*` and `?`.
+    /// Glob pattern for the whole id, with `*` and `?`.
     #[serde(default)]
     pattern: String,
     #[serde(default)]
     limit: Limit,
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
 }
@@ -94,17 +94,17 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Sess
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewSession {
-    /// It ends after this many seconds without use.
+    /// The session expires after this many seconds of inactivity.
     ttl_s: Option<NonZeroU32>,
     metadata: Option<BTreeMap<String, String>>,
-    /// Whose key seals its values. The id must then begin with `sealed:`.
+    /// The data subject whose key encrypts the session's values. If set, the session id must start with `sealed:`.
     subject: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SessionCreated {
     id: String,
-    /// False if it existed. Then the body of the request has had no effect.
+    /// False if the session already existed, in which case the request body was ignored.
     created: bool,
 }
 
@@ -157,7 +157,7 @@ pub(super) async fn change(
 #[serde(deny_unknown_fields)]
 pub(super) struct DeleteQuery {
     session: String,
-    /// Also if an optimization locks one of its variables.
+    /// Delete the session even if an optimization has locked one of its variables.
     #[serde(default)]
     force: bool,
 }

@@ -23,23 +23,23 @@ macro_rules! with_job_options {
         pub(super) struct $name {
             tool: String,
             $($fields)*
-            /// Only this pool may run the job.
+            /// Run the job only in this pool.
             pool: Option<String>,
-            /// Cancel the job with this name, and take its place.
+            /// Cancel and replace any job with this name.
             replace: Option<bool>,
             delay_ms: Option<u64>,
             start_at: Option<Time>,
             /// Five fields and an optional time zone, such as `30 2 * * * Europe/Berlin`.
             cron: Option<String>,
-            /// The names of jobs of the same session that must end first.
+            /// Dependencies: names of jobs in the same session that must finish first.
             when_ended: Option<Vec<String>>,
-            /// The job starts again if its worker or its node is lost.
+            /// Whether the job is safe to restart if its worker or node is lost.
             idempotent: Option<bool>,
-            /// Further attempts after an exception or a time limit.
+            /// Number of retries after an exception or a timeout.
             retries: Option<u32>,
-            /// The first pause before a retry. It doubles each time.
+            /// Delay before the first retry. It doubles each time (exponential backoff).
             retry_delay_ms: Option<u64>,
-            /// The time limit of one attempt.
+            /// Timeout for each attempt.
             timeout_ms: Option<u64>,
         }
 

@@ -39,7 +39,7 @@ impl Target<'_> {
         let spec = router.spec_for_json(tool, self.pool, deadline).await?;
         if caller.method.name == "ExecuteTool" && spec.only_streams() && spec.durable.is_none() {
             return Err(Problem::invalid(format!(
-                "tool {tool} yields values; hint: use /v1/stream in place of /v1/call"
+                "tool {tool} yields values; hint: use /v1/stream instead of /v1/call"
             )));
         }
         if self.session.is_empty() && spec.session_use() == SessionUse::Required {
@@ -58,7 +58,10 @@ impl Target<'_> {
         };
         let checked = caller.api.checkers.run(&spec, bytes, check).await?;
         let mut request = checked.map_err(|problems| {
-            Problem::invalid(format!("the arguments do not fit tool {tool}: {problems}; hint: GET /v1/tools shows its schema"))
+            Problem::invalid(format!(
+                "the arguments do not match the schema of tool {tool}: {problems}; hint: GET \
+                /v1/tools shows its schema"
+            ))
         })?;
         (request.tool_name, request.session_id) = (tool.to_owned(), self.session.to_owned());
         if !self.pool.is_empty() {
@@ -71,7 +74,7 @@ impl Target<'_> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListQuery {
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
 }
@@ -80,15 +83,15 @@ pub(super) struct ListQuery {
 pub(super) struct Tool {
     name: String,
     description: String,
-    /// The JSON Schema of its arguments.
+    /// JSON Schema for the tool's arguments.
     input_schema: Value,
-    /// `required`, `optional` or `none`.
+    /// Whether the tool takes a session: `required`, `optional` or `none`.
     session: &'static str,
-    /// Whether it yields values.
+    /// Whether the tool streams values.
     streams: bool,
-    /// Whether its calls are jobs.
+    /// Whether calls to the tool run as jobs.
     durable: bool,
-    /// The nodes that have a worker for it.
+    /// The nodes that have a worker for the tool.
     nodes: Vec<u64>,
 }
 
@@ -129,7 +132,7 @@ pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<
         );
         if !found.next_page_token.is_empty() {
             document["info"]["description"] =
-                "Not all tools fit into this description. GET /v1/tools has all.".into();
+                "Some tools were omitted to limit the size of this document. GET /v1/tools lists them all.".into();
         }
         Value::of_text(document.to_string())
     });

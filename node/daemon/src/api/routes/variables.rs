@@ -30,14 +30,14 @@ pub(super) struct VariableQuery {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Variable {
     name: String,
-    /// Left out if it was not asked for, is deleted, or is a long list.
+    /// Omitted if the value was not requested, was deleted, or is a long list.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     long_list: Option<LongList>,
     r#type: String,
     version: i32,
-    /// Names this version in `If-Match` and in commits.
+    /// Identifies this version in `If-Match` and in commits.
     etag: String,
     updated_at: Option<Time>,
     metadata: BTreeMap<String, String>,
@@ -47,11 +47,11 @@ pub(super) struct Variable {
     access: Option<Value>,
 }
 
-/// A list that is too large for one response. `/v1/items` has its items.
+/// A list that is too large for one response. Read its items from `/v1/items`.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct LongList {
     length: u64,
-    /// The parameter `at` for this version.
+    /// Pass this as `at` to read this version.
     at: u64,
 }
 
@@ -76,21 +76,21 @@ impl Variable {
     }
 }
 
-/// What a write has made of a variable.
+/// A variable's state after a write.
 #[derive(Default, Serialize, JsonSchema)]
 pub(super) struct Written {
-    /// Left out if nothing has changed.
+    /// Omitted if nothing changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
-    /// After `add`, if you may read it.
+    /// The new value after `add`, if you have permission to read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) sum: Option<Value>,
-    /// After a change of a list.
+    /// The new length after a list operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) length: Option<u64>,
-    /// With `return_removed`.
+    /// The removed items, if you set `return_removed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) removed: Option<Vec<Value>>,
 }
@@ -135,14 +135,14 @@ pub(super) async fn get(caller: Caller, query: VariableQuery, (): ()) -> Result<
 #[serde(deny_unknown_fields)]
 pub(super) struct ListQuery {
     session: String,
-    /// For the whole name, with `*` and `?`.
+    /// Glob pattern for the whole name, with `*` and `?`.
     #[serde(default)]
     pattern: String,
     #[serde(default)]
     without_values: bool,
     #[serde(default)]
     limit: Limit,
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
 }
@@ -168,12 +168,12 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Vari
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewVariable {
-    /// Such as `float`, `string`, `choice` or `any`. To set only the value, use PUT.
+    /// The variable's type, such as `float`, `string`, `choice` or `any`. To set only the value, use PUT.
     r#type: String,
     value: Value,
-    /// Such as `{"min": 0, "max": 1}`.
+    /// Constraints on the value, such as `{"min": 0, "max": 1}`.
     constraints: Option<Value>,
-    /// Who may read, write and watch it.
+    /// Who may read, write and watch the variable.
     access: Option<Value>,
     metadata: Option<BTreeMap<String, String>>,
 }
@@ -209,18 +209,18 @@ pub(super) async fn register(
 pub(super) struct ItemsQuery {
     session: String,
     name: String,
-    /// Begin with the last item. Then all pages have the same version. Otherwise, a change between two pages is a conflict.
+    /// Start with the last item and read all pages from the same version. Otherwise, a change between pages causes a conflict.
     #[serde(default)]
     newest_first: bool,
-    /// Leave out this many items first.
+    /// Number of items to skip.
     #[serde(default)]
     skip: u64,
-    /// With `newest_first`: the version that `long_list` names.
+    /// With `newest_first`, the version to read, as given in `long_list`.
     #[serde(default)]
     at: u64,
     #[serde(default)]
     limit: Limit,
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
 }
@@ -251,7 +251,8 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
     let mut part = caller.read(request, read_list::handle).await?;
     let tag = caller.tags.etag(&part.variable_id, part.version);
     if first_tag.is_some_and(|first| !is_among(&tag, first)) {
-        let message = "the list has changed since the first page; hint: begin again, or use newest_first=true, which stays with one version";
+        let message = "the list has changed since the first page; hint: start over, or use newest_first=true, which \
+            reads all pages from one version";
         return Err(Failure::from(Rejection::new(RejectionKind::Conflict, message)).into());
     }
     let end = from.saturating_add(part.items.len() as u64);

@@ -22,11 +22,11 @@ use crate::api::value::{Time, Value, some};
 use crate::services;
 use crate::services::bridge::{get_variable_history, rollback_variable};
 
-/// Who has made a change.
+/// Who made a change.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Author {
     principal: String,
-    /// Whether a node has verified this name.
+    /// Whether a node authenticated this name.
     verified: bool,
     tool: Option<String>,
     call_id: Option<String>,
@@ -43,13 +43,13 @@ impl From<ChangeCause> for Author {
     }
 }
 
-/// A change of the end of a list. It stands in place of the value.
+/// A list operation, reported instead of the full value.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ListStep {
-    /// This many items were removed from the end first.
+    /// Number of items removed from the end, before appending.
     removed: u64,
     appended: Value,
-    /// Then this many were removed from the start.
+    /// Number of items then dropped from the start.
     dropped: u64,
     length: u64,
 }
@@ -85,7 +85,7 @@ pub(super) struct HistoryQuery {
     name: String,
     #[serde(default)]
     limit: Limit,
-    /// `next_page` of the previous page.
+    /// The `next_page` value from the previous page.
     #[schemars(with = "Option<String>")]
     page: Option<i32>,
 }
@@ -101,7 +101,7 @@ pub(super) struct Version {
     list_change: Option<ListStep>,
     time: Option<Time>,
     author: Option<Author>,
-    /// Of its event in the log.
+    /// Position of this version's event in the log.
     position: u64,
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Page
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Rollback {
-    /// The version whose value comes back.
+    /// The version to restore.
     #[schemars(with = "i32", range(min = 1))]
     version: NonZeroI32,
 }
@@ -166,20 +166,20 @@ pub(super) async fn roll_back(
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
     session: String,
-    /// Only these variables, which must exist.
+    /// Watch only these variables, which must exist.
     #[serde(default)]
     name: Vec<String>,
-    /// Begin with the current values.
+    /// Send the current values first.
     #[serde(default)]
     initial: bool,
-    /// In place of the header `Last-Event-ID`.
+    /// Alternative to the `Last-Event-ID` header.
     last_event_id: Option<String>,
 }
 
 /// A variable after a change.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Update {
-    /// `initial_value`, `registered`, `value_change`, `list_change`, `rollback`, `deleted`, or a change of its rules.
+    /// `initial_value`, `registered`, `value_change`, `list_change`, `rollback`, `deleted`, or a change to the variable's rules.
     kind: String,
     #[serde(flatten)]
     variable: Variable,

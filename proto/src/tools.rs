@@ -66,11 +66,11 @@ impl ToolSpec {
     pub fn mcp_problem(&self) -> Option<&'static str> {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "_./-".contains(letter);
         if [CREATE_SESSION, END_SESSION].contains(&self.name.as_str()) {
-            Some("nodes have a tool with this name themselves")
+            Some("the name is reserved for a built-in tool")
         } else if self.name.len() > MCP_NAME_BYTES_MAX || !self.name.chars().all(is_allowed) {
-            Some("a name may have at most 64 of A-Z a-z 0-9 _ . / -")
+            Some("a name may have at most 64 characters from A-Z a-z 0-9 _ . / -")
         } else if self.uses_session() && self.parameters.iter().any(is_other_session_id) {
-            Some("its parameter session_id must be text, because it also names the session")
+            Some("its parameter session_id must be a string, because it also names the session")
         } else {
             None
         }

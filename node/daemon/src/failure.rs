@@ -83,7 +83,7 @@ pub enum Failure {
     Remote(Status),
     /// The stored data cannot be read.
     #[error(
-        "this node cannot read its data: {0}; hint: use another node, and verify the log of this one"
+        "this node cannot read its data: {0}; hint: use another node, and verify this node's log"
     )]
     Storage(#[from] io::Error),
 }
@@ -335,7 +335,7 @@ pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     // The hint says that the call did not run.
     let reason = wording::without_hint(last.message());
     let message = format!(
-        "{reason}; an earlier attempt of the call may have run; hint: check whether it has, or retry if this does no harm"
+        "{reason}; an earlier attempt of the call may have run; hint: check whether it did, or retry if running it twice is safe"
     );
     maybe_done_with(last, message)
 }

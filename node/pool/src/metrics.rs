@@ -15,34 +15,28 @@ use crate::state::circuit::{Circuit, Phase};
 
 /// Register the help texts.
 pub fn describe_metrics() {
-    describe_counter!(events::EVENTS_TOTAL, "Events of pools, workers and calls");
-    describe_counter!(events::FORWARDED_TOTAL, "Events that workers sent");
-    describe_counter!(events::DROPPED_TOTAL, "Events that were dropped");
-    describe_gauge!("snakepit_worker_ready", "Workers that accept calls");
-    describe_counter!(
-        "snakepit_worker_starts_total",
-        "Worker processes that were started"
-    );
+    describe_counter!(events::EVENTS_TOTAL, "Pool, worker and call events");
+    describe_counter!(events::FORWARDED_TOTAL, "Events sent by workers");
+    describe_counter!(events::DROPPED_TOTAL, "Dropped events");
+    describe_gauge!("snakepit_worker_ready", "Workers ready to accept calls");
+    describe_counter!("snakepit_worker_starts_total", "Worker processes started");
     describe_histogram!(
         "snakepit_worker_start_seconds",
-        "Time from the start of a worker until it is ready"
+        "Worker startup time, until ready"
     );
-    describe_counter!(
-        "snakepit_worker_exits_total",
-        "Workers that have ended, by reason"
-    );
+    describe_counter!("snakepit_worker_exits_total", "Worker exits, by reason");
     describe_counter!(
         "snakepit_worker_messages_total",
         "Messages between workers and their node, by direction"
     );
-    describe_counter!("snakepit_call_total", "Calls that have ended, by result");
+    describe_counter!("snakepit_call_total", "Finished calls, by result");
     describe_histogram!(
         "snakepit_call_seconds",
-        "Time from the admission of a call until its answer"
+        "Call latency, from admission to response"
     );
     describe_histogram!(
         "snakepit_call_queue_seconds",
-        "Time from the admission of a call until a worker was chosen"
+        "Queue time, from admission until a worker is chosen"
     );
     describe_counter!(
         "snakepit_call_moved_total",
@@ -50,27 +44,27 @@ pub fn describe_metrics() {
     );
     describe_counter!(
         "snakepit_call_queue_timeouts_total",
-        "Calls that waited too long for a worker"
+        "Calls that timed out waiting for a worker"
     );
-    describe_counter!("snakepit_call_retried_total", "Lost calls that ran again");
+    describe_counter!("snakepit_call_retried_total", "Retries of lost calls");
     describe_counter!(
         "snakepit_worker_restarts_total",
-        "Workers that replaced another one"
+        "Replacement workers started"
     );
     describe_counter!(
         "snakepit_worker_recycled_total",
-        "Planned replacements of workers, by reason"
+        "Planned worker replacements, by reason"
     );
     describe_counter!(
         "snakepit_worker_tainted_total",
-        "Places that were tainted by crashes"
+        "Worker places tainted by crashes"
     );
     describe_counter!(
         "snakepit_circuit_switched_total",
-        "Changes of the circuits of tools, by new state"
+        "Circuit breaker transitions, by new state"
     );
-    describe_gauge!("snakepit_call_queued", "Calls that wait for a worker");
-    describe_gauge!("snakepit_call_running", "Calls at workers");
+    describe_gauge!("snakepit_call_queued", "Calls queued for a worker");
+    describe_gauge!("snakepit_call_running", "Calls in flight at workers");
 }
 
 /// A counter whose value since the start of the node can be read.

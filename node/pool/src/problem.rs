@@ -17,7 +17,8 @@ const STACK_HEADER: &str = "(most recent call first):";
 /// Maximum length of a reason, in characters. If it is longer, the middle is cut, because the hint is at the end.
 const REASON_CHARS_MAX: usize = 500;
 /// The hint for reasons without one.
-const HINT: &str = "correct the adapter or its Python; the workers then start automatically";
+const HINT: &str =
+    "fix the adapter or its Python environment; the workers then start automatically";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {

@@ -338,12 +338,13 @@ impl PoolSettings {
         ));
         if self.concurrency == Concurrency::Process && self.slots != 1 {
             problems.push(format!(
-                "slots: {} calls cannot run at once with concurrency process; raise size, or set concurrency to thread or asyncio",
+                "slots: {} calls cannot run concurrently with concurrency process; raise size, or set concurrency to \
+                 thread or asyncio",
                 self.slots
             ));
         }
         if self.command.iter().any(String::is_empty) {
-            problems.push("command: one of its words is empty; remove it".into());
+            problems.push("command: one of its arguments is empty; remove it".into());
         }
         if self.preload && !self.forks() {
             problems.push(
@@ -362,7 +363,7 @@ impl PoolSettings {
                 ));
             } else if value.contains('\0') {
                 problems.push(format!(
-                    "env: the value of {name} contains a zero byte; remove it"
+                    "env: the value of {name} contains a NUL byte; remove it"
                 ));
             }
         }

@@ -20,7 +20,7 @@ pub fn authorities_config(file: Option<&Path>) -> io::Result<Arc<ClientConfig>> 
     if let Some(file) = file {
         add_file(&mut roots, file).map_err(|error| {
             let message = format!(
-                "cannot use the authorities in {}: {error}; hint: name a file with certificates in PEM format",
+                "cannot use the certificate authorities in {}: {error}; hint: specify a file with certificates in PEM format",
                 file.display()
             );
             io::Error::new(io::ErrorKind::InvalidInput, message)
@@ -32,7 +32,8 @@ pub fn authorities_config(file: Option<&Path>) -> io::Result<Arc<ClientConfig>> 
     if roots.is_empty() {
         return Err(io::Error::new(
             io::ErrorKind::NotFound,
-            "this machine trusts no authorities; hint: install the package ca-certificates, or use a connection string with ?key= or ?ca=",
+            "this machine has no trusted certificate authorities; hint: install the ca-certificates package, or use a \
+             connection string with ?key= or ?ca=",
         ));
     }
     Ok(client_config(roots))

@@ -190,10 +190,11 @@ impl HandshakeError {
 fn refusal(reason: &CertificateError) -> String {
     match reason {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => format!(
-            "by the clock of this machine, its certificate is not valid yet ({reason}); hint: set this clock"
+            "according to this machine's clock, its certificate is not valid yet ({reason}); hint: correct the clock"
         ),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!(
-            "by the clock of this machine, its certificate has expired ({reason}); hint: renew the certificate, or set this clock"
+            "according to this machine's clock, its certificate has expired ({reason}); hint: renew the certificate, \
+             or correct the clock"
         ),
         _ => format!(
             "it has another key or certificate ({reason}); hint: get a new connection string, or the current node key"

@@ -165,7 +165,7 @@ fn invalid(message: &str) -> io::Error {
 fn new_line() -> io::Result<String> {
     let mut key = [0_u8; 32];
     let filled = provider().secure_random.fill(&mut key);
-    filled.map_err(|_| io::Error::other("the system has no random numbers"))?;
+    filled.map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(STANDARD.encode(key) + "\n")
 }
 

@@ -202,7 +202,7 @@ async fn a_wrong_clock_is_not_taken_for_a_wrong_key() {
         let message = status.message();
         assert!(never_begun(&status) && is_untrusted(&status), "{status:?}");
         assert!(message.contains(expected), "{message}");
-        assert!(message.ends_with("set this clock"), "{message}");
+        assert!(message.ends_with("correct the clock"), "{message}");
         assert!(!message.contains("key"), "{message}");
     }
 }

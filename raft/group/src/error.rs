@@ -104,7 +104,8 @@ pub enum TransferError {
     },
     /// The requested node is not another voter, does not respond, or lacks too many entries.
     #[error(
-        "node {node} cannot lead: it is not another voter, does not respond, or is not up to date; hint: see `snakepit cluster status`"
+        "node {node} cannot lead: it is not one of the other voters, does not respond, or is not up to date; hint: see \
+         `snakepit cluster status`"
     )]
     Unsuitable {
         /// The requested node.

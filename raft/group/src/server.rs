@@ -53,7 +53,7 @@ impl RaftService {
             return Ok(request);
         }
         Err(Status::unavailable(
-            "this node has just started; it votes after the lease of the last leader has ended",
+            "this node has just started; it will vote once the last leader's lease has expired",
         ))
     }
 

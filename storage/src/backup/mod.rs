@@ -29,8 +29,9 @@ pub use self::writer::{BackupRun, BackupWriter};
 /// An error for a file that is missing or damaged.
 fn unusable(path: &Path, reason: impl std::fmt::Display) -> io::Error {
     let message = format!(
-        "{} is missing or damaged: {reason}; hint: if the cluster still runs, `snakepit backup` repairs the folder; \
-         if not, get this file from another copy of the folder, or name an earlier manifest of `snakepit backup --list`",
+        "{} is missing or damaged: {reason}; hint: if the cluster is still running, `snakepit backup` repairs the \
+         folder; if not, get this file from another copy of the folder, or choose an earlier manifest from `snakepit \
+         backup --list`",
         path.display()
     );
     io::Error::new(io::ErrorKind::InvalidData, message)
@@ -41,7 +42,7 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| match error.kind() {
         io::ErrorKind::PermissionDenied => {
             let message = format!(
-                "cannot read {}: {error}; hint: run this as the user who has made the backup, or as root",
+                "cannot read {}: {error}; hint: run this as the user who made the backup, or as root",
                 path.display()
             );
             io::Error::new(error.kind(), message)

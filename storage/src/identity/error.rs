@@ -47,9 +47,9 @@ pub enum IdentityError {
     },
     /// It contains data, but its identity cannot be read.
     #[error(
-        "{dir} contains data but no readable identity.json: {reason}; \
-         hint: restore that file from a copy; if there is none and the other nodes work, keep this directory, and \
-         replace the node with `snakepit cluster replace`"
+        "{dir} contains data but no readable identity.json: {reason}; hint: restore that file from a copy; if \
+         there is none and the other nodes are healthy, keep this directory, and replace the node with `snakepit \
+         cluster replace`"
     )]
     Unreadable {
         /// The directory.
@@ -94,8 +94,8 @@ pub enum IdentityError {
     },
     /// This user may not use it.
     #[error(
-        "{dir} belongs to another user: {source}; \
-         hint: give it to the user of the node, for example with `chown -R snakepit: {dir}`"
+        "{dir} belongs to another user: {source}; hint: make the node's user its owner, for example with \
+         `chown -R snakepit: {dir}`"
     )]
     NotOwn {
         /// The directory.

@@ -42,7 +42,7 @@ fn open_as(path: &Path, access: Access) -> io::Result<DB> {
         && error.kind() == ErrorKind::Corruption
         && ends_with_torn_write(path)?
     {
-        tracing::warn!(%error, "a power cut has interrupted the last write of the raft log, which was never acknowledged; the log now ends before it");
+        tracing::warn!(%error, "a power failure interrupted the last write to the raft log, which was never acknowledged; the log now ends before it");
         result = open_with(path, access, DBRecoveryMode::PointInTime);
     }
     result.map_err(rocksdb_error(&format!(

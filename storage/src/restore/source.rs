@@ -104,7 +104,7 @@ impl RestoreSource {
         let mut position = match (moment, self) {
             (Moment::Position(position), _) if position > last => {
                 return Err(invalid_input(format_args!(
-                    "event {position} does not exist, the last one is {last}; hint: name an earlier moment"
+                    "event {position} does not exist, the last one is {last}; hint: choose an earlier point in time"
                 )));
             }
             (Moment::Position(position), _) => position,
@@ -115,7 +115,7 @@ impl RestoreSource {
         };
         if position == 0 {
             return Err(invalid_input(
-                "there are no events before this moment; hint: name a later one",
+                "there are no events before this point in time; hint: choose a later one",
             ));
         }
         while position < last && continues(&self.event(position)?, &self.event(position + 1)?) {

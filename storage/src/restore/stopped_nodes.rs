@@ -41,7 +41,7 @@ impl StoppedNode {
     fn open(dir: &Path) -> io::Result<Self> {
         let not_found = || {
             let message = format!(
-                "{} does not contain the data of a node; hint: name a data directory, or a folder with backups",
+                "{} does not contain the data of a node; hint: specify a data directory, or a folder with backups",
                 dir.display()
             );
             io::Error::new(ErrorKind::NotFound, message)
@@ -81,7 +81,8 @@ impl StoppedNode {
             Ok(log) => Ok((log, log.last().max(self.summary.applied.last))),
             Err(error) => {
                 let message = format!(
-                    "the last writes cannot be read: {error}; hint: leave this directory out, or restore an earlier moment with --at"
+                    "the last writes cannot be read: {error}; hint: leave this directory out, or restore to an earlier \
+                     point in time with --at"
                 );
                 Err(io::Error::new(error.kind(), message))
             }
@@ -95,7 +96,8 @@ impl StoppedNode {
             PayloadKind::Proposal if is_first_format => {
                 let message = format!(
                     "{} ends with commands that were not applied, and only the release that wrote them can read them; \
-                     hint: start the node with that release, stop it, and try again; or restore an earlier moment with --at",
+                     hint: start the node with that release, stop it, and try again; or restore to an earlier point in \
+                     time with --at",
                     self.dir.display()
                 );
                 return Err(io::Error::new(ErrorKind::Unsupported, message));
@@ -133,7 +135,7 @@ impl StoppedNodes {
         for other in others {
             if other.identity.cluster_id != first.identity.cluster_id {
                 return Err(invalid_input(format_args!(
-                    "{} and {} belong to different clusters, {} and {}; hint: restore them one after the other",
+                    "{} and {} belong to different clusters, {} and {}; hint: restore them separately",
                     first.dir.display(),
                     other.dir.display(),
                     first.identity.cluster_id,
@@ -148,8 +150,8 @@ impl StoppedNodes {
         for [(first, one), (second, other)] in with_history.array_windows() {
             if one.id() != other.id() {
                 return Err(invalid_input(format_args!(
-                    "{} and {} have different histories, {} and {}, because the cluster was restored or founded again; \
-                     hint: name only the directories of one of them",
+                    "{} and {} have different histories, {} and {}, because the cluster was restored or bootstrapped \
+                     again; hint: specify only directories from the same history",
                     first.dir.display(),
                     second.dir.display(),
                     one.id(),

@@ -120,7 +120,7 @@ impl SegmentFolder {
         let segment = SegmentFile::open(&path)?;
         if segment.id() != id {
             return Err(damaged(format_args!(
-                "{} contains other events than its name says",
+                "{} does not contain the events that its name indicates",
                 path.display()
             )));
         }

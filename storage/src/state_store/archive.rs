@@ -62,7 +62,7 @@ impl StateStore {
         match hash_stored_segment(&db, id) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                tracing::error!(%error, first, last, "a segment is damaged; it is written again");
+                tracing::error!(%error, first, last, "a segment is damaged; rewriting it");
             }
             result => return result,
         }

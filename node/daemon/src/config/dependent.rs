@@ -20,7 +20,7 @@ pub(super) fn add_defaults(mut sources: Figment) -> Result<Figment, ConfigError>
     let change_bytes_min = settings.limits.change_bytes_min();
     if settings.limits.change_bytes_max < change_bytes_min {
         let key = "limits.change_bytes_max".to_owned();
-        defaults.push(("the limits of a value", key, change_bytes_min.to_string()));
+        defaults.push(("the value size limits", key, change_bytes_min.to_string()));
     }
     let is_set = |key| sources.find_metadata(key).is_some();
     let is_heartbeat_set = is_set("raft.heartbeat_interval_ms");

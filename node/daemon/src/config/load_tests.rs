@@ -174,7 +174,7 @@ fn errors_of_wrong_values_have_source_and_hint() {
         (
             "[pool]\nsize = 1\n",
             "pool in file node.toml: invalid type: found map, expected a sequence; \
-             hint: write [[pool]] above the settings of each pool, in the file",
+             hint: in the settings file, start each pool with a [[pool]] header",
         ),
         (
             "[node.labels]\nrack = 7\n",

@@ -39,8 +39,8 @@ impl Settings {
             problems.extend(member.range_problems().into_iter().map(with_index));
             if let Some(first) = ids.insert(member.id, index) {
                 problems.push(format!(
-                    "member[{index}].id is {}, it must be different from the id of member[{first}]; \
-                     hint: write the node.id of each node once",
+                    "member[{index}].id is {}, it must be different from the id of member[{first}]; hint: list \
+                     each node's node.id only once",
                     member.id
                 ));
             }

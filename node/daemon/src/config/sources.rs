@@ -125,13 +125,13 @@ fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
     let problem = |problem: String| ConfigError(vec![problem]);
     let text = fs::read_to_string(path).map_err(|error| {
         problem(format!(
-            "cannot read the settings {name}: {error}; hint: check the path given to --config"
+            "cannot read the settings file {name}: {error}; hint: check the path given to --config"
         ))
     })?;
     let settings = toml::from_str(&text).map_err(|error| {
         let error = error.to_string();
         problem(format!(
-            "{name}: {}; hint: write [section] above its settings, and texts in quotes",
+            "{name}: {}; hint: put a [section] header above each group of settings, and quote strings",
             error.trim_end()
         ))
     })?;
@@ -179,7 +179,7 @@ impl From<figment::Error> for ConfigError {
             kind => {
                 let hint = match default_value(&path).map(toml::Value::try_from) {
                     Some(Ok(toml::Value::Array(_))) => format!(
-                        "; hint: write [[{path}]] above the settings of each {path}, in the file"
+                        "; hint: in the settings file, start each {path} with a [[{path}]] header"
                     ),
                     // It has no valid default.
                     _ if path == "node.id" => "; hint: write a whole number, like 1".into(),

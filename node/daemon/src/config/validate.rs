@@ -67,7 +67,7 @@ impl Settings {
         }
         if let Err(error) = self.node.join_endpoints() {
             problems.push(format!(
-                "node.join is {:?}, it must be addresses that are separated by commas: {}",
+                "node.join is {:?}, it must be a comma-separated list of addresses: {}",
                 self.node.join,
                 error.message()
             ));
@@ -102,15 +102,16 @@ impl Settings {
                 problems.push(format!(
                     "listen.{name} is \"{address}\", it must be a loopback address while node.insecure is false and \
                      node.key is empty; hint: set node.key to encrypt connections (`snakepit cluster keygen` creates a \
-                     key), or serve everybody on a private network with --insecure or node.insecure = true"
+                     key), or, on a private network, allow unauthenticated access with --insecure or node.insecure = \
+                     true"
                 ));
             }
             if !is_loopback && node.same_user_only && (!has_key || node.insecure) && name != "http"
             {
                 problems.push(format!(
-                    "listen.{name} is \"{address}\", it must be a loopback address while node.same_user_only is \
-                     true, unless there is a node.key and node.insecure is false; hint: the kernel reports only users \
-                     of this machine: listen on 127.0.0.1, set node.key, or set node.same_user_only = false"
+                    "listen.{name} is \"{address}\", it must be a loopback address while node.same_user_only is true, \
+                     unless there is a node.key and node.insecure is false; hint: the kernel can identify only local \
+                     users: listen on 127.0.0.1, set node.key, or set node.same_user_only = false"
                 ));
             }
             if address.port() != 0
@@ -145,7 +146,7 @@ impl Settings {
                 false => ("certificate_key", "certificate"),
             };
             problems.push(format!(
-                "listen.{missing} is \"\", it must be a file while listen.{set} is set; hint: set both or none"
+                "listen.{missing} is \"\", it must be a file while listen.{set} is set; hint: set both or neither"
             ));
         }
     }
@@ -164,9 +165,9 @@ impl Settings {
         let message_bytes_max = self.limits.message_bytes_max;
         if election_timeout_min_ms <= heartbeat_interval_ms.saturating_mul(2) {
             problems.push(format!(
-                "raft.election_timeout_min_ms is {election_timeout_min_ms}, it must be above \
-                 2 × raft.heartbeat_interval_ms ({heartbeat_interval_ms}); hint: a follower must not start an \
-                 election because one heartbeat is late: raise it to 4 heartbeats"
+                "raft.election_timeout_min_ms is {election_timeout_min_ms}, it must be above 2 × \
+                 raft.heartbeat_interval_ms ({heartbeat_interval_ms}); hint: one late heartbeat should not \
+                 trigger an election: raise it to 4 heartbeats"
             ));
         }
         if election_timeout_max_ms <= election_timeout_min_ms {
@@ -179,7 +180,7 @@ impl Settings {
         if propose_queue_max < proposal_commands_max {
             problems.push(format!(
                 "raft.propose_queue_max is {propose_queue_max}, it must be at least raft.proposal_commands_max \
-                 ({proposal_commands_max}); hint: the commands of a proposal come from the queue: raise it, or lower \
+                 ({proposal_commands_max}); hint: proposals are filled from the queue: raise it, or lower \
                  raft.proposal_commands_max"
             ));
         }
@@ -226,7 +227,7 @@ impl Settings {
             problems.push(format!(
                 "session.default_ttl_s is {ttl_s}, it must be between limits.ttl_min_ms ({ttl_min_ms}) and \
                  limits.ttl_max_ms ({ttl_max_ms}); hint: it is in seconds, the limits are in milliseconds; otherwise, \
-                 sessions that are created without a TTL would be refused"
+                 sessions created without a TTL would be rejected"
             ));
         }
     }
@@ -250,8 +251,8 @@ impl Settings {
         let level = &self.log.level;
         if level.trim().is_empty() || EnvFilter::builder().parse(level).is_err() {
             problems.push(format!(
-                "log.level is {level:?}, it must be a log filter; hint: write error, warn, info, debug or trace, also \
-                 for single modules: info,snakepit_raft=debug"
+                "log.level is {level:?}, it must be a log filter; hint: use error, warn, info, debug or trace, \
+                 optionally per module: info,snakepit_raft=debug"
             ));
         }
         let endpoint = &self.telemetry.otlp_endpoint;

@@ -50,7 +50,7 @@ pub(super) fn sign(request: &Parts, own_address: &str) -> Option<&'static str> {
         );
     }
     has_other_origin(request).then_some(
-        "this request comes from a web page of another origin; hint: such pages cannot use a node; a proxy must pass the header Host on, in nginx with `proxy_set_header Host $http_host;`",
+        "cross-origin request rejected; hint: web pages on another origin cannot use a node; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`",
     )
 }
 

@@ -62,14 +62,14 @@ impl MetricsGate {
             _ if stranger.is_none() => Ok(()),
             _ => Err(denied(
                 Code::Unauthenticated,
-                "other machines may read only /livez and /readyz without a token; hint: use https, and send the token of a user with the role auditor in the header `authorization: Bearer TOKEN`",
+                "other machines may read only /livez and /readyz without a token; hint: use https, and send the token of a user with the auditor role in the header `authorization: Bearer TOKEN`",
             )),
         }
     }
 }
 
 fn starting() -> Status {
-    unavailable("the node is starting, and does not know its users yet; hint: retry")
+    unavailable("the node is starting and has not loaded its users yet; hint: retry")
 }
 
 #[cfg(test)]

@@ -155,7 +155,8 @@ impl Gate {
         if let Some(address) = &self.other_address
             && !matches!(permission, Permission::Node | Permission::Nothing)
         {
-            let reason = format!("this is the port for other nodes; hint: clients use {address}");
+            let reason =
+                format!("this is the peer port, for other nodes only; hint: clients use {address}");
             return Err(marked_status(
                 Code::Unimplemented,
                 ErrorKind::Invalid,
@@ -169,7 +170,7 @@ impl Gate {
         if self.tools_only && !has_token && needs_token {
             return Err(denied(
                 Code::PermissionDenied,
-                "this address accepts only requests of running tool calls; hint: connect to the node's client address",
+                "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
         if has_token && !is_for_tools(permission) {

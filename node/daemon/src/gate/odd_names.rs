@@ -27,7 +27,8 @@ pub(super) fn warn_about_principal(request: &HeaderMap) {
             *warned = Some(Instant::now());
             tracing::warn!(
                 principal = format!("{principal:.256}"),
-                "a caller's name has control characters, which the event log keeps; hint: remove them in the program that sends it"
+                "a caller's name has control characters, which end up in the event log; hint: remove them in the \
+                 client that sends the name"
             );
         }
     }

@@ -36,7 +36,7 @@ impl Refusals {
         if recorded.is_none_or(|recorded| recorded.elapsed() >= RECORD_INTERVAL) {
             counted.recorded = Some(Instant::now());
             let (refused, reason) = (counted.refused, status.message());
-            tracing::warn!(path, reason, refused, "refused a request");
+            tracing::warn!(path, reason, refused, "rejected a request");
         }
     }
 }

@@ -23,7 +23,8 @@ const SECRET_CHARS: usize = 43;
 /// The source of the status for a header with a token in a wrong form.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the header {0} has a token of Snakepit in a wrong form; hint: send exactly `authorization: Bearer TOKEN`, where TOKEN is the part of the connection string between `snakepit://` and `@`"
+    "the header {0} contains a Snakepit token in the wrong format; hint: send exactly `authorization: Bearer TOKEN`, \
+     where TOKEN is the part of the connection string between `snakepit://` and `@`"
 )]
 struct WrongForm(HeaderName);
 

@@ -106,7 +106,7 @@ impl Users {
             return found;
         }
         if self.replica.group.status().members.is_empty() {
-            let reason = "this node has not joined a cluster, so it knows no users; hint: use another node, or --node-key";
+            let reason = "this node has not joined a cluster, so it has no users; hint: use another node, or --node-key";
             return Err(unavailable(reason));
         }
         if !self.read_latest().await {
@@ -153,7 +153,7 @@ impl Users {
                             Code::Unauthenticated,
                             ErrorKind::Denied,
                             true,
-                            "the token has ended or lost rights during the request; hint: ask an administrator",
+                            "the token expired, was revoked or lost permissions during the request; hint: ask an administrator",
                         );
                     }
                 }
@@ -264,7 +264,7 @@ impl Known {
         let Some(user) = self.users.get(&token) else {
             return Err(denied(
                 Code::Unauthenticated,
-                "the token is wrong, has ended or was removed; hint: ask an administrator for a new connection string",
+                "the token is invalid, expired or revoked; hint: ask an administrator for a new connection string",
             ));
         };
         if is_allowed(&user.roles, permission) {
@@ -288,7 +288,7 @@ fn unconfirmed(maybe_done: bool) -> Status {
         Code::Unavailable,
         ErrorKind::Unavailable,
         maybe_done,
-        "no leader confirms that the token still works; hint: use another node, or retry",
+        "no leader is available to confirm that the token is still valid; hint: use another node, or retry",
     )
 }
 

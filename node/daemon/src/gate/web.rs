@@ -89,7 +89,7 @@ impl WebGate {
         if !foreign_pages::has_other_origin(request) {
             return Ok(None);
         }
-        let reason = "this request comes from a web page of another origin; hint: name the origin in the setting listen.web_origins; a proxy must pass the header Host on, in nginx with `proxy_set_header Host $http_host;`";
+        let reason = "cross-origin request rejected; hint: to allow another origin, add it to listen.web_origins; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`";
         let status = denied(Code::PermissionDenied, reason);
         self.refusals.report(PLACE, &status);
         Err(status)
@@ -116,7 +116,7 @@ impl WebGate {
             Caller::Node => return Ok(Visitor(Proof::Connection(Some(NODE_KEY_USER.clone())))),
             Caller::LocalUser | Caller::Anybody => return Ok(Visitor(Proof::Connection(None))),
             Caller::Stranger(Stranger::Unnamed | Stranger::PlainText) => {
-                "this node does not know who sends this request; hint: send the token of a user in the header `authorization: Bearer TOKEN`, from other machines with https"
+                "authentication required; hint: send a user's token in the header `authorization: Bearer TOKEN`, and use https from other machines"
             }
             Caller::Stranger(stranger) => stranger.refusal(),
         };

@@ -20,7 +20,8 @@ impl WebGate {
         let bytes_max = limits.message_bytes_max;
         let too_large = || {
             let reason = format!(
-                "the request has more than {bytes_max} bytes (limits.message_bytes_max), or the node receives too much at once; hint: send less"
+                "the request is larger than {bytes_max} bytes (limits.message_bytes_max), or the node is receiving too \
+                 much data at once; hint: send less"
             );
             (StatusCode::PAYLOAD_TOO_LARGE, reason)
         };
@@ -30,7 +31,7 @@ impl WebGate {
         let body = read(self.count(body), bytes_max);
         let time_limit = Duration::from_millis(limits.request_timeout_ms);
         let body = tokio::time::timeout(time_limit, body).await.map_err(|_| {
-            let reason = "the body has not arrived in time; hint: retry";
+            let reason = "timed out waiting for the request body; hint: retry";
             (StatusCode::REQUEST_TIMEOUT, reason.to_owned())
         })?;
         body.ok_or_else(too_large)

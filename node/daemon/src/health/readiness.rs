@@ -81,7 +81,7 @@ impl ReadyChecks for Readiness {
         let leader = match status.leader {
             Some(leader) if has_leader && !is_reached => {
                 let address = replica.settings.address("").peer;
-                format!("node {leader} does not reach this node at {address}")
+                format!("node {leader} cannot reach this node at {address}")
             }
             _ => leader(&status, has_leader),
         };

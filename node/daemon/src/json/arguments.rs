@@ -35,7 +35,7 @@ impl Arguments {
     pub(crate) fn tidy(&mut self) -> Result<bool, String> {
         if self.text().members().nth(ARGUMENTS_MAX).is_some() {
             let problem = format!(
-                "the call has more than {ARGUMENTS_MAX} arguments; hint: put them into a map"
+                "the call has more than {ARGUMENTS_MAX} arguments; hint: group them in a map"
             );
             return Err(problem);
         }

@@ -141,7 +141,7 @@ fn compile(tool: &str, schema: &serde_json::Value) -> Result<Checker, String> {
         tracing::warn!(
             tool,
             ?unchecked,
-            "parts of the schema of this tool are not checked"
+            "parts of this tool's schema are not validated"
         );
     }
     Ok(checker)

@@ -63,10 +63,10 @@ impl Stranger {
                 "this node serves only the user who runs it; hint: run the command as that user"
             }
             Self::UnknownUser => {
-                "this node serves only the user who runs it, but this kernel does not say who that is: it has no CONFIG_INET_TCP_DIAG, or it is gVisor; hint: use another kernel, or set node.same_user_only = false if nobody else can reach the node"
+                "this node serves only the user who runs it, but the kernel cannot identify the caller: it lacks CONFIG_INET_TCP_DIAG, or it is gVisor; hint: use another kernel, or set node.same_user_only = false if nobody else can reach the node"
             }
             Self::Unnamed => {
-                "this node does not know who sends this request; hint: use a connection string with a token, or the node key"
+                "authentication required; hint: use a connection string with a token, or the node key"
             }
             Self::PlainText => {
                 "this node accepts only encrypted connections from other machines; hint: use a connection string; if this is a node, set its node.key to a copy of this node's file"
@@ -135,13 +135,13 @@ fn local_caller(stream: &TcpStream, peer: SocketAddr) -> Caller {
     match user {
         Ok(Some(user)) if user == rustix::process::geteuid().as_raw() => Caller::LocalUser,
         Ok(user) if user.is_some() || is_known_to_kernel() => {
-            tracing::debug!(%peer, ?user, "connection of another user");
+            tracing::debug!(%peer, ?user, "connection from another user");
             Caller::Stranger(Stranger::OtherUser)
         }
         result => {
             tracing::error!(
                 ?result,
-                "the kernel does not say which user has opened a connection; refusing its requests"
+                "the kernel cannot identify the user behind a connection; rejecting its requests"
             );
             Caller::Stranger(Stranger::UnknownUser)
         }

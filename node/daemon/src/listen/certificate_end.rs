@@ -52,13 +52,13 @@ impl DaysLeft {
 impl fmt::Display for DaysLeft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            ..0 => write!(f, "has ended, so clients refuse it")?,
-            0 => write!(f, "ends today")?,
-            1 => write!(f, "ends in 1 day")?,
-            days => write!(f, "ends in {days} days")?,
+            ..0 => write!(f, "has expired, so clients reject it")?,
+            0 => write!(f, "expires today")?,
+            1 => write!(f, "expires in 1 day")?,
+            days => write!(f, "expires in {days} days")?,
         }
         if !self.is_enough() {
-            write!(f, "; hint: replace the file, which needs no restart")?;
+            write!(f, "; hint: replace the file; no restart is needed")?;
         }
         Ok(())
     }
@@ -85,10 +85,15 @@ mod tests {
         let now = SystemTime::now();
         let hours = |hours: u64| Duration::from_secs(hours * 60 * 60);
         for (end, days, is_enough, text) in [
-            (now + hours(14 * 24 + 1), 14, true, "ends in 14 days"),
-            (now + hours(14 * 24 - 1), 13, false, "ends in 13 days; hint"),
-            (now + hours(1), 0, false, "ends today; hint"),
-            (now - hours(1), -1, false, "has ended, so clients"),
+            (now + hours(14 * 24 + 1), 14, true, "expires in 14 days"),
+            (
+                now + hours(14 * 24 - 1),
+                13,
+                false,
+                "expires in 13 days; hint",
+            ),
+            (now + hours(1), 0, false, "expires today; hint"),
+            (now - hours(1), -1, false, "has expired, so clients"),
         ] {
             let left = CertificateEnd::of(&certificate(end)).unwrap();
             let left = left.days_left();

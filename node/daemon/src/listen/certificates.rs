@@ -119,7 +119,7 @@ impl Certificates {
             }
             Err(error) => tracing::error!(
                 %error,
-                "the changed node key or certificate cannot be used; the node still uses the earlier one"
+                "the changed node key or certificate cannot be used; the node keeps using the previous one"
             ),
         }
         new_digest
@@ -195,7 +195,7 @@ impl Files {
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             anyhow::anyhow!(
                 "listen.certificate and listen.certificate_key cannot be used together: {error}; hint: use the \
-                 certificate that was made for this key, followed by those of its authorities"
+                 certificate that matches this key, followed by the rest of its chain"
             )
         })
     }
@@ -210,7 +210,7 @@ fn unusable(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
             "listen.{setting} = {path} cannot be read: {error}; hint: check the path and the permissions"
         ),
         _ => anyhow::anyhow!(
-            "listen.{setting} = {path} has no {} in the PEM format; hint: such a file contains a line that starts with \
+            "listen.{setting} = {path} has no {} in PEM format; hint: a PEM file contains a line that starts with \
              -----BEGIN",
             setting.replace('_', " ")
         ),

@@ -214,7 +214,7 @@ impl Rules {
         match opened {
             Ok(Ok(stream)) => Some(self.connection(stream, peer, place)),
             Ok(Err(error)) => {
-                tracing::debug!(%peer, %error, "a caller has not finished the handshake");
+                tracing::debug!(%peer, %error, "a client did not complete the handshake");
                 None
             }
             Err(_) => None,

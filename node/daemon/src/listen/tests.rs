@@ -153,7 +153,7 @@ async fn an_ended_certificate_does_not_stop_the_node() {
     use_certificate(&mut settings, &dir, &CertifiedKey { cert, signing_key });
     let certificates = Certificates::load(&settings).unwrap().unwrap();
     let days_left = certificates.days_left().unwrap().to_string();
-    assert!(days_left.starts_with("has ended"), "{days_left}");
+    assert!(days_left.starts_with("has expired"), "{days_left}");
 
     let mut listener = listen(&settings).await.client;
     let address = listener.address().unwrap();

@@ -143,7 +143,7 @@ async fn message_of(response: Response<Body>) -> Result<Bytes, HeaderMap> {
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         match frame.map_err(headers_of)?.into_data() {
             Ok(_) if message.is_some() => {
-                let reason = "this socket carries no streams; hint: use the socket for gRPC";
+                let reason = "this socket does not support streams; hint: use the gRPC socket";
                 let status = marked_status(Code::Unimplemented, ErrorKind::Invalid, true, reason);
                 return Err(headers_of(status));
             }

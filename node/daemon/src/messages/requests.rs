@@ -40,7 +40,7 @@ pub(crate) fn or_default(
     number: impl Into<i64>,
     default: u64,
 ) -> Result<u64, Failure> {
-    let hint = format_args!("give a positive number, or 0 for {default}");
+    let hint = format_args!("use a positive number, or 0 for {default}");
     unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
 pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     if !request.submits.is_empty() {
         return Err(Failure::Invalid(
-            "Commit takes no jobs, because earlier releases would ignore them; hint: send the request to Jobs.CommitJobs".into(),
+            "Commit does not accept jobs, because earlier releases would ignore them; hint: send the request to Jobs.CommitJobs".into(),
         ));
     }
     let seen = request.seen.into_iter().map(seen);
@@ -119,7 +119,7 @@ fn change(change: Change) -> Result<VariableChange, Rejection> {
         }
         Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
         _ => Err(Rejection::invalid(format!(
-            "the change of variable {name} is missing; hint: set it, add to it, or delete it"
+            "no change is given for variable {name}; hint: set it, add to it, or delete it"
         ))),
     };
     Ok(VariableChange {

@@ -52,7 +52,7 @@ impl DiskSpace {
 /// The error of a node that stops because its disk is full.
 pub fn too_full(dir: &Path, free_bytes: u64) -> anyhow::Error {
     anyhow::anyhow!(
-        "the disk of {} has only {} MiB left, too few to go on; hint: free space, then start the node again",
+        "the disk of {} has only {} MiB left, too little to continue; hint: free up space, then start the node again",
         dir.display(),
         free_bytes >> 20
     )
@@ -84,7 +84,7 @@ impl Replica {
         *last = Some(SpaceFreed { at: now, applied });
         // Raft must know of a snapshot before it purges log entries.
         if let Err(error) = self.group.take_snapshot().await {
-            tracing::warn!(%error, "the log cannot be shortened");
+            tracing::warn!(%error, "the log cannot be truncated");
         }
         let freed = self.read_blocking(|state| state.free_space()).await;
         match freed {

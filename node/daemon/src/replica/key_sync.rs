@@ -38,7 +38,7 @@ impl Replica {
                 let keys = self.keys.clone();
                 let repaired = tokio::task::spawn_blocking(move || keys.repair()).await;
                 if let Err(error) = repaired.map_err(io::Error::other).flatten() {
-                    tracing::error!(%error, "the files of the keys cannot be repaired");
+                    tracing::error!(%error, "the key files cannot be repaired");
                     continue;
                 }
                 reread = (leaving, Instant::now());
@@ -65,7 +65,7 @@ impl Replica {
                         settled = Some((position, Instant::now() + time));
                     }
                 }
-                Err(failure) => tracing::error!(?failure, "the keys of subjects cannot be checked"),
+                Err(failure) => tracing::error!(?failure, "subject keys cannot be checked"),
             }
         }
     }

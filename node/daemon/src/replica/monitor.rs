@@ -145,7 +145,7 @@ impl Replica {
             tracing::warn!(
                 sessions,
                 sessions_max,
-                "the cluster has nearly the maximum number of sessions; hint: delete some, shorten their ttl, or raise limits.sessions_max"
+                "the cluster is close to its session limit; hint: delete some, shorten their TTL, or raise limits.sessions_max"
             );
         }
         *warned = warn;

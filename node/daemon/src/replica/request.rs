@@ -180,7 +180,10 @@ impl RequestContext {
             && !user.may_use(session_id)
         {
             let hint = match user.is_of_other_user(session_id) {
-                true => "it keeps the jobs of another user, so submit shared jobs to an ordinary session".into(),
+                true => {
+                    "it holds another user's jobs, so submit shared jobs to an ordinary session"
+                        .into()
+                }
                 false => format!("its sessions are {}", user.sessions.join(", ")),
             };
             return Err(Failure::denied(format!(

@@ -205,7 +205,7 @@ impl Replica {
             }
             _ => {
                 return Err(Failure::Refused(
-                    "this request is not possible in sealed sessions; hint: use a session without a subject".into(),
+                    "this request is not supported in sealed sessions; hint: use a session without a subject".into(),
                 ));
             }
         })

@@ -100,7 +100,7 @@ impl Replica {
         }
         self.keys.get(&id).ok_or_else(|| {
             Failure::Unavailable(format!(
-                "no node that responds has the key of subject {subject}; hint: start the other nodes, and retry"
+                "no reachable node has the key of subject {subject}; hint: start the other nodes, and retry"
             ))
         })
     }

@@ -164,7 +164,7 @@ impl Router {
             events::retry_exhausted(pool, attempts, tool, id, reason, correlation_id);
             return false;
         }
-        tracing::info!(call_id = id, tool, attempts, "running a lost call again");
+        tracing::info!(call_id = id, tool, attempts, "retrying a lost call");
         events::retry_attempt(pool, attempts, pause, tool, id, reason, correlation_id);
         self.pools.count_retry(pool);
         tokio::time::sleep(pause).await;
@@ -265,7 +265,7 @@ impl Router {
             tracing::warn!(
                 session_id,
                 ?failure,
-                "cannot remove the binding to an ended worker yet"
+                "cannot remove the binding to an exited worker yet"
             );
         }
         unbound.is_ok()

@@ -36,7 +36,7 @@ impl Router {
         let name = &request.tool_name;
         if name.is_empty() || name.len() > TOOL_BYTES_MAX {
             return Err(Failure::Invalid(format!(
-                "tool_name has {} bytes; hint: give 1 to {TOOL_BYTES_MAX}",
+                "tool_name has {} bytes; hint: use 1 to {TOOL_BYTES_MAX}",
                 name.len()
             )));
         }
@@ -199,7 +199,7 @@ fn timeout_ms(request: &ExecuteToolRequest) -> Result<Option<Duration>, Failure>
     match text.parse::<u64>() {
         Ok(ms) if ms > 0 => Ok(Some(Duration::from_millis(ms))),
         _ => Err(Failure::Invalid(format!(
-            "metadata timeout_ms is {text:?}; hint: give a positive number of milliseconds"
+            "metadata timeout_ms is {text:?}; hint: use a positive number of milliseconds"
         ))),
     }
 }

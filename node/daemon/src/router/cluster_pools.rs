@@ -58,10 +58,11 @@ fn merge(
 
 /// Parses and validates the definition of a pool.
 fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
-    let value = json::read(definition)
-        .map_err(|error| format!("the definition is not JSON: {error}; hint: give an object"))?;
+    let value = json::read(definition).map_err(|error| {
+        format!("the definition is not JSON: {error}; hint: send a JSON object")
+    })?;
     let serde_json::Value::Object(mut fields) = value else {
-        return Err("the definition is not a JSON object; hint: give settings by name".into());
+        return Err("the definition is not a JSON object; hint: send an object that maps setting names to values".into());
     };
     if let Some(given_name) = fields.insert("name".into(), name.into())
         && given_name != *name

@@ -47,7 +47,9 @@ pub(crate) async fn until_dismissed(
             }
             Some(Dismissal::Removed) => {
                 Identity::retire(dir, REMOVED)?;
-                tracing::warn!(data = %dir.display(), "this node was removed from its cluster in its absence; hint: unless `snakepit cluster status` shows missing keys or segments, delete its data directory, which still has the keys of sealed sessions");
+                tracing::warn!(data = %dir.display(), "this node was removed from its cluster while it was offline; \
+                    hint: unless `snakepit cluster status` shows missing keys or segments, delete its data directory, \
+                    which still has the keys of sealed sessions");
                 return Ok(StopReason::Requested);
             }
             None => tokio::time::sleep(INQUIRY_INTERVAL).await,
@@ -61,7 +63,7 @@ pub(crate) async fn until_dismissed(
 pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
     node.replica.group.removed().await;
     tracing::info!(
-        "this node was removed from its cluster; it stops when the others have all keys and segments"
+        "this node was removed from its cluster; it will stop once the other nodes have all keys and segments"
     );
     node.replica.group.handed_over().await;
     let dir = &node.replica.settings.node.data_dir;
@@ -75,7 +77,7 @@ pub(crate) fn take_id(node: &Node, id: u64, configured_id: u64) -> anyhow::Resul
     Identity::take_id(&node.replica.settings.node.data_dir, id, configured_id)?;
     tracing::info!(
         id,
-        "the cluster has given this node an id; it restarts with it"
+        "the cluster assigned this node an id; restarting with it"
     );
     Ok(StopReason::NewId)
 }

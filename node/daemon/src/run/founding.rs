@@ -23,16 +23,18 @@ pub(crate) async fn create_listed_cluster(node: Arc<Node>, stop: CancellationTok
     }
     let client = match client(settings) {
         Ok(client) => client,
-        Err(error) => return tracing::error!(%error, "cannot create the cluster of [[member]]"),
+        Err(error) => {
+            return tracing::error!(%error, "cannot bootstrap the cluster from [[member]]");
+        }
     };
     while node.replica.group.status().members.is_empty() {
         match stop.run_until_cancelled(client.initialize_cluster()).await {
             None | Some(Ok(_)) => return,
             Some(Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_)))) => {
-                tracing::warn!(%error, "waiting for all nodes of [[member]], to create the cluster");
+                tracing::warn!(%error, "waiting for all nodes in [[member]] before bootstrapping the cluster");
             }
             Some(Err(error)) => {
-                return tracing::error!(%error, "cannot create the cluster of [[member]]");
+                return tracing::error!(%error, "cannot bootstrap the cluster from [[member]]");
             }
         }
     }

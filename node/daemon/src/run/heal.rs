@@ -58,10 +58,10 @@ pub async fn heal(
     let reason = record.reason;
     tracing::warn!(
         reason,
-        "the state of this node is wrong; replacing it with a snapshot of another node"
+        "the state of this node is wrong; replacing it with a snapshot from another node"
     );
     metrics::gauge!("snakepit_out_of_service").set(1.0);
-    let detail = format!("{reason}; the state is being replaced with a copy of another node");
+    let detail = format!("{reason}; the state is being replaced with a copy from another node");
     progress.send_replace(Progress::Healing(detail));
     let mut next_report = Instant::now() + FIRST_REPORT;
     loop {

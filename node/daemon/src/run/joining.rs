@@ -26,7 +26,7 @@ pub(crate) async fn join_listed_cluster(node: Arc<Node>, stop: CancellationToken
             if let Err(error) = ask(&node).await
                 && std::mem::replace(&mut last_problem, error.to_string()) != last_problem
             {
-                tracing::warn!(%error, "cannot join the cluster of node.join yet");
+                tracing::warn!(%error, "cannot join the cluster in node.join yet");
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }

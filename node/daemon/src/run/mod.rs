@@ -56,7 +56,9 @@ pub async fn node(flags: Flags) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     let stop = CancellationToken::new();
-    tokio::spawn(signals::handle(stop.clone()));
+    if let Err(error) = signals::handle(stop.clone()) {
+        tracing::error!(%error, "cannot handle signals; the node stops only when it is killed");
+    }
     open_files::limit_connections(&mut settings, open_files::raise_limit());
     match run(settings, stop).await? {
         StopReason::Requested => Ok(()),
@@ -159,7 +161,8 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
         None => {}
         Some(MovedCopy::Old(reason)) => return Err(retire(&settings, &reason)),
         Some(MovedCopy::Second(address)) => anyhow::bail!(
-            "node {} already runs at {address}, and {} is a copy of its data directory; hint: a new node needs an empty directory",
+            "node {} is already running at {address}, and {} is a copy of its data directory; hint: a new node needs \
+             an empty directory",
             local.id(),
             settings.node.data_dir.display()
         ),
@@ -269,13 +272,13 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     node.end_watches();
     recorder_stop.cancel();
     // Without a quorum, the last records of calls cannot be written.
-    finish("recorder of calls", recorder).await;
+    finish("call journal writer", recorder).await;
     snakepit_pool::events::close();
     finish("Raft group", node.replica.group.stop()).await;
     late_stop.cancel();
     finish("servers", servers.join_all()).await;
     if let Some(traces) = traces {
-        finish("export of traces", traces.stop()).await;
+        finish("trace exporter", traces.stop()).await;
     }
     tracing::info!("the node has stopped");
     // Unlock the data directory only now.

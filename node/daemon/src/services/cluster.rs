@@ -287,7 +287,7 @@ async fn control_workers(
             tracing::warn!(
                 ?worker_ids,
                 principal,
-                "workers were told to end, but the event log may not say so"
+                "workers were told to stop, but the event log may not record it"
             );
         }
     }

@@ -47,7 +47,7 @@ async fn create_cluster(node: &Node, members: BTreeMap<u64, NodeAddress>) -> Res
     let result = tokio::time::timeout(FIRST_LEADER_TIMEOUT, elected).await;
     result.map_err(|_| {
         Failure::Unavailable(
-            "the cluster was created, but no majority of its nodes responds; hint: start the other nodes".into(),
+            "the cluster was created, but too few of its nodes respond to form a quorum; hint: start the other nodes".into(),
         )
     })
 }
@@ -76,8 +76,8 @@ fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
     let version = scope.node.replica.state.head().machine_version;
     if member.machine_version < version {
         return Err(Failure::Refused(format!(
-            "node {} runs an earlier release, which does not know version {version} of the state machine; \
-             hint: install the release of the other nodes",
+            "node {} runs an earlier release, which does not support version {version} of the state machine; \
+             hint: install the same release as on the other nodes",
             member.node_id
         )));
     }
@@ -125,7 +125,7 @@ pub(crate) async fn replace_node(
     if let Some(leader) = relay::leader(&scope, request.forwarded)? {
         return Ok((0, leader.forward_replacement(request).await?));
     }
-    let missing = || Failure::Invalid("by is missing; hint: name the new node".into());
+    let missing = || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
     let mut by = request.by.ok_or_else(missing)?;
     // Callers of the first releases do not say which version the node supports.
     if by.machine_version == 0 {

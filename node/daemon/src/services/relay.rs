@@ -58,7 +58,7 @@ pub(super) async fn member_status(scope: &Scope, id: u64) -> Reply<StatusRespons
     let status = scope.node.replica.group.status();
     let unknown = || {
         Failure::Invalid(format!(
-            "node {id} is no member; hint: see `snakepit cluster status`"
+            "node {id} is not a member; hint: see `snakepit cluster status`"
         ))
     };
     status_at(scope, &status.address_of(id).ok_or_else(unknown)?.client).await

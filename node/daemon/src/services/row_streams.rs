@@ -19,7 +19,7 @@ pub(super) fn allow(node: &Node) -> Result<OwnedSemaphorePermit, Failure> {
     let permit = node.row_readers.clone().try_acquire_owned();
     permit.map_err(|_| {
 let message = format!(
-            "{STREAMS_MAX} clients are reading many rows of this node; hint: retry later, or use another node"
+            "{STREAMS_MAX} clients are already running bulk reads on this node; hint: retry later, or use another node"
         );
         Failure::Exhausted(message, None)
     })

@@ -52,7 +52,7 @@ pub(super) fn page_size(field: &str, size: i32, default: usize) -> Result<usize,
         Ok(0) => Ok(default),
         Ok(size) if size <= PAGE_SIZE_MAX => Ok(size),
         _ => Err(Failure::Invalid(format!(
-            "{field} is {size}; hint: give 1 to {PAGE_SIZE_MAX}, or 0 for {default}"
+            "{field} is {size}; hint: use 1 to {PAGE_SIZE_MAX}, or 0 for {default}"
         ))),
     }
 }

@@ -38,7 +38,7 @@ fn check(request: &PutUserRequest) -> Result<(), Failure> {
     // In the event log, a user with one of these names could be confused with others.
     if [INVITATION, VerifiedUser::NODE_KEY].contains(&name.as_str()) {
         return Err(Failure::Invalid(format!(
-            "no user can have the name {name}; hint: use a different one"
+            "{name} is not allowed as a user name; hint: use a different one"
         )));
     }
     let roles = role_names();
@@ -54,7 +54,7 @@ fn check(request: &PutUserRequest) -> Result<(), Failure> {
     }
     if !request.sessions.is_empty() && request.roles != ["client"] {
         return Err(Failure::Invalid(format!(
-            "user {name} cannot have patterns of sessions, because only the role client has no access to all sessions; hint: give it only this role, or leave the patterns out"
+            "user {name} cannot have session patterns, because every role except client can access all sessions; hint: grant only the client role, or omit the patterns"
         )));
     }
     Ok(())
@@ -125,11 +125,11 @@ mod tests {
                 "node-key",
                 "admin",
                 "",
-                "no user can have the name node-key",
+                "node-key is not allowed as a user name",
             ),
             ("ann", "root", "", "use client, auditor, worker, admin"),
-            ("ann", "admin client", "a", "cannot have patterns"),
-            ("ann", "auditor", "a", "cannot have patterns"),
+            ("ann", "admin client", "a", "cannot have session patterns"),
+            ("ann", "auditor", "a", "cannot have session patterns"),
         ] {
             let error = check(name, roles, sessions).unwrap_err();
             assert!(error.contains(reason), "{error}");

@@ -44,7 +44,9 @@ impl FromStr for KeyId {
 
 /// Data cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the data was encrypted with a different key or for a different place, or it was changed")]
+#[error(
+    "the data was encrypted with a different key or for a different context, or it was modified"
+)]
 pub struct OpenError;
 
 /// A key. Its bytes are overwritten when it is dropped.

@@ -77,7 +77,7 @@ impl KeyStore {
                 Ok(Content::Unknown(reason)) => reason.to_owned(),
                 Err(error) => error.to_string(),
             };
-            tracing::warn!(path = %path.display(), reason, "this file is not used as a key, and stays as it is");
+            tracing::warn!(path = %path.display(), reason, "this file is not used as a key and was left untouched");
             files.unknown.insert(name);
         }
         Ok(Self {
@@ -158,7 +158,7 @@ impl KeyStore {
             if let Some(key) = self.get(&id)
                 && !Self::read_copy(&self.dir, &id).is_ok_and(|copy| copy.is_some())
             {
-                tracing::warn!(key = %id, "the file of a key is missing or damaged; it is written again");
+                tracing::warn!(key = %id, "a key file is missing or damaged; rewriting it");
                 create_folder(&self.dir)?;
                 self.write(&key)?;
                 files::sync(&self.dir)?;
@@ -237,7 +237,7 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
         return Ok(Content::Remains);
     }
     if suffix != SUFFIX {
-        return Ok(Content::Unknown("its suffix is not known"));
+        return Ok(Content::Unknown("its suffix is not recognized"));
     }
     let bytes = fs::read(path)?;
     let key = Key::from_bytes(&bytes).filter(|key| key.id().as_str() == id);
@@ -245,7 +245,7 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
         Some(key) => Content::Key(key),
         // The key was overwritten, but its file was not removed.
         None if bytes.iter().all(|byte| *byte == 0) => Content::Remains,
-        None => Content::Unknown("it does not contain the key of its name"),
+        None => Content::Unknown("its content does not match the key id in its name"),
     })
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn raise_limit() -> usize {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "cannot raise the open-file limit");
     }
     let files = getrlimit(Resource::Nofile).current;
     files.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX))
@@ -45,8 +45,8 @@ pub(crate) fn limit_connections(settings: &mut Settings, files_max: usize) {
             open_files_max = files_max,
             connections_max = each,
             http_connections_max = http,
-            "the limit of open files is low, so this node accepts fewer connections than its settings allow; \
-             hint: raise the hard limit, for example with LimitNOFILE=65536 in the service"
+            "the open-file limit is low, so this node accepts fewer connections than its settings allow; hint: \
+             raise the hard limit, for example with LimitNOFILE=65536 in the service"
         );
     }
     (limits.connections_max, limits.http_connections_max) = (each, http);

@@ -28,7 +28,7 @@ pub(crate) fn report(tool: &str, variable: &str) {
         tracing::warn!(
             tool,
             variable,
-            "a tool has replaced a value that changed after the tool had read it, so a change of another caller may be lost; hint: declare the parameter as `session: Transaction`, or use session.add or session.append"
+            "a tool overwrote a value that changed after the tool read it, so another caller's update may be lost; hint: declare the parameter as `session: Transaction`, or use session.add or session.append"
         );
     }
 }

@@ -53,8 +53,7 @@ pub(crate) async fn run_cleanup(spawner: Weak<Spawner>) {
 /// Kill all orphans when the node stops and no worker is left. Waits at most [`KILL_MAX`]: a tool may have
 /// started a process of another user, which the node cannot kill.
 pub(crate) fn kill_all(spawner: &Spawner) {
-    let mut orphans = unknown_children(spawner);
-    orphans.retain(|pid| is_marked(*pid, spawner) || orphans_come_from_tools());
+    let orphans = unknown_children(spawner);
     for pid in &orphans {
         kill_tree(*pid);
     }
@@ -102,13 +101,13 @@ impl Cleanup {
             }
             let worker_exited = match worker_of(pid, spawner) {
                 Some(worker) => !workers.contains(&worker),
-                None => orphan.appeared_after_worker_exit && orphans_come_from_tools(),
+                None => orphan.appeared_after_worker_exit,
             };
             if worker_exited {
                 kill_tree(pid);
                 let pid = pid.as_raw_pid();
                 tracing::info!(pid, "process killed: its worker has ended");
-            } else if orphans_come_from_tools() {
+            } else {
                 detached.insert(pid.as_raw_pid());
             }
         }
@@ -122,12 +121,6 @@ impl Cleanup {
 fn is_reaped(pid: Pid) -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     !matches!(waitid(WaitId::Pid(pid), options), Ok(None))
-}
-
-/// Whether an orphan without a marker can only come from a tool. If the node is process 1 of a container, it
-/// gets the orphans of all processes there.
-fn orphans_come_from_tools() -> bool {
-    std::process::id() != 1
 }
 
 fn is_marked(pid: Pid, spawner: &Spawner) -> bool {

@@ -143,7 +143,7 @@ impl Pool {
             Err(error) => {
                 let python = settings.interpreter();
                 let hint =
-                    "check that this Python is installed; `snakepit doctor` says what it lacks";
+                    "check that this Python is installed; `snakepit doctor` shows what is missing";
                 let reason = format!("{python}: {error}; hint: {hint}");
                 Problem::new(reason, String::new(), true)
             }

@@ -33,7 +33,7 @@ pub(crate) async fn read_hello(
     };
     if hello.protocol != PROTOCOL {
         return Err(Status::failed_precondition(format!(
-            "the worker uses protocol version {}, the node {PROTOCOL}; hint: install the package with the node's version",
+            "the worker uses protocol version {}, the node {PROTOCOL}; hint: install the package version that matches the node",
             hello.protocol
         )));
     }

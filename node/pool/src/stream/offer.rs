@@ -71,7 +71,7 @@ impl Pools {
             if existing.is_some_and(|pool| !pool.offer) || self.inner.reserved.lock().contains(name)
             {
                 return Err(Status::already_exists(format!(
-                    "{name} is a pool of the nodes; hint: offer the tools under another name"
+                    "{name} is already the name of a worker pool; hint: offer the tools under another name"
                 )));
             }
             if let Some(pool) = existing {

@@ -31,7 +31,7 @@ impl CopiesService {
             return Ok(());
         }
         Err(Status::unavailable(
-            "the data of this node is wrong or in doubt; hint: copy from another node",
+            "this node's data is or may be damaged; hint: copy from another node",
         ))
     }
 }
@@ -171,7 +171,7 @@ async fn send_snapshot(
     tracing::info!(
         snapshot = manifest.id,
         bytes = manifest.bytes(),
-        "another node copies a snapshot"
+        "another node is copying a snapshot"
     );
     let wants = manifest.files.iter().map(|file| snapshot_wants::Want {
         name: file.name.clone(),

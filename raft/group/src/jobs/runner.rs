@@ -54,7 +54,7 @@ impl Runner {
             self.interrupt.cancel();
             if all_done(LAST_WRITES_TIMEOUT).await.is_err() {
                 tracing::warn!(
-                    "the ends of some jobs were not written, so they will count as lost"
+                    "the outcomes of some jobs were not written, so they will count as lost"
                 );
             }
         }

@@ -98,7 +98,7 @@ async fn give_up_attempts(group: &Group) {
             tracing::warn!(
                 ?nodes,
                 attempts = lost.len(),
-                "giving up the jobs of silent nodes"
+                "giving up on the jobs of unresponsive nodes"
             );
         }
         let with_cause = |attempt: OpenAttempt| {

@@ -144,12 +144,13 @@ impl Group {
         match (known, goal.get(&lost)) {
             (Some(_), _) if id == lost => {
                 return Err(refused(format!(
-                    "this is the address of node {lost} itself; hint: name a new node; a node that has moved needs no command"
+                    "this is the address of node {lost} itself; hint: name a new node; if a node only changed its \
+                     address, no command is needed"
                 )));
             }
             (Some(new), Some(_)) if new.voter && self.inner.leadership.voters().contains(&id) => {
                 return Err(refused(format!(
-                    "node {id} is a voter already; hint: name a new node, or use `snakepit cluster remove {lost}`"
+                    "node {id} is already a voter; hint: name a new node, or use `snakepit cluster remove {lost}`"
                 )));
             }
             _ => {}
@@ -195,7 +196,7 @@ impl Group {
             if joins && !self.responds_soon(*id).await {
                 if let Some(old) = waiting {
                     return Err(refused(format!(
-                        "node {id} shall replace node {old}, and does not respond; hint: start or replace node {id} first"
+                        "node {id} is due to replace node {old}, but does not respond; hint: start or replace node {id} first"
                     )));
                 }
                 let voter = false;

@@ -32,7 +32,7 @@ impl Group {
             match self.propose(command, Instant::now() + TIMEOUT).await {
                 Ok(proposed) => match proposed.outcome {
                     Ok(_) => tracing::info!("the cluster knows the new addresses of this node"),
-                    Err(error) => tracing::warn!(%error, "the new addresses were refused"),
+                    Err(error) => tracing::warn!(%error, "the new addresses were rejected"),
                 },
                 // The next check tries again.
                 Err(error) => tracing::debug!(%error, "the new addresses are not yet written"),

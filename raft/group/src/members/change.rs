@@ -68,7 +68,7 @@ impl Group {
             let result = match next {
                 Step::Wait | Step::Done => Ok(()),
                 Step::Write(next) => {
-                    tracing::info!(voters = ?next.configs, nodes = ?next.nodes.keys(), "changing the members");
+                    tracing::info!(voters = ?next.configs, nodes = ?next.nodes.keys(), "changing the cluster membership");
                     self.write_members(current, next).await
                 }
                 Step::Transfer(node) => {
@@ -77,7 +77,7 @@ impl Group {
                 }
             };
             if let Err(error) = result {
-                tracing::warn!(error, "a membership change is unfinished; it continues");
+                tracing::warn!(error, "resuming an unfinished membership change");
             }
         }
     }

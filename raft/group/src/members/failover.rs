@@ -234,7 +234,7 @@ impl Failover {
 
     async fn ask(&self, node: u64, term: u64) -> Result<CheckLeaderResponse, Status> {
         let address = self.leadership.address_of(node);
-        let address = address.ok_or_else(|| Status::not_found("the node is no member"))?;
+        let address = address.ok_or_else(|| Status::not_found("the node is not a member"))?;
         // Requests for votes then find this connection open.
         let mut client = RaftClient::new(self.channels.get(node, &address, Purpose::Control));
         let response = client.check_leader(CheckLeaderRequest { term }).await?;

@@ -129,7 +129,7 @@ impl Interceptor for Guard {
             .and_then(|bytes| peer::Introduction::decode(bytes).ok())
             .ok_or_else(|| {
                 Status::failed_precondition(
-                    "only nodes of the cluster may call here; hint: clients use the client address",
+                    "only cluster nodes may use this address; hint: clients use the client address",
                 )
             })?;
         if self.shared.takes_id(&introduction) {
@@ -240,8 +240,8 @@ impl Shared {
             && !is_member(&introduction.from_incarnation)
         {
             return Err(format!(
-                "node {} belongs to another history of cluster {}, in which node {} had this address; \
-                 hint: the cluster was restored or founded again, so stop the nodes of the one that was given up",
+                "node {} belongs to another history of cluster {}, in which node {} had this address; hint: the \
+                 cluster was restored or bootstrapped again, so stop the nodes of the abandoned one",
                 introduction.from, identity.cluster_id, introduction.to
             ));
         }
@@ -285,7 +285,7 @@ impl Shared {
             return Ok(());
         }
         Err(format!(
-            "two processes run as node {} with copies of one data directory; hint: stop one of them",
+            "two processes are running as node {} with copies of one data directory; hint: stop one of them",
             introduction.from
         ))
     }

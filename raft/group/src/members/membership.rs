@@ -46,7 +46,7 @@ pub enum MembershipError {
     NotLost(u64),
     /// Too few of the future voters respond.
     #[error(
-        "nodes {0:?} do not respond, so the other voters would be no majority; hint: start or replace them first"
+        "nodes {0:?} do not respond, so the other voters would not form a quorum; hint: start or replace them first"
     )]
     NoMajority(Vec<u64>),
     /// The leader cannot reach a node that shall replace another one.
@@ -63,7 +63,7 @@ pub enum MembershipError {
     )]
     NotCaughtUp(u64),
     /// The result of the last step is unknown.
-    #[error("the change was interrupted: {0}; hint: repeat the command to continue the change")]
+    #[error("the change was interrupted: {0}; hint: run the command again to resume the change")]
     Interrupted(String),
 }
 
@@ -141,7 +141,7 @@ impl Group {
                 )),
             ) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("no majority has accepted the new members yet".into()),
+            Err(_) => Err("no quorum has accepted the new membership yet".into()),
         }
     }
 }

@@ -22,7 +22,7 @@ impl Refusals {
         logged.retain(|_, at| at.elapsed() < REFUSAL_LOG_INTERVAL);
         let key = (node, reason.to_owned());
         if logged.len() < REFUSALS_MAX && !logged.contains_key(&key) {
-            tracing::error!(node, reason, "a call between nodes was refused");
+            tracing::error!(node, reason, "a request between nodes was rejected");
             logged.insert(key, Instant::now());
         }
     }

@@ -44,7 +44,7 @@ pub(crate) async fn watch(
                 node,
                 entry = matched + 1,
                 "a node responds, but has not accepted this log entry for some time, so writes may wait; hint: see the \
-                 log of that node; a node of an earlier release refuses entries above its limits.message_bytes_max"
+                 log of that node; a node of an earlier release rejects entries above its limits.message_bytes_max"
             );
         }
     }

@@ -22,7 +22,7 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     if !connection.trust.may_be_copied() {
         return Err(failed(
-            "the data of this node is wrong or in doubt, so it sends no snapshots",
+            "this node's data is or may be damaged, so it sends no snapshots",
         ));
     }
     let last = snapshot

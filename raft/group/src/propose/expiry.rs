@@ -59,7 +59,7 @@ impl Sweeper {
                 Err(ProposeError::Unsupported(reason)) => {
                     let since = *unsupported_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= SUPPORT_TIMEOUT {
-                        tracing::warn!(reason, "sessions may have ended during the outage");
+                        tracing::warn!(reason, "sessions may have expired during the outage");
                         self.clock.end_outage(time_ms);
                     }
                 }
@@ -76,7 +76,7 @@ impl Sweeper {
             // If this fails, the next sweep tries again.
             Ok(due) => drop(self.propose(due).await),
             Err(error) => {
-                tracing::error!(%error, "the deadlines of sessions and programs cannot be read");
+                tracing::error!(%error, "the expiry times of sessions and programs cannot be read");
             }
         }
     }

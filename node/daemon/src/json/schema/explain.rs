@@ -175,7 +175,7 @@ fn wording(error: &ValidationError<'_>) -> Mismatch {
         Kind::MaxItems { limit } => format!("must have at most {limit} items"),
         Kind::MinProperties { limit } => format!("must have at least {limit} entries"),
         Kind::MaxProperties { limit } => format!("must have at most {limit} entries"),
-        Kind::UniqueItems => "must not contain an item twice".into(),
+        Kind::UniqueItems => "must not contain duplicate items".into(),
         Kind::Contains => "must contain an item that matches `contains`".into(),
         Kind::MinContains { limit } => {
             format!("must contain at least {limit} items that match `contains`")

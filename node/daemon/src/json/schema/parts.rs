@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
             _ => {
                 self.skip(match schema.is_object() {
                     true => format!("all after {PARTS_MAX} schemas"),
-                    false => "a schema that is no map".to_owned(),
+                    false => "a schema that is not an object".to_owned(),
                 });
                 return ANY;
             }

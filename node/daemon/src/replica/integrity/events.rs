@@ -119,7 +119,7 @@ impl Replica {
             match self.group.transfer_leader(Some(node)).await {
                 Ok(_) => return true,
                 Err(error) => {
-                    tracing::warn!(%error, node, "this node can only heal when another one leads");
+                    tracing::warn!(%error, node, "this node can repair itself only while another node is the leader");
                 }
             }
         }

@@ -81,7 +81,8 @@ impl Replica {
     pub(crate) fn check_takes_writes(&self) -> Result<(), Failure> {
         match &*self.integrity.standing.borrow() {
             Standing::ReadOnly(reason) => Err(Failure::Refused(format!(
-                "this cluster takes no writes, because its data is damaged: {reason}; hint: read or export what you need, and restore the data directory from a copy"
+                "this cluster is not accepting writes because its data is damaged: {reason}; hint: read or export what \
+                 you need, and restore the data directory from a copy"
             ))),
             _ => Ok(()),
         }
@@ -158,7 +159,7 @@ impl Replica {
                 );
                 tracing::error!(
                     reason,
-                    "the log of this node is in doubt; hint: start all nodes, or verify them with `snakepit log verify`"
+                    "this node's log may be damaged; hint: start all nodes, or verify them with `snakepit log verify`"
                 );
                 self.integrity.update(Standing::InDoubt(reason));
                 // Otherwise a third node could copy the wrong log, and the correct log would be in the minority.
@@ -206,7 +207,7 @@ impl Replica {
 
     /// Refuse all requests, and heal from another node.
     async fn leave_service(&self, reason: &str) {
-        tracing::error!(reason, "this node takes itself out of service");
+        tracing::error!(reason, "this node is taking itself out of service");
         metrics::gauge!("snakepit_out_of_service").set(1.0);
         self.integrity
             .standing

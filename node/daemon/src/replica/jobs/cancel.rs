@@ -28,7 +28,7 @@ impl Replica {
     ) -> Result<(u64, Vec<String>), Failure> {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             return Err(Failure::Invalid(format!(
-                "the request names {} jobs; hint: give 1 to {NAMES_MAX}",
+                "the request names {} jobs; hint: specify 1 to {NAMES_MAX}",
                 names.len()
             )));
         }

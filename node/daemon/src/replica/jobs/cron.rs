@@ -36,7 +36,8 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     check_length("cron", text, TEXT_BYTES_MAX)?;
     let invalid = |problem: &dyn Display| {
         Failure::Invalid(format!(
-            "cron is {text:?}: {}; hint: give minute, hour, day, month and weekday, and then a time zone, as in \"30 2 * * * Europe/Berlin\"",
+            "cron is {text:?}: {}; hint: specify minute, hour, day, month and weekday, then an optional time zone, as \
+             in \"30 2 * * * Europe/Berlin\"",
             problem.to_string().trim_end_matches('.')
         ))
     };
@@ -44,7 +45,7 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     let zone = match words.get(FIELDS..) {
         Some([]) => TimeZone::UTC,
         Some([name]) if !is_field(FIELDS - 1, name) && name.parse::<u32>().is_err() => {
-            zone(name).ok_or_else(|| invalid(&format!("{name} is no time zone")))?
+            zone(name).ok_or_else(|| invalid(&format!("{name} is not a known time zone")))?
         }
         _ => return Err(invalid(&wrong_count(&words))),
     };
@@ -56,7 +57,7 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     let after_s = i64::try_from(after_ms / 1_000).unwrap_or(i64::MAX);
     let after = Timestamp::from_second(after_s).map_err(|error| invalid(&error))?;
     let next = pattern.find_next_occurrence(&after.to_zoned_datetime(zone), false);
-    let next = next.map_err(|_| invalid(&"no such time will come"))?;
+    let next = next.map_err(|_| invalid(&"this schedule never fires"))?;
     Ok(next.timestamp().as_millisecond().unsigned_abs())
 }
 
@@ -206,9 +207,9 @@ mod tests {
             ("0 0 * * 8", "the weekday is 8"),
             (
                 "30 2 * * * Europe/Atlantis",
-                "Europe/Atlantis is no time zone",
+                "Europe/Atlantis is not a known time zone",
             ),
-            ("0 0 30 2 *", "no such time"),
+            ("0 0 30 2 *", "never fires"),
             ("61 * * * *", "61 * * * *"),
             ("*/90 * * * *", "minute can be at most 60"),
             ("0 1,2-9/48 * * *", "hour can be at most 24"),

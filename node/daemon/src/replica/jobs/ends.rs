@@ -136,7 +136,7 @@ impl Waiter {
             .ends
             .stopping
             .run_until_cancelled(self.receiver.changed());
-        let stops = || Failure::Unavailable("this node stops; hint: use another node".into());
+        let stops = || Failure::Unavailable("this node is stopping; hint: use another node".into());
         changed.await.map(drop).ok_or_else(stops)
     }
 }

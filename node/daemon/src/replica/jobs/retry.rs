@@ -57,7 +57,7 @@ impl Replica {
         self.check_sees_values(context, &job)?;
         if ![0, job.submitted].contains(&position) {
             return Err(Rejection::new(RejectionKind::Conflict, format!(
-                "job {} was submitted again meanwhile, so nothing was changed; hint: look at it again",
+                "job {} was submitted again meanwhile, so nothing was changed; hint: check its current state",
                 job.id()
             ))
             .into());
@@ -105,7 +105,10 @@ fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
     let (state, hint) = match job.state() {
         JobState::Failed | JobState::Cancelled => return Ok(()),
         JobState::Succeeded => ("has succeeded", "submit a new job"),
-        _ => ("has not ended", "wait for its end, or cancel it first"),
+        _ => (
+            "has not finished",
+            "wait for it to finish, or cancel it first",
+        ),
     };
     Err(Rejection::refused(format!(
         "job {} {state}, so it cannot be retried; hint: {hint}",

@@ -88,7 +88,8 @@ impl Replica {
             return Ok(());
         }
         Err(Failure::denied(format!(
-            "the arguments and the result of job {} are only for the user who submitted it, and for auditors; hint: let its tool write to the session what others may see",
+            "the arguments and result of job {} are visible only to the user who submitted it and to auditors; hint: \
+             to share results, have the tool write them to the session",
             job.id()
         )))
     }
@@ -128,7 +129,7 @@ impl RequestContext {
         match &self.call {
             None => Ok(()),
             Some(call) => Err(Failure::Refused(format!(
-                "tool {} cannot wait for a job, because the job may have to wait for the tool; hint: submit the job, and the next step with when_ended",
+                "tool {} cannot wait for a job, because that could deadlock; hint: submit the job, then submit the next step with when_ended",
                 call.tool
             ))),
         }

@@ -285,7 +285,8 @@ impl Replica {
         // The log has a little room for names and encryption.
         if bytes > bytes_max + CALL_EXTRA_BYTES_MAX / 2 {
             return Err(Rejection::invalid(format!(
-                "the arguments of job {} have {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: pass large data by name, because the log keeps arguments for ever",
+                "the arguments of job {} have {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: pass \
+                 large data by reference, because the log keeps arguments forever",
                 submit.name
             ))
             .into());
@@ -343,10 +344,10 @@ fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
     }
     match submit.timeout_ms {
         Some(0) => Err(Rejection::invalid(
-            "the time limit of the job is 0; hint: give at least a millisecond, or none",
+            "the job's timeout is 0; hint: use at least one millisecond, or omit it",
         )),
         Some(ms) if ms > ttl_max_ms => Err(Rejection::invalid(format!(
-            "the time limit of the job is {ms} ms, the limit ttl_max_ms is {ttl_max_ms}; hint: give a shorter one"
+            "the job's timeout is {ms} ms, the limit ttl_max_ms is {ttl_max_ms}; hint: use a shorter one"
         ))),
         _ => Ok(()),
     }

@@ -122,7 +122,7 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             Code::DeadlineExceeded,
             ErrorKind::Deadline,
             format!(
-                "the time of the call has ended, but its job {id} goes on, and is {}; hint: `snakepit job wait {id}` gets its result",
+                "the call timed out, but its job {id} continues and is {}; hint: `snakepit job wait {id}` gets its result",
                 job.state
             ),
         ),

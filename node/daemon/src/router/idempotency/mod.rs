@@ -70,7 +70,8 @@ fn request_key(key: &str) -> String {
 /// The failure of a call whose idempotency key belongs to a different one.
 pub(super) fn key_reused() -> Failure {
     Failure::Invalid(
-        "the idempotency key has named a call with another tool or other arguments; hint: give each call a key of its own".into(),
+        "the idempotency key was already used for a call with another tool or other arguments; hint: use a unique key \
+         for each call".into(),
     )
 }
 
@@ -323,7 +324,7 @@ impl Router {
             && let Err(failure) = self.propose_key(call, ids, false).await
         {
             let call_id = &call.call_id;
-            tracing::debug!(?failure, call_id, "cannot renew the key of a call");
+            tracing::debug!(?failure, call_id, "cannot renew a call's idempotency key");
         }
     }
 

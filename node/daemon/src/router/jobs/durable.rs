@@ -155,7 +155,7 @@ impl Router {
             return Ok(());
         }
         Err(Failure::Refused(format!(
-            "tool {} is serial, so it cannot run as a stream; hint: call it without a stream, or submit it and read its progress",
+            "tool {} is serial, so it cannot run as a stream; hint: call it without streaming, or submit it and read its progress",
             call.tool()
         )))
     }

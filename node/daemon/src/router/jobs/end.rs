@@ -126,7 +126,11 @@ impl Router {
                 return Ending::Done;
             };
             let Some(rejection) = refusal_of_end(&failure) else {
-                tracing::debug!(?failure, call_id = attempt.call_id, "cannot end a job yet");
+                tracing::debug!(
+                    ?failure,
+                    call_id = attempt.call_id,
+                    "cannot record a job's completion yet"
+                );
                 return Ending::Retry;
             };
             match rejection.kind {

@@ -144,7 +144,8 @@ impl Router {
         let is_strict = |load: &Load| self.affinity(&load.pool) != Affinity::Hint;
         match loads.first() {
             Some(load) if loads.iter().all(is_strict) => Err(Failure::Refused(format!(
-                "pool {} has strict affinity, so it runs no jobs of tool {tool}; hint: use a pool with affinity = \"hint\", and keep state in the session",
+                "pool {} has strict affinity, so it cannot run jobs of tool {tool}; hint: use a pool with affinity = \
+                 \"hint\", and keep state in the session",
                 load.pool
             ))),
             _ => Ok(()),
@@ -225,10 +226,10 @@ impl Router {
         let kept = settings.unwrap_or_default().slots_for_calls;
         let is_usable = |load: &Load| load.free > kept.min(load.slots - 1);
         if loads.iter().any(is_usable) {
-            "it waits for a node to start it".into()
+            "it is waiting for a node to start it".into()
         } else if loads.iter().any(|load| load.free > 0) {
             format!(
-                "the workers of pool {} are busy, except those that are left to ordinary calls; hint: add workers, or lower slots_for_calls",
+                "the workers of pool {} are busy, except those reserved for direct calls; hint: add workers, or lower slots_for_calls",
                 first.pool
             )
         } else {

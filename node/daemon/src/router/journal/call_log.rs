@@ -66,7 +66,7 @@ impl CallLog {
         if dropped > 0 {
             tracing::error!(
                 dropped,
-                "calls are not in the log, because {RECORDS_WAITING_MAX} other records waited"
+                "calls were dropped from the journal because {RECORDS_WAITING_MAX} other records were already queued"
             );
         }
     }
@@ -217,7 +217,7 @@ impl CallJournal {
             self.records.report_dropped();
             for (record, failure) in write_all(calls, |calls| self.log_entry(calls)).await {
                 metrics::counter!(DROPPED).increment(1);
-                tracing::error!(call_id = record.call_id, %failure, "the record of a call was refused");
+                tracing::error!(call_id = record.call_id, %failure, "a call's journal record was rejected");
             }
         }
     }

@@ -180,7 +180,7 @@ impl Router {
             search = returned;
             // For example, this node may not have an archived segment yet.
             continues = result.unwrap_or_else(|error| {
-                tracing::debug!(%error, "the search for lost calls ends early");
+                tracing::debug!(%error, "the search for lost calls stopped early");
                 false
             });
         }

@@ -206,7 +206,7 @@ impl CallJournal {
         let logged = self.log_end(call, request_id, ending).await;
         if let Err(failure) = &logged {
             let call_id = &call.call_id;
-            tracing::warn!(?failure, call_id, "the end of a call is not in the log");
+            tracing::warn!(?failure, call_id, "a call's outcome is not in the log");
         }
         logged.map(drop)
     }
@@ -247,7 +247,7 @@ impl CallJournal {
     /// The failure of a call that has run, but whose result is not in the log.
     pub(super) fn not_logged(&self, call: &ToolCall, failure: Failure) -> Failure {
         let message = format!(
-            "the result of call {} is not in the log: {}; it may be done; hint: check whether it is",
+            "the result of call {} is not in the log: {}; it may be done; hint: check whether it took effect",
             call.call_id,
             self.replica.status(failure).message()
         );

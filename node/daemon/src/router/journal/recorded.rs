@@ -116,7 +116,8 @@ impl CallJournal {
 /// The error for a repeated call whose first one has no response in the log.
 pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
     let message = format!(
-        "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it is, and use another key to run it again"
+        "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it \
+         took effect, and use another key to run it again"
     );
     Failure::uncertain(ErrorKind::Lost, message)
 }
@@ -124,7 +125,7 @@ pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
 /// The log has the end of another attempt, for example because the call was cancelled meanwhile.
 pub(crate) fn other_attempt(call: &ToolCall) -> Failure {
     let message = format!(
-        "an earlier attempt of call {} has ended it; it may be done; hint: check whether it is",
+        "an earlier attempt of call {} already completed it; it may be done; hint: check whether it took effect",
         call.call_id
     );
     Failure::uncertain(ErrorKind::Unknown, message)

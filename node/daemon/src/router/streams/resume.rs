@@ -143,14 +143,14 @@ impl Router {
     ) -> Result<(), Failure> {
         if !self.may_run_again(&call).await? {
             let message = format!(
-                "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that does no harm; only a tool that yields the same chunks in each run may be marked as idempotent, and then continues"
+                "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that is safe; to resume automatically, mark the tool as idempotent, but only if it yields the same chunks on every run"
             );
             return Err(Failure::uncertain(ErrorKind::Lost, message));
         }
         tracing::info!(
             call_id,
             next,
-            "running a lost stream again for the missing chunks"
+            "rerunning a lost stream to get the missing chunks"
         );
         let repetition = Repetition::new(call_id, logged, next);
         let mut chunks = self.stream_with_log(call, repetition).await?;

@@ -91,7 +91,7 @@ async fn read<T: Send + 'static>(
         Ok(result) => Ok((0, result)),
         Err(Failure::Storage(error)) if error.kind() == io::ErrorKind::InvalidInput => {
             Err(Failure::Invalid(format!(
-                "{error}; hint: ask for sizes and positions that the log has"
+                "{error}; hint: request sizes and positions that exist in the log"
             )))
         }
         Err(failure) => Err(failure),

@@ -114,7 +114,7 @@ pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionCo
 }
 
 pub(crate) fn ttl_ms(requested_s: i64, default_s: u64) -> Result<u64, Failure> {
-    let hint = "give a positive number, or 0 for the default";
+    let hint = "use a positive number, or 0 for the default";
     let seconds = match unsigned("ttl_seconds", requested_s, hint)? {
         0 => default_s,
         seconds => seconds,

@@ -70,7 +70,7 @@ async fn free_type(
     }
     match type_name.as_str() {
         ANY => Err(Failure::Refused(
-            "not all nodes know the type any; hint: finish the upgrade of all nodes, or use another type".into(),
+            "not all nodes support the type any; hint: finish the upgrade of all nodes, or use another type".into(),
         )),
         _ => Ok(type_name),
     }

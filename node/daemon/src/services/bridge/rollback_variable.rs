@@ -105,7 +105,7 @@ fn old_value(
             &row.name,
             end.remaining,
             view.value_bytes_max,
-            "fork the session at that moment instead",
+            "fork the session at that point instead",
         )
     })?;
     let items = decryptor.open_items(session_id, &row.name, items)?;

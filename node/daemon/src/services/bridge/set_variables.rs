@@ -62,6 +62,6 @@ fn message(identifier: &str, rejection: Rejection) -> String {
     match rejection.kind {
         _ if !rejection.message.is_empty() => rejection.message,
         RejectionKind::NotFound => Rejection::no_variable(identifier).message,
-        _ => "this update was refused when the request was first sent; hint: send it with a new request id to see the reason".into(),
+        _ => "this update was rejected when the request was first sent; hint: send it with a new request id to see the reason".into(),
     }
 }

@@ -67,7 +67,7 @@ fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
             let all: Vec<_> = JobState::ALL.iter().map(|state| state.name()).collect();
             let all = all.join(", ");
             Failure::Invalid(format!(
-                "{name:?} is no state of a job; hint: use one of {all}, or {OPEN}"
+                "{name:?} is not a job state; hint: use one of {all}, or {OPEN}"
             ))
         })
     };
@@ -143,7 +143,8 @@ impl Search {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
         let cursor = Cursor::of_token(token).ok_or_else(|| {
             Failure::Invalid(
-                "page_token is wrong; hint: send that of the previous page, or none".into(),
+                "page_token is invalid; hint: send the token from the previous page, or omit it"
+                    .into(),
             )
         })?;
         let mut page = ListJobsResponse::default();

@@ -78,7 +78,7 @@ pub(crate) fn page_of_tools(
 fn only_name(spec: ToolSpec) -> ToolSpec {
     ToolSpec {
         name: spec.name,
-        description: "(The description of this tool does not fit into a response.)".into(),
+        description: "(This tool's description is too large to include in the response.)".into(),
         metadata: [(SHORTENED.to_owned(), "true".to_owned())].into(),
         supports_streaming: spec.supports_streaming,
         session: spec.session,

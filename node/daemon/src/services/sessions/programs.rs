@@ -128,7 +128,7 @@ fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::denied(format!(
-        "user {name} may not change the programs of the whole cluster; hint: put the program into one of its sessions, {}",
+        "user {name} may not change cluster-wide programs; hint: put the program into one of its sessions, {}",
         sessions.join(", ")
     )))
 }

@@ -24,7 +24,7 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
     let position = token.map_or(request.at_position, |token| token.version_position);
     if position > 0 && !request.newest_first {
         let message =
-            "at_position and page_token need newest_first; hint: set it, and reverse the items";
+            "at_position and page_token require newest_first; hint: set it, and reverse the items";
         return Err(Failure::Invalid(message.into()));
     }
     let session_id = request.session_id.clone();
@@ -91,7 +91,7 @@ impl Token {
 
 fn wrong_token() -> Failure {
     Failure::Invalid(
-        "page_token does not belong to this list; hint: send next_page_token of the previous part"
+        "page_token does not belong to this list; hint: send next_page_token from the previous page"
             .into(),
     )
 }
@@ -213,7 +213,8 @@ impl<'a> Reader<'a> {
         let version = version.filter(|version| [&version.id, &version.name].contains(&identifier));
         version.ok_or_else(|| {
             Failure::Invalid(format!(
-                "event {position} is no version of variable {identifier} on this node; hint: use its unsent_position, in a read that is not stale"
+                "event {position} is not a version of variable {identifier} on this node; hint: use its \
+                 unsent_position, in a read that is not stale"
             ))
         })
     }

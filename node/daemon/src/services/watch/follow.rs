@@ -46,7 +46,7 @@ pub(crate) struct Started {
 pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply<Started> {
     if request.variable_identifiers.len() > IDENTIFIERS_MAX {
         return Err(Failure::Invalid(format!(
-            "the watch names {} variables, the limit is {IDENTIFIERS_MAX}; hint: name none to watch the whole session",
+            "the watch names {} variables, the limit is {IDENTIFIERS_MAX}; hint: omit the names to watch the whole session",
             request.variable_identifiers.len()
         )));
     }
@@ -159,8 +159,8 @@ fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
 
 fn restored() -> Failure {
     Failure::Refused(
-        "the cluster was restored to an earlier moment, and changes that this watch has seen were undone; \
-         hint: read the variables again, and start a new watch"
+        "the cluster was restored to an earlier point in time, and changes that this watch has seen were \
+         undone; hint: read the variables again, and start a new watch"
             .into(),
     )
 }
@@ -326,7 +326,7 @@ impl Watch {
             return Ok(());
         }
         Err(Failure::Refused(
-            "the call that began this watch has ended; hint: watch while the tool runs".into(),
+            "the call that started this watch has ended; hint: watch while the tool runs".into(),
         ))
     }
 

@@ -19,7 +19,7 @@ pub(super) async fn read(
     parts: Parts,
 ) -> Reply<SessionExport> {
     if request.at_position > 0 && request.at_ms > 0 {
-        let message = "at_position and at_ms are both set; hint: give one of them";
+        let message = "at_position and at_ms are both set; hint: set only one of them";
         return Err(Failure::Invalid(message.into()));
     }
     let (replica, context) = (&scope.node.replica, &scope.context);

@@ -26,7 +26,7 @@ pub(crate) async fn handle(
         let send = move |part| match row_streams::send(&complete, part) {
             true => Ok(()),
             false => Err(Failure::FellBehind(
-                "the client reads the export too slowly; hint: retry".into(),
+                "the client is reading the export too slowly; hint: retry".into(),
                 None,
             )),
         };

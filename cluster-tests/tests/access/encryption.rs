@@ -246,7 +246,9 @@ async fn the_key_is_replaced_without_a_failed_request() {
     fs::write(&new, text.lines().next().unwrap()).unwrap();
 
     let file = |id: u64| -> PathBuf { dir.path().join(format!("{id}.key")) };
-    let mut spec = Spec::nodes(3).set("node.same_user_only", true);
+    let mut spec = Spec::nodes(3)
+        .quick_elections()
+        .set("node.same_user_only", true);
     for id in 1..=3 {
         fs::copy(&old, file(id)).unwrap();
         spec = spec.set_on(id, "node.key", path_value(&file(id)));
@@ -276,6 +278,7 @@ async fn plain_text_is_replaced_without_a_failed_request() {
     let key = dir.path().join("node.key");
     NodeKeys::create(&key).unwrap();
     let spec = Spec::nodes(3)
+        .quick_elections()
         .set("node.same_user_only", true)
         .set("node.insecure", true);
     let mut cluster = Cluster::start(spec).await;

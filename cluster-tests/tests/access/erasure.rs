@@ -346,7 +346,7 @@ async fn erasing_a_subject_makes_its_values_unreadable() {
 
 #[tokio::test]
 async fn only_sealed_sessions_have_subjects() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let client = cluster.client();
     let refused = |id: &'static str, subject: &'static str| {
         let client = client.clone();

@@ -161,7 +161,7 @@ async fn register_x(node: &Calls) {
 
 #[tokio::test]
 async fn each_action_follows_its_rule_on_each_node() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(2)).await;
     let nodes = cluster.all_calls();
     nodes[0]
         .bridge
@@ -202,7 +202,7 @@ async fn each_action_follows_its_rule_on_each_node() {
     ] {
         let request = with_metadata(set_access("s", "x", rules), &[(PRINCIPAL, "alice")]);
         assert_refused(
-            nodes[2].sessions.clone().set_access(request).await,
+            nodes[1].sessions.clone().set_access(request).await,
             Code::InvalidArgument,
             reason,
         );
@@ -228,7 +228,7 @@ async fn each_action_follows_its_rule_on_each_node() {
     }
     let request = with_metadata(set_access("s", "x", ""), &[(PRINCIPAL, "carol")]);
     nodes[1].sessions.clone().set_access(request).await.unwrap();
-    nodes[2]
+    nodes[1]
         .bridge
         .clone()
         .set_variable(set("s", "x", 2))

@@ -12,8 +12,8 @@ use snakepit_cluster_tests::signing::signing_cluster;
 use snakepit_cluster_tests::{Cluster, Spec, skip};
 
 /// A cluster with `x` in the session `s`.
-async fn with_variable(nodes: u64) -> Cluster {
-    let cluster = Cluster::start(Spec::nodes(nodes)).await;
+async fn with_variable(spec: Spec) -> Cluster {
+    let cluster = Cluster::start(spec).await;
     cluster.succeed(&["session", "create", "s"]);
     cluster.succeed(&["var", "set", "x", "1", "-s", "s"]);
     cluster
@@ -39,7 +39,7 @@ async fn restore(cluster: &mut Cluster, words: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
-    let mut cluster = with_variable(3).await;
+    let mut cluster = with_variable(Spec::nodes(3).quick_elections()).await;
     let old = lose(&mut cluster);
     restore(&mut cluster, &[text(&old), "--copy"]).await;
     cluster.node(2).start();
@@ -87,7 +87,7 @@ async fn only_a_real_restore_stops_old_nodes_and_an_operator_can_undo_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_notices_a_second_restore_of_the_same_events() {
-    let mut cluster = with_variable(1).await;
+    let mut cluster = with_variable(Spec::nodes(1)).await;
     let old = lose(&mut cluster);
     restore(&mut cluster, &[text(&old)]).await;
     cluster.succeed(&["var", "set", "x", "2", "-s", "s"]);
@@ -110,7 +110,7 @@ async fn a_watch_notices_a_second_restore_of_the_same_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
-    let cluster = with_variable(1).await;
+    let cluster = with_variable(Spec::nodes(1)).await;
     let dir = &cluster.node_ref(1).dir;
     let (folder, unmounted) = (dir.join("backup"), dir.join("share/backup"));
     assert_eq!(cluster.succeed(&["backup", text(&folder)]).1, "");
@@ -151,7 +151,7 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_without_a_trace_fails_the_rehearsal_until_all_files_are_reread() {
-    let cluster = with_variable(1).await;
+    let cluster = with_variable(Spec::nodes(1)).await;
     let folder = cluster.node_ref(1).dir.join("backup");
     let back_up = |flags: &[&str]| cluster.run(&[&["backup", text(&folder)], flags].concat());
     let (made, _) = cluster.succeed(&["backup", text(&folder)]);
@@ -201,7 +201,7 @@ async fn root_restores_for_the_user_of_the_service() {
         return skip("only root can run programs as another user");
     }
     const NOBODY: u32 = 65_534;
-    let mut cluster = with_variable(1).await;
+    let mut cluster = with_variable(Spec::nodes(1)).await;
     let old = lose(&mut cluster);
     let node = cluster.node_ref(1);
     std::os::unix::fs::chown(&node.dir, Some(NOBODY), Some(NOBODY)).unwrap();
@@ -217,7 +217,7 @@ async fn root_restores_for_the_user_of_the_service() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_for_tests_writes_to_no_folder_of_its_source() {
-    let cluster = with_variable(1).await;
+    let cluster = with_variable(Spec::nodes(1)).await;
     cluster.succeed(&["session", "create", "sealed:a", "--subject", "ada"]);
     let dir = &cluster.node_ref(1).dir;
     let (folder, keys, other) = (dir.join("backup"), dir.join("keys"), dir.join("other"));

@@ -116,7 +116,7 @@ async fn a_pause_of_the_machine_is_no_outage() {
 /// A leader without a majority cannot serve, whatever its role says.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_majority_is_reported_and_the_rest_can_be_saved() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let leader = cluster.leader().await;
     let client = cluster.client();
     client

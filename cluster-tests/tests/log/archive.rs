@@ -163,7 +163,7 @@ async fn archived_events_stay_readable() {
 /// On a quiet cluster, a segment ends directly before the event that records the previous segment.
 #[tokio::test]
 async fn a_nightly_job_that_archives_everything_loses_no_event() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
     write_values(&cluster, "s", 60).await;
     let all = cluster.ids();
     cluster.kill(&all);

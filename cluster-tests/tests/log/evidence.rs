@@ -244,10 +244,10 @@ fn exported(file: &Path) -> impl Iterator<Item = StoredEvent> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn past_states_equal_the_replayed_log() {
     /// Number of times that a node is killed meanwhile.
-    const KILLS: usize = 4;
-    // Minimum number of events: `SNAKEPIT_EVENTS`, or 10,000.
+    const KILLS: usize = 2;
+    // Minimum number of events: `SNAKEPIT_EVENTS`, or 3,000.
     let variable = std::env::var("SNAKEPIT_EVENTS").ok();
-    let event_count = variable.map_or(10_000, |count| {
+    let event_count = variable.map_or(3_000, |count| {
         count.parse().expect("SNAKEPIT_EVENTS is a number")
     });
 

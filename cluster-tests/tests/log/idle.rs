@@ -6,7 +6,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
 #[tokio::test]
 async fn freed_buffers_lose_no_write() {
-    let spec = Spec::nodes(3).set(
+    let spec = Spec::nodes(3).quick_elections().set(
         "log.level",
         "\"info,openraft=error,snakepit_node::run::idle=debug\"",
     );

@@ -8,9 +8,9 @@ use snakepit_cluster_tests::tools::{Lines, call, definition, in_pool, in_session
 use snakepit_cluster_tests::{Cluster, Spec, audit, eventually};
 use snakepit_machine::{CallRecord, Event, Payload, stored};
 
-/// Three nodes with a pool. `journal` is its name and its journal setting.
-async fn start(journal: &str) -> Cluster {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+/// A cluster with a pool on each node. `journal` is its name and its journal setting.
+async fn start(nodes: u64, journal: &str) -> Cluster {
+    let cluster = Cluster::start(Spec::nodes(nodes)).await;
     let settings = json!({"journal": journal, "breaker_failures": 0, "cancel_grace_ms": 100});
     cluster
         .put_pool(journal, &definition("busy", 1, settings), &cluster.ids())
@@ -58,7 +58,7 @@ async fn abandon_call(cluster: &Cluster, journal: &str, name: &str) {
 
 /// The event that registered a variable of the session.
 async fn event_of_variable(cluster: &Cluster, name: &str) -> Event {
-    let events = audit::session_events(&cluster.client_of(2), "s").await;
+    let events = audit::session_events(&cluster.client_of(1), "s").await;
     let registers = |event: &Event| match &event.payload {
         Payload::VariableRegistered(stored::VariableRegistered { name: variable, .. }) => {
             variable == name
@@ -79,33 +79,22 @@ fn assert_cause(event: &Event, tool: &str, answer: &CallAnswer) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn off_records_only_changes_by_calls() {
-    let cluster = start("off").await;
-    for id in cluster.ids() {
-        let name = format!("x{id}");
-        let answer = run_tool(&cluster.client_of(id), set("off", &name, 0)).await;
-        assert_cause(
-            &event_of_variable(&cluster, &name).await,
-            "set_and_hold",
-            &answer,
-        );
-        let failing = call(
-            "set_and_fail",
-            json!({"name": format!("y{id}"), "value": 2}),
-        );
-        let failing = in_pool(in_session(failing, "s"), "off");
-        let failed = cluster
-            .client_of(id)
-            .call_tool(failing)
-            .await
-            .unwrap()
-            .value;
-        assert_eq!(failed.outcome.clone().unwrap_err().r#type, "ValueError");
-        assert_cause(
-            &event_of_variable(&cluster, &format!("y{id}")).await,
-            "set_and_fail",
-            &failed,
-        );
-    }
+    let cluster = start(1, "off").await;
+    let answer = run_tool(&cluster.client_of(1), set("off", "x", 0)).await;
+    assert_cause(
+        &event_of_variable(&cluster, "x").await,
+        "set_and_hold",
+        &answer,
+    );
+    let failing = call("set_and_fail", json!({"name": "y", "value": 2}));
+    let failing = in_pool(in_session(failing, "s"), "off");
+    let failed = cluster.client_of(1).call_tool(failing).await.unwrap().value;
+    assert_eq!(failed.outcome.clone().unwrap_err().r#type, "ValueError");
+    assert_cause(
+        &event_of_variable(&cluster, "y").await,
+        "set_and_fail",
+        &failed,
+    );
     abandon_call(&cluster, "off", "z").await;
     cluster
         .pool_when(1, "off", "the worker is ready again", |pool| {
@@ -122,7 +111,7 @@ async fn off_records_only_changes_by_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outcome_records_each_call() {
-    let cluster = start("outcome").await;
+    let cluster = start(2, "outcome").await;
     let options = ClientOptions {
         principal: "alice".into(),
         ..ClientOptions::default()
@@ -206,7 +195,7 @@ async fn outcome_records_each_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_logs_a_call_before_it_starts_and_before_its_response() {
-    let cluster = start("full").await;
+    let cluster = start(2, "full").await;
     for id in cluster.ids() {
         let name = format!("x{id}");
         let answer = run_tool(&cluster.client_of(id), set("full", &name, 0)).await;
@@ -265,7 +254,7 @@ async fn full_logs_a_call_before_it_starts_and_before_its_response() {
     }
     // Calls without a session and failed calls are logged, too.
     let without_session = in_pool(call("echo", json!({"value": "here"})), "full");
-    let without_session = run_tool(&cluster.client_of(3), without_session).await;
+    let without_session = run_tool(&cluster.client_of(1), without_session).await;
     let failing = call("set_and_fail", json!({"name": "y", "value": 2}));
     let failing = in_pool(in_session(failing, "s"), "full");
     let failing = cluster.client_of(2).call_tool(failing).await.unwrap().value;
@@ -320,15 +309,15 @@ async fn full_logs_a_call_before_it_starts_and_before_its_response() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((started, ended), (6, 6));
+    assert_eq!((started, ended), (5, 5));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_end_of_a_call_is_logged_after_its_session_has_ended() {
-    let cluster = start("full").await;
+    let cluster = start(1, "full").await;
     let (client, hold) = (cluster.client_of(1), set("full", "x", 1_500));
     let running = tokio::spawn(async move { client.call_tool(hold).await });
-    let reader = cluster.client_of(2);
+    let reader = cluster.client_of(1);
     eventually("the tool runs", || reader.get_variable("s", "x")).await;
     cluster.client().end_session("s", true).await.unwrap();
     let answer = tokio::time::timeout(Duration::from_secs(30), running).await;

@@ -158,7 +158,7 @@ async fn send_changes(nodes: Vec<Calls>, driver: u64, mut random: StdRng) -> Cou
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaying_all_kinds_of_changes_gives_the_rows_of_all_nodes() {
     let seed = seed::choose();
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let nodes = cluster.all_calls();
     let drivers = (0..CLIENTS).map(|driver| {
         tokio::spawn(send_changes(

@@ -247,7 +247,7 @@ async fn a_changed_segment_is_replaced() {
 /// Two nodes have the same damage while the third one is down. They heal as soon as it is back.
 #[tokio::test]
 async fn damaged_nodes_serve_reads_until_another_node_has_an_intact_copy() {
-    let mut cluster = start(spec()).await;
+    let mut cluster = start(spec().quick_elections()).await;
     let intact = cluster.follower().await;
     let damaged = cluster.others(intact);
     for id in cluster.ids() {
@@ -291,7 +291,7 @@ async fn ready_after(cluster: &Cluster, id: u64, text: &str) -> (String, String)
 /// A node must heal, but the other nodes are down. It says what to do, and continues when they are back.
 #[tokio::test]
 async fn a_node_that_waits_for_an_intact_copy_reports_it() {
-    let mut cluster = start(spec()).await;
+    let mut cluster = start(spec().quick_elections()).await;
     let id = cluster.follower().await;
     let others = cluster.others(id);
     for id in cluster.ids() {

@@ -25,7 +25,7 @@ async fn wait_for(cluster: &Cluster, id: u64, metric: &str, expected: f64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_serve_the_metrics_of_alerts_and_dashboard() {
-    let cluster = Cluster::start(Spec::nodes(3).workers(1)).await;
+    let cluster = Cluster::start(Spec::nodes(3).workers_on(1, 1)).await;
     let echo = tools::call("echo", json!({"value": 1}));
     tools::run_tool(&cluster.client_of(1), echo).await;
     // The ends of workers are counted from the first one on.
@@ -55,7 +55,7 @@ async fn nodes_serve_the_metrics_of_alerts_and_dashboard() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_reports_lost_nodes() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     wait_for(&cluster, leader, "snakepit_voters", 3.0).await;

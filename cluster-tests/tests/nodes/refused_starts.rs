@@ -30,7 +30,7 @@ fn change_settings(cluster: &Cluster, change: impl FnOnce(String) -> String) {
 
 #[tokio::test]
 async fn invalid_settings_are_refused() {
-    let mut cluster = Cluster::prepare(Spec::nodes(1).set("raft.snapshot_entries", 5_000));
+    let mut cluster = Cluster::prepare(Spec::nodes(1).set("raft.snapshot_entries", 7_777));
     let check = |from: &str, to: &str, texts: &[&str]| {
         change_settings(&cluster, |text| {
             assert!(text.contains(from), "{text}");
@@ -48,8 +48,8 @@ async fn invalid_settings_are_refused() {
     check("[raft]", "[rafts]", &unknown);
     check("[raft]", "[raft", &["node.toml", "line"]);
     let wrong_kind = ["raft.snapshot_entries", "node.toml", "\"many\"", "100000"];
-    check("5000", "\"many\"", &wrong_kind);
-    check("5000", "5", &["raft.snapshot_entries: 5 ", "use 100 to"]);
+    check("7777", "\"many\"", &wrong_kind);
+    check("7777", "5", &["raft.snapshot_entries: 5 ", "use 100 to"]);
     check("\"tested\"", "\"\"", &["node.cluster_id", "1 to 128 bytes"]);
     check(
         "id = 1\n",

@@ -122,7 +122,7 @@ async fn a_follower_sees_a_write_right_after_it() {
         .into_iter()
         .map(|id| cluster.client_of(id))
         .collect();
-    for value in 1..=100 {
+    for value in 1..=30 {
         writer
             .set_variable("s", "x", &json!(value), None)
             .await

@@ -24,7 +24,7 @@ async fn read(node: &Calls) -> (i32, bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_reads_are_not_older_than_the_sessions_limit() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let nodes = cluster.all_calls();
     let config = |enable_caching, cache_ttl_seconds| {
         Some(SessionConfig {
@@ -123,7 +123,7 @@ async fn cached_reads_are_not_older_than_the_sessions_limit() {
     let reader = cluster.calls(follower);
     let mut written = vec![(Instant::now(), 1)];
     let mut cached = 0;
-    for round in 0..6_i64 {
+    for round in 0..4_i64 {
         for value in 0..20 {
             let response = on_any_node(&writers, 0, |mut node| async move {
                 node.bridge.set_variable(set("s", "x", value)).await

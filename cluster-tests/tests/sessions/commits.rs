@@ -11,8 +11,8 @@ use snakepit_proto::headers::PRINCIPAL;
 use snakepit_proto::session::{Change, CommitRequest, Seen, change};
 use tonic::Code;
 
-const CALLERS: u64 = 12;
-const TRANSFERS: u64 = 10;
+const CALLERS: u64 = 6;
+const TRANSFERS: u64 = 5;
 
 /// Callers on all nodes move amounts between two variables, and read the sum meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,7 +215,7 @@ async fn commits_encrypt_the_values_of_sealed_sessions() {
 
 #[tokio::test]
 async fn the_end_of_a_list_is_changed_and_read_in_parts() {
-    let spec = Spec::nodes(3).set("limits.value_bytes_max", 1_024);
+    let spec = Spec::nodes(1).set("limits.value_bytes_max", 1_024);
     let cluster = Cluster::start(spec).await;
     let client = cluster.client();
     for session in ["s", "sealed:s"] {

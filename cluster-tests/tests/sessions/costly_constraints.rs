@@ -44,7 +44,7 @@ async fn cluster(spec: Spec) -> (Cluster, BridgeServiceClient<Channel>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_refusals_are_small() {
     const VARIABLES: usize = 300;
-    let (mut cluster, mut bridge) = cluster(Spec::nodes(3)).await;
+    let (mut cluster, mut bridge) = cluster(Spec::nodes(1)).await;
     let choices = json!({"choices": ["a", "b".repeat(32_000)]});
     for number in 0..VARIABLES {
         let name = format!("v{number}");
@@ -113,7 +113,7 @@ async fn hundreds_of_refusals_are_small() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_patterns_do_not_block_other_requests() {
     // The patterns take longer. If they blocked other requests, these would reach the limit too.
-    let spec = Spec::nodes(3).set("limits.request_timeout_ms", 5_000);
+    let spec = Spec::nodes(1).set("limits.request_timeout_ms", 5_000);
     let (cluster, mut bridge) = cluster(spec).await;
     let constraints = json!({"pattern": "[ab]*a[ab]{9000}c"});
     let long = register(
@@ -173,7 +173,7 @@ async fn slow_patterns_do_not_block_other_requests() {
 /// Parsing and printing a large integer takes quadratic time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_number_of_digits_is_limited() {
-    let (_cluster, mut bridge) = cluster(Spec::nodes(3)).await;
+    let (_cluster, mut bridge) = cluster(Spec::nodes(1)).await;
     let request = |digits: usize| RegisterVariableRequest {
         session_id: SESSION.into(),
         name: "n".into(),

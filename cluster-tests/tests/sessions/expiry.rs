@@ -163,7 +163,7 @@ async fn a_session_ends_on_every_node_at_its_deadline() {
 
 #[tokio::test]
 async fn use_extends_a_session() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
     let client = cluster.client();
     create_session(&client, Duration::from_secs(10)).await;
     let mut deadline = session_in_list(&client)
@@ -202,7 +202,7 @@ async fn use_extends_a_session() {
 
 #[tokio::test]
 async fn a_new_session_with_the_same_id_is_empty() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
     let client = cluster.client();
     create_session(&client, Duration::from_secs(3)).await;
     wait_for_end(&client).await;

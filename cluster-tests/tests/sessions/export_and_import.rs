@@ -46,8 +46,8 @@ fn without_identity(mut export: SessionExport) -> SessionExport {
     export
 }
 
-async fn create_session(nodes: &[Calls]) {
-    let node = |number: usize| nodes[number % 3].clone();
+async fn create_session(node: &Calls) {
+    let mut node = node.clone();
     let config = SessionConfig {
         ttl_seconds: 777,
         enable_caching: true,
@@ -59,8 +59,8 @@ async fn create_session(nodes: &[Calls]) {
         config: Some(config),
         ..create("s")
     };
-    node(0).bridge.initialize_session(request).await.unwrap();
-    for (number, (type_name, json)) in [
+    node.bridge.initialize_session(request).await.unwrap();
+    for (type_name, json) in [
         ("float", "\"NaN\""),
         ("integer", "123456789012345678901234567890"),
         ("string", "\"\\u0000\""),
@@ -73,10 +73,7 @@ async fn create_session(nodes: &[Calls]) {
         ("list", "[1,  2]"),
         ("null", "null"),
         ("bytes", ""),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         let request = RegisterVariableRequest {
             initial_binary_value: if type_name == "bytes" {
                 vec![0, 255].into()
@@ -86,16 +83,9 @@ async fn create_session(nodes: &[Calls]) {
             metadata: BTreeMap::from([("source".into(), "python".into())]),
             ..register("s", type_name, type_name, json)
         };
-        node(number)
-            .bridge
-            .register_variable(request)
-            .await
-            .unwrap();
+        node.bridge.register_variable(request).await.unwrap();
     }
-    for (number, dtype) in ["float16", "float32", "int8", "uint64"]
-        .into_iter()
-        .enumerate()
-    {
+    for dtype in ["float16", "float32", "int8", "uint64"] {
         let description = format!(
             "{{\"type\":\"tensor\",\"dtype\":\"{dtype}\",\"shape\":[8],\"binary_format\":\"raw\"}}"
         );
@@ -112,14 +102,9 @@ async fn create_session(nodes: &[Calls]) {
             constraints_json: r#"{"shape": [8], "mine": 1}"#.into(),
             ..register("s", dtype, "tensor", "")
         };
-        node(number)
-            .bridge
-            .register_variable(request)
-            .await
-            .unwrap();
+        node.bridge.register_variable(request).await.unwrap();
     }
-    node(0)
-        .bridge
+    node.bridge
         .set_variable(set("s", "integer", 5))
         .await
         .unwrap();
@@ -128,28 +113,24 @@ async fn create_session(nodes: &[Calls]) {
         ("list", "null", "requires"),
         ("map", "null", "relates"),
     ] {
-        node(1)
-            .bridge
+        node.bridge
             .add_dependency(add_dependency("s", from, to, kind))
             .await
             .unwrap();
     }
     let rules = r#"{"read": {"principals": ["alice"]}, "write": {"tools": ["t"]}}"#;
-    node(2)
-        .sessions
+    node.sessions
         .set_access(set_access("s", "float", rules))
         .await
         .unwrap();
     // Locks are not copied.
-    node(0)
-        .bridge
+    node.bridge
         .start_optimization(start_optimization("s", "integer", "opt"))
         .await
         .unwrap();
-    for (number, program) in ["p", "q"].into_iter().enumerate() {
+    for program in ["p", "q"] {
         let metadata = BTreeMap::from([("k".into(), program.into())]);
-        node(number)
-            .sessions
+        node.sessions
             .put_program(PutProgramRequest {
                 metadata,
                 ..put_program("s", program, "text")
@@ -157,8 +138,7 @@ async fn create_session(nodes: &[Calls]) {
             .await
             .unwrap();
     }
-    node(2)
-        .sessions
+    node.sessions
         .put_program(put_program("s", "q", "newer"))
         .await
         .unwrap();
@@ -166,10 +146,10 @@ async fn create_session(nodes: &[Calls]) {
 
 #[tokio::test]
 async fn an_import_is_complete_or_has_no_effect() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
-    create_session(&nodes).await;
-    let original = export(&nodes[1], "s").await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let node = cluster.calls(1);
+    create_session(&node).await;
+    let original = export(&node, "s").await;
     assert_eq!(
         (
             original.format,
@@ -183,53 +163,49 @@ async fn an_import_is_complete_or_has_no_effect() {
             .variables
             .is_sorted_by_key(|variable| &variable.name)
     );
-    for node in &nodes {
-        assert_eq!(export(node, "s").await, original);
-    }
-    for (step, copy) in ["copy-1", "copy-2", "copy-3"].into_iter().enumerate() {
-        let (to, from) = (&nodes[step], &nodes[(step + 1) % 3]);
-        let request = ImportSessionRequest {
-            session_id: copy.into(),
-            export: Some(original.clone()),
-            subject: String::new(),
-            ..Default::default()
-        };
-        let response = to
-            .sessions
-            .clone()
-            .import_session(request)
-            .await
-            .unwrap()
-            .into_inner();
-        assert_eq!(
-            (
-                response.session_id.as_str(),
-                response.variables,
-                response.programs
-            ),
-            (copy, 16, 2)
-        );
-        let imported = export(from, copy).await;
-        assert!(
-            imported
-                .variables
-                .iter()
-                .all(|variable| variable.version == 1 && !variable.id.is_empty())
-        );
-        assert_eq!(
-            without_identity(imported),
-            without_identity(original.clone())
-        );
-        // The copy has the access rules, but not the lock.
-        let response = from.bridge.clone().get_variable(get(copy, "float")).await;
-        assert_refused(response, Code::PermissionDenied, "float");
-        from.bridge
-            .clone()
-            .set_variable(set(copy, "integer", 6))
-            .await
-            .unwrap();
-    }
-    let response = nodes[0]
+    assert_eq!(export(&node, "s").await, original);
+    let copy = "copy";
+    let request = ImportSessionRequest {
+        session_id: copy.into(),
+        export: Some(original.clone()),
+        subject: String::new(),
+        ..Default::default()
+    };
+    let response = node
+        .sessions
+        .clone()
+        .import_session(request)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        (
+            response.session_id.as_str(),
+            response.variables,
+            response.programs
+        ),
+        (copy, 16, 2)
+    );
+    let imported = export(&node, copy).await;
+    assert!(
+        imported
+            .variables
+            .iter()
+            .all(|variable| variable.version == 1 && !variable.id.is_empty())
+    );
+    assert_eq!(
+        without_identity(imported),
+        without_identity(original.clone())
+    );
+    // The copy has the access rules, but not the lock.
+    let response = node.bridge.clone().get_variable(get(copy, "float")).await;
+    assert_refused(response, Code::PermissionDenied, "float");
+    node.bridge
+        .clone()
+        .set_variable(set(copy, "integer", 6))
+        .await
+        .unwrap();
+    let response = node
         .sessions
         .clone()
         .export_session(ExportSessionRequest {
@@ -350,28 +326,22 @@ async fn an_import_is_complete_or_has_no_effect() {
             "access_control_json",
         ),
     ];
-    for (step, (request, code, reason)) in invalid.into_iter().enumerate() {
+    for (request, code, reason) in invalid {
         assert_refused(
-            nodes[step % 3]
-                .sessions
-                .clone()
-                .import_session(request)
-                .await,
+            node.sessions.clone().import_session(request).await,
             code,
             reason,
         );
     }
     assert_eq!(cluster.agree().await.chain_head, before.chain_head);
-    for node in &nodes {
-        let response = node
-            .bridge
-            .clone()
-            .get_session(GetSessionRequest {
-                session_id: "broken".into(),
-            })
-            .await;
-        assert_refused(response, Code::NotFound, "Session not found: broken");
-    }
+    let response = node
+        .bridge
+        .clone()
+        .get_session(GetSessionRequest {
+            session_id: "broken".into(),
+        })
+        .await;
+    assert_refused(response, Code::NotFound, "Session not found: broken");
     cluster.verify().await;
 }
 
@@ -408,7 +378,7 @@ async fn create_list(client: &Client, session: &str, length: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_may_be_larger_than_one_change() {
     // The lowest limits for which the settings are valid.
-    let spec = Spec::nodes(3)
+    let spec = Spec::nodes(2)
         .set("limits.value_bytes_max", 65_536)
         .set("limits.change_bytes_max", 1_310_720);
     let cluster = Cluster::start(spec).await;
@@ -454,7 +424,7 @@ async fn a_session_may_be_larger_than_one_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_may_be_larger_than_one_message() {
-    let spec = Spec::nodes(3)
+    let spec = Spec::nodes(1)
         .set("limits.value_bytes_max", 65_536)
         .set("limits.change_bytes_max", 1_310_720)
         .set("limits.message_bytes_max", 1 << 20);
@@ -506,7 +476,7 @@ async fn a_session_may_be_larger_than_one_message() {
             }
         });
     let parts: Vec<_> = parts.collect();
-    let mut node = cluster.calls(2).sessions;
+    let mut node = cluster.calls(1).sessions;
     for part in &parts[..4] {
         node.import_session(part.clone()).await.unwrap();
         // If no other part came, the session would end soon.

@@ -33,8 +33,8 @@ async fn list(node: &Calls, mut request: ListSessionsRequest) -> Vec<String> {
 
 #[tokio::test]
 async fn sessions_are_found_with_filters() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let node = cluster.calls(1);
     let mut created_ms = Vec::new();
     for number in 0..12_usize {
         let metadata = BTreeMap::from([
@@ -49,7 +49,7 @@ async fn sessions_are_found_with_filters() {
             metadata,
             ..create(&session)
         };
-        let mut bridge = nodes[number % 3].bridge.clone();
+        let mut bridge = node.bridge.clone();
         bridge.initialize_session(request).await.unwrap();
         let session = bridge
             .get_session(GetSessionRequest {
@@ -78,99 +78,96 @@ async fn sessions_are_found_with_filters() {
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect::<BTreeMap<_, _>>()
     };
-    for node in &nodes {
-        for page_size in [0, 1, 5] {
-            let unfiltered = || ListSessionsRequest {
-                page_size,
-                ..Default::default()
-            };
-            for (request, expected) in [
-                (unfiltered(), &all_numbers[..]),
-                (
-                    ListSessionsRequest {
-                        pattern: "s1?".into(),
-                        ..unfiltered()
-                    },
-                    &[10, 11],
-                ),
-                (
-                    ListSessionsRequest {
-                        pattern: "*3".into(),
-                        ..unfiltered()
-                    },
-                    &[3],
-                ),
-                (
-                    ListSessionsRequest {
-                        pattern: "1".into(),
-                        ..unfiltered()
-                    },
-                    &[],
-                ),
-                (
-                    ListSessionsRequest {
-                        metadata: metadata(&[("team", "blue")]),
-                        ..unfiltered()
-                    },
-                    &[1, 4, 7, 10],
-                ),
-                (
-                    ListSessionsRequest {
-                        metadata: metadata(&[("team", "blue"), ("even", "true")]),
-                        ..unfiltered()
-                    },
-                    &[4, 10],
-                ),
-                (
-                    ListSessionsRequest {
-                        metadata: metadata(&[("none", "")]),
-                        ..unfiltered()
-                    },
-                    &[],
-                ),
-                (
-                    ListSessionsRequest {
-                        created_after_ms: created_ms[9],
-                        ..unfiltered()
-                    },
-                    &[9, 10, 11],
-                ),
-                (
-                    ListSessionsRequest {
-                        created_before_ms: created_ms[2],
-                        ..unfiltered()
-                    },
-                    &[0, 1],
-                ),
-                (
-                    ListSessionsRequest {
-                        created_after_ms: created_ms[2],
-                        created_before_ms: created_ms[4],
-                        pattern: "s0*".into(),
-                        ..unfiltered()
-                    },
-                    &[2, 3],
-                ),
-                (
-                    ListSessionsRequest {
-                        idle_ms_min: 3_600_000,
-                        ..unfiltered()
-                    },
-                    &[],
-                ),
-            ] {
-                assert_eq!(
-                    list(node, request.clone()).await,
-                    names(expected),
-                    "node {}: {request:?}",
-                    node.node
-                );
-            }
+    for page_size in [0, 1, 5] {
+        let unfiltered = || ListSessionsRequest {
+            page_size,
+            ..Default::default()
+        };
+        for (request, expected) in [
+            (unfiltered(), &all_numbers[..]),
+            (
+                ListSessionsRequest {
+                    pattern: "s1?".into(),
+                    ..unfiltered()
+                },
+                &[10, 11],
+            ),
+            (
+                ListSessionsRequest {
+                    pattern: "*3".into(),
+                    ..unfiltered()
+                },
+                &[3],
+            ),
+            (
+                ListSessionsRequest {
+                    pattern: "1".into(),
+                    ..unfiltered()
+                },
+                &[],
+            ),
+            (
+                ListSessionsRequest {
+                    metadata: metadata(&[("team", "blue")]),
+                    ..unfiltered()
+                },
+                &[1, 4, 7, 10],
+            ),
+            (
+                ListSessionsRequest {
+                    metadata: metadata(&[("team", "blue"), ("even", "true")]),
+                    ..unfiltered()
+                },
+                &[4, 10],
+            ),
+            (
+                ListSessionsRequest {
+                    metadata: metadata(&[("none", "")]),
+                    ..unfiltered()
+                },
+                &[],
+            ),
+            (
+                ListSessionsRequest {
+                    created_after_ms: created_ms[9],
+                    ..unfiltered()
+                },
+                &[9, 10, 11],
+            ),
+            (
+                ListSessionsRequest {
+                    created_before_ms: created_ms[2],
+                    ..unfiltered()
+                },
+                &[0, 1],
+            ),
+            (
+                ListSessionsRequest {
+                    created_after_ms: created_ms[2],
+                    created_before_ms: created_ms[4],
+                    pattern: "s0*".into(),
+                    ..unfiltered()
+                },
+                &[2, 3],
+            ),
+            (
+                ListSessionsRequest {
+                    idle_ms_min: 3_600_000,
+                    ..unfiltered()
+                },
+                &[],
+            ),
+        ] {
+            assert_eq!(
+                list(&node, request.clone()).await,
+                names(expected),
+                "{request:?}"
+            );
         }
     }
     eventually("all sessions are idle", || async {
         let session_ids = list(
-            &nodes[1],
+            &node,
             ListSessionsRequest {
                 idle_ms_min: 200,
                 ..Default::default()

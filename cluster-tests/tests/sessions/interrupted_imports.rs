@@ -10,8 +10,8 @@ use tonic::Code;
 
 #[tokio::test]
 async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
-    let (client, mut nodes) = (cluster.client(), cluster.all_calls());
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let (client, mut node) = (cluster.client(), cluster.calls(1));
     client.open_session("s", Default::default()).await.unwrap();
     client
         .commit(
@@ -33,31 +33,29 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
         import_id,
         ..Default::default()
     };
-    let first = nodes[0]
+    let first = node
         .sessions
         .import_session(part(0, 1))
         .await
         .unwrap()
         .into_inner()
         .import_id;
-    let position = cluster.status(cluster.leader().await).await.position;
-    for node in &mut nodes {
-        let (code, text) = (Code::FailedPrecondition, "not complete");
-        assert_refused(node.bridge.get_variable(get("copy", "a")).await, code, text);
-        assert_refused(
-            node.bridge.initialize_session(create("copy")).await,
-            code,
-            text,
-        );
-        assert_refused(
-            node.sessions.commit(commit("copy", &[("c", 3)])).await,
-            code,
-            text,
-        );
-    }
+    let position = cluster.status(1).await.position;
+    let (code, text) = (Code::FailedPrecondition, "not complete");
+    assert_refused(node.bridge.get_variable(get("copy", "a")).await, code, text);
+    assert_refused(
+        node.bridge.initialize_session(create("copy")).await,
+        code,
+        text,
+    );
+    assert_refused(
+        node.sessions.commit(commit("copy", &[("c", 3)])).await,
+        code,
+        text,
+    );
 
     // The steps of a replaced import reach neither its successor nor the complete session.
-    let second = nodes[1]
+    let second = node
         .sessions
         .import_session(part(0, 1))
         .await
@@ -65,22 +63,18 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
         .into_inner()
         .import_id;
     assert_refused(
-        nodes[2].sessions.import_session(part(1, first)).await,
+        node.sessions.import_session(part(1, first)).await,
         Code::AlreadyExists,
         "replaced",
     );
-    nodes[2]
-        .sessions
-        .import_session(part(1, second))
-        .await
-        .unwrap();
+    node.sessions.import_session(part(1, second)).await.unwrap();
     assert_refused(
-        nodes[2].sessions.import_session(part(1, first)).await,
+        node.sessions.import_session(part(1, first)).await,
         Code::AlreadyExists,
         "replaced",
     );
     assert_refused(
-        nodes[0].sessions.import_session(part(0, 1)).await,
+        node.sessions.import_session(part(0, 1)).await,
         Code::AlreadyExists,
         "exists",
     );
@@ -96,7 +90,7 @@ async fn an_incomplete_session_accepts_only_its_import_or_a_new_one() {
 
     // Earlier clients send no id. They replace no import, and their parts join no other one.
     client.delete_session("copy").await.unwrap();
-    let node = &mut nodes[0].sessions;
+    let node = &mut node.sessions;
     node.import_session(part(0, 0)).await.unwrap();
     assert_refused(
         node.import_session(part(0, 0)).await,

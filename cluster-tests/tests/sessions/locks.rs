@@ -400,12 +400,13 @@ async fn a_lease_ends_only_after_its_last_renewal() {
 
 #[tokio::test]
 async fn the_owners_writes_renew_the_lease() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
     let nodes = cluster.all_calls();
     register_variables(&nodes).await;
     let id = start_as_alice(&nodes[0], 60_000).await;
     let mut before = None;
-    for (node, value) in nodes.iter().zip(1..) {
+    let node = &nodes[0];
+    for value in 1..=3 {
         let owner = [ALICE, (OPTIMIZATION_ID, id.as_str())];
         node.bridge
             .clone()

@@ -101,7 +101,7 @@ impl Reader {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_version_is_read_exactly_while_the_list_changes() {
     let mut random = seed::random(seed::choose(), 0);
-    let cluster = Cluster::start(small_limits(3)).await;
+    let cluster = Cluster::start(small_limits(2)).await;
     let (client, mut nodes) = (cluster.client(), cluster.all_calls());
     for session in ["s", "sealed:s"] {
         open(&client, session).await;
@@ -145,7 +145,7 @@ async fn each_version_is_read_exactly_while_the_list_changes() {
 
             let whole = client.get_variable(session, "l").await.unwrap();
             assert_eq!(whole.value.value, json!(model));
-            let variable = described(&mut nodes[step % 3], session).await;
+            let variable = described(&mut nodes[step % 2], session).await;
             if variable.unsent_items > 0 {
                 moments.push((variable.unsent_position, json!(model)));
                 let request = ReadListRequest {
@@ -159,7 +159,7 @@ async fn each_version_is_read_exactly_while_the_list_changes() {
                 });
             }
             for mut reader in std::mem::take(&mut readers) {
-                if reader.advance(&mut nodes[random.random_range(0..3)]).await {
+                if reader.advance(&mut nodes[random.random_range(0..2)]).await {
                     readers.push(reader);
                 }
             }

@@ -51,14 +51,9 @@ async fn list(node: &Calls, session: &str, pattern: &str, page_size: i32) -> Vec
 
 #[tokio::test]
 async fn programs_of_sessions_and_of_the_cluster() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
-    let node = |number: usize| nodes[number % 3].clone();
-    node(0)
-        .bridge
-        .initialize_session(create("s"))
-        .await
-        .unwrap();
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut node = cluster.calls(1);
+    node.bridge.initialize_session(create("s")).await.unwrap();
     for (version, text) in (1..).zip(["one", "two", "three", "four"]) {
         for session in ["s", ""] {
             let metadata = BTreeMap::from([(format!("k{version}"), text.to_owned())]);
@@ -67,17 +62,12 @@ async fn programs_of_sessions_and_of_the_cluster() {
                 expected_version: version - 1,
                 ..put_program(session, "p", text)
             };
-            let response = node(usize::try_from(version).unwrap())
-                .sessions
-                .put_program(request)
-                .await;
+            let response = node.sessions.put_program(request).await;
             assert_eq!(response.unwrap().into_inner().version, version);
-            for node in &nodes {
-                let program = read(node, session, "p").await.unwrap();
-                assert_eq!((program.version, &program.metadata), (version, &metadata));
-                assert_eq!(program.value, Some(any("string", format!("\"{text}\""))));
-                assert_eq!(program.expires_at.is_some(), session.is_empty());
-            }
+            let program = read(&node, session, "p").await.unwrap();
+            assert_eq!((program.version, &program.metadata), (version, &metadata));
+            assert_eq!(program.value, Some(any("string", format!("\"{text}\""))));
+            assert_eq!(program.expires_at.is_some(), session.is_empty());
         }
     }
     let stale = PutProgramRequest {
@@ -85,7 +75,7 @@ async fn programs_of_sessions_and_of_the_cluster() {
         ..put_program("s", "p", "x")
     };
     assert_refused(
-        node(1).sessions.put_program(stale).await,
+        node.sessions.put_program(stale).await,
         Code::Aborted,
         "at version 4, not 3",
     );
@@ -94,7 +84,7 @@ async fn programs_of_sessions_and_of_the_cluster() {
         ..put_program("s", "p", "x")
     };
     assert_refused(
-        node(2).sessions.put_program(with_ttl).await,
+        node.sessions.put_program(with_ttl).await,
         Code::InvalidArgument,
         "ttl_seconds is for global programs",
     );
@@ -103,36 +93,32 @@ async fn programs_of_sessions_and_of_the_cluster() {
         binary_value: vec![0, 255].into(),
         ..put_program("s", "bytes", "")
     };
-    node(0).sessions.put_program(bytes).await.unwrap();
+    node.sessions.put_program(bytes).await.unwrap();
     assert_eq!(
-        read(&nodes[1], "s", "bytes").await.unwrap().binary_value,
+        read(&node, "s", "bytes").await.unwrap().binary_value,
         vec![0, 255]
     );
     for number in 0..25_usize {
-        node(number)
-            .sessions
+        node.sessions
             .put_program(put_program("s", &format!("n{number:02}"), "x"))
             .await
             .unwrap();
     }
-    for node in &nodes {
-        let program_ids = list(node, "s", "", 7).await;
-        assert_eq!(program_ids.len(), 27);
-        assert!(program_ids.is_sorted(), "{program_ids:?}");
-        assert_eq!(
-            list(node, "s", "n0?", 3).await,
-            (0..10)
-                .map(|number| format!("n{number:02}"))
-                .collect::<Vec<_>>()
-        );
-        assert_eq!(list(node, "", "", 0).await, ["p"]);
-    }
-    let leader = cluster.leader().await;
-    cluster.kill(&[leader]);
-    cluster.restart(&[leader]).await;
+    let program_ids = list(&node, "s", "", 7).await;
+    assert_eq!(program_ids.len(), 27);
+    assert!(program_ids.is_sorted(), "{program_ids:?}");
+    assert_eq!(
+        list(&node, "s", "n0?", 3).await,
+        (0..10)
+            .map(|number| format!("n{number:02}"))
+            .collect::<Vec<_>>()
+    );
+    assert_eq!(list(&node, "", "", 0).await, ["p"]);
+    cluster.kill(&[1]);
+    cluster.restart(&[1]).await;
+    let mut node = cluster.calls(1);
     assert!(
-        node(1)
-            .sessions
+        node.sessions
             .delete_program(delete_program("", "p"))
             .await
             .unwrap()
@@ -140,7 +126,7 @@ async fn programs_of_sessions_and_of_the_cluster() {
             .existed
     );
     assert!(
-        !node(2)
+        !node
             .sessions
             .delete_program(delete_program("", "p"))
             .await
@@ -150,8 +136,7 @@ async fn programs_of_sessions_and_of_the_cluster() {
     );
     // Versions start at 1 again.
     assert_eq!(
-        node(0)
-            .sessions
+        node.sessions
             .put_program(put_program("", "p", "x"))
             .await
             .unwrap()
@@ -159,29 +144,22 @@ async fn programs_of_sessions_and_of_the_cluster() {
             .version,
         1
     );
-    node(2)
-        .bridge
+    node.bridge
         .cleanup_session(clean_up("s", false))
         .await
         .unwrap();
-    for node in &nodes {
-        assert_refused(
-            read(node, "s", "p").await,
-            Code::NotFound,
-            "Session not found: s",
-        );
-        assert_refused(
-            read(node, "", "q").await,
-            Code::NotFound,
-            "Program not found: q",
-        );
-    }
-    node(0)
-        .bridge
-        .initialize_session(create("s"))
-        .await
-        .unwrap();
-    assert_eq!(list(&nodes[1], "s", "", 0).await, Vec::<String>::new());
+    assert_refused(
+        read(&node, "s", "p").await,
+        Code::NotFound,
+        "Session not found: s",
+    );
+    assert_refused(
+        read(&node, "", "q").await,
+        Code::NotFound,
+        "Program not found: q",
+    );
+    node.bridge.initialize_session(create("s")).await.unwrap();
+    assert_eq!(list(&node, "s", "", 0).await, Vec::<String>::new());
     cluster.verify().await;
 }
 

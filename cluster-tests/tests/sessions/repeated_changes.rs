@@ -35,7 +35,7 @@ async fn send_again(nodes: &[Calls], changes: &[Change], answers: &[String], pha
 
 #[tokio::test]
 async fn each_change_can_be_repeated_after_a_crash_and_a_restart() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let nodes = cluster.all_calls();
     for session in ["given", "ending"] {
         nodes[0]

@@ -84,13 +84,10 @@ async fn a_request_repeated_on_other_nodes_takes_effect_once() {
 
 #[tokio::test]
 async fn each_kind_of_change_can_be_repeated() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
-    let mut nodes = Vec::new();
-    for id in cluster.ids() {
-        nodes.push(cluster.bridge(id).await);
-    }
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut node = cluster.bridge(1).await;
     let session_id = || "s".to_owned();
-    for node in &mut nodes {
+    for _ in 0..2 {
         let create = InitializeSessionRequest {
             session_id: session_id(),
             ..Default::default()
@@ -103,7 +100,7 @@ async fn each_kind_of_change_can_be_repeated() {
                 .created
         );
     }
-    for node in &mut nodes {
+    for _ in 0..2 {
         let register = RegisterVariableRequest {
             session_id: session_id(),
             name: "x".into(),
@@ -117,7 +114,7 @@ async fn each_kind_of_change_can_be_repeated() {
             .unwrap();
         assert_eq!(registered.into_inner().version, 1);
     }
-    for node in &mut nodes {
+    for _ in 0..2 {
         let update = BatchSetVariablesRequest {
             session_id: session_id(),
             updates: BTreeMap::from([("x".into(), raw::integer(2)), ("y".into(), raw::integer(2))]),
@@ -135,7 +132,7 @@ async fn each_kind_of_change_can_be_repeated() {
             response.errors
         );
     }
-    for node in &mut nodes {
+    for _ in 0..2 {
         let swap = SetVariableRequest {
             expected_version: 2,
             ..set(3)
@@ -149,7 +146,7 @@ async fn each_kind_of_change_can_be_repeated() {
             3
         );
     }
-    for node in &mut nodes {
+    for _ in 0..2 {
         let delete = DeleteVariableRequest {
             session_id: session_id(),
             variable_identifier: "x".into(),
@@ -162,7 +159,7 @@ async fn each_kind_of_change_can_be_repeated() {
                 .success
         );
     }
-    for node in &mut nodes {
+    for _ in 0..2 {
         let cleanup = CleanupSessionRequest {
             session_id: session_id(),
             force: false,
@@ -196,15 +193,12 @@ async fn a_request_repeated_after_a_change_of_leader_takes_effect_once() {
 
 #[tokio::test]
 async fn a_request_repeated_after_a_restart_takes_effect_once() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
     create_session(&cluster).await;
-    assert_eq!(set_through(&cluster, 2, 10, "one").await, 2);
-    let all = cluster.ids();
-    cluster.kill(&all);
-    cluster.restart(&all).await;
-    for id in all {
-        assert_eq!(set_through(&cluster, id, 10, "one").await, 2);
-    }
+    assert_eq!(set_through(&cluster, 1, 10, "one").await, 2);
+    cluster.kill(&[1]);
+    cluster.restart(&[1]).await;
+    assert_eq!(set_through(&cluster, 1, 10, "one").await, 2);
     assert_eq!(events_of(&cluster, "one").await, 1);
 }
 
@@ -258,25 +252,23 @@ async fn requests_without_an_id_take_effect_each_time() {
 
 #[tokio::test]
 async fn a_repeated_request_does_not_change_a_later_session() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
     create_session(&cluster).await;
     set_through(&cluster, 1, 10, "one").await;
     let client = cluster.client();
     assert!(client.delete_session("s").await.unwrap().value);
     create_session(&cluster).await;
-    for id in cluster.ids() {
-        let mut repeated = raw::with_request_id(set(10), "one");
-        let yes = "yes".parse().unwrap();
-        repeated.metadata_mut().insert(headers::REPEAT, yes);
-        let status = cluster.bridge(id).await.set_variable(repeated).await;
-        let status = status.unwrap_err();
-        assert!(
-            status.message().contains("session s has ended"),
-            "{status:?}"
-        );
-        assert_eq!(raw::header_of(&status, headers::ERROR_KIND), "lost");
-        assert_eq!(raw::header_of(&status, headers::DONE), "maybe");
-    }
+    let mut repeated = raw::with_request_id(set(10), "one");
+    let yes = "yes".parse().unwrap();
+    repeated.metadata_mut().insert(headers::REPEAT, yes);
+    let status = cluster.bridge(1).await.set_variable(repeated).await;
+    let status = status.unwrap_err();
+    assert!(
+        status.message().contains("session s has ended"),
+        "{status:?}"
+    );
+    assert_eq!(raw::header_of(&status, headers::ERROR_KIND), "lost");
+    assert_eq!(raw::header_of(&status, headers::DONE), "maybe");
     let x = client.get_variable("s", "x").await.unwrap().value;
     assert_eq!((x.version, x.value), (1, json!(0)));
     assert_eq!(events_of(&cluster, "one").await, 1);

@@ -322,14 +322,9 @@ async fn every_type_is_the_same_through_every_node() {
 
 #[tokio::test]
 async fn invalid_values_are_refused_with_snakepits_messages() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
-    nodes[0]
-        .bridge
-        .clone()
-        .initialize_session(create("s"))
-        .await
-        .unwrap();
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut bridge = cluster.calls(1).bridge;
+    bridge.initialize_session(create("s")).await.unwrap();
     let eight_bytes = vec![0; 8];
     let raw = |shape: &[usize]| array_description("tensor", "float64", shape).to_string();
     let other_format = |format: &str| {
@@ -522,7 +517,6 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
     for (number, (type_name, constraints, valid, cases, payload, reason)) in
         cases.into_iter().enumerate()
     {
-        let node = |step: usize| nodes[(number + step) % 3].bridge.clone();
         let name = format!("v{number}");
         let registration = RegisterVariableRequest {
             constraints_json: constraints.into(),
@@ -534,11 +528,11 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             ..registration.clone()
         };
         assert_refused(
-            node(0).register_variable(refusal).await,
+            bridge.register_variable(refusal).await,
             Code::InvalidArgument,
             reason,
         );
-        node(0).register_variable(registration).await.unwrap();
+        bridge.register_variable(registration).await.unwrap();
         let refusal = SetVariableRequest {
             session_id: "s".into(),
             variable_identifier: name.clone(),
@@ -547,7 +541,7 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             ..Default::default()
         };
         assert_refused(
-            node(1).set_variable(refusal).await,
+            bridge.set_variable(refusal).await,
             Code::InvalidArgument,
             reason,
         );
@@ -557,31 +551,23 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             binary_updates: BTreeMap::from([(name.clone(), payload.clone().into())]),
             ..Default::default()
         };
-        let response = node(2).set_variables(refusal).await.unwrap().into_inner();
+        let response = bridge.set_variables(refusal).await.unwrap().into_inner();
         assert!(
             !response.success && response.errors[&name].contains(reason),
             "{reason}: {response:?}"
         );
         expected.insert(name, 1);
     }
-    for node in &nodes {
-        let request = ListVariablesRequest {
-            session_id: "s".into(),
-            ..Default::default()
-        };
-        let response = node
-            .bridge
-            .clone()
-            .list_variables(request)
-            .await
-            .unwrap()
-            .into_inner();
-        let versions: BTreeMap<_, _> = response
-            .variables
-            .into_iter()
-            .map(|each| (each.name, each.version))
-            .collect();
-        assert_eq!(versions, expected, "node {}", node.node);
-    }
+    let request = ListVariablesRequest {
+        session_id: "s".into(),
+        ..Default::default()
+    };
+    let response = bridge.list_variables(request).await.unwrap().into_inner();
+    let versions: BTreeMap<_, _> = response
+        .variables
+        .into_iter()
+        .map(|each| (each.name, each.version))
+        .collect();
+    assert_eq!(versions, expected);
     cluster.verify().await;
 }

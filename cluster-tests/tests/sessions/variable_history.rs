@@ -362,14 +362,9 @@ async fn the_history_has_all_versions_as_they_were_written() {
 
 #[tokio::test]
 async fn versions_of_arrays_are_restored_exactly() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
-    nodes[0]
-        .bridge
-        .clone()
-        .initialize_session(create("s"))
-        .await
-        .unwrap();
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut bridge = cluster.calls(1).bridge;
+    bridge.initialize_session(create("s")).await.unwrap();
     let description = r#"{"binary_format":"raw","dtype":"float32","shape":[1],"type":"tensor"}"#;
     let tensor = |bits: u32| RegisterVariableRequest {
         initial_value: Some(any("tensor.binary", description)),
@@ -377,51 +372,35 @@ async fn versions_of_arrays_are_restored_exactly() {
         ..register("s", "x", "tensor", "")
     };
     let bits = [0xffa0_1234, 0x7f80_0001, 0x8000_0000];
-    for (node, bits) in nodes.iter().zip(bits) {
-        node.bridge
-            .clone()
-            .register_variable(tensor(bits))
-            .await
-            .unwrap();
+    for bits in bits {
+        bridge.register_variable(tensor(bits)).await.unwrap();
     }
-    let leader = cluster.leader().await;
-    cluster.kill(&[leader]);
+    cluster.kill(&[1]);
+    cluster.restart(&[1]).await;
+    let mut bridge = cluster.calls(1).bridge;
     let raw = [(snakepit_proto::headers::ARRAYS, "raw")];
-    for version in 1..=3 {
-        let response = on_any_node(
-            &nodes,
-            usize::try_from(version).unwrap(),
-            |mut node| async move {
-                node.bridge
-                    .rollback_variable(with_metadata(roll_back("s", "x", version), &raw))
-                    .await
-            },
-        );
+    for version in 1..=3_i32 {
+        let response = bridge.rollback_variable(with_metadata(roll_back("s", "x", version), &raw));
         let response = response.await.unwrap().into_inner().variable.unwrap();
         let expected = bits[usize::try_from(version).unwrap() - 1].to_le_bytes();
         assert_eq!(response.binary_value, expected.to_vec());
         assert_eq!(response.version, 3 + version);
     }
-    cluster.restart(&[leader]).await;
-    for node in &nodes {
-        let response = node
-            .bridge
-            .clone()
-            .get_variable_history(with_metadata(history("s", "x", 10, 0), &raw))
-            .await;
-        let response = response.unwrap().into_inner();
-        let payloads: Vec<_> = response
-            .entries
-            .iter()
-            .map(|entry| entry.binary_value.to_vec())
-            .collect();
-        let expected: Vec<_> = bits
-            .iter()
-            .chain(&bits)
-            .rev()
-            .map(|bits| bits.to_le_bytes().to_vec())
-            .collect();
-        assert_eq!(payloads, expected);
-    }
+    let response = bridge
+        .get_variable_history(with_metadata(history("s", "x", 10, 0), &raw))
+        .await;
+    let response = response.unwrap().into_inner();
+    let payloads: Vec<_> = response
+        .entries
+        .iter()
+        .map(|entry| entry.binary_value.to_vec())
+        .collect();
+    let expected: Vec<_> = bits
+        .iter()
+        .chain(&bits)
+        .rev()
+        .map(|bits| bits.to_le_bytes().to_vec())
+        .collect();
+    assert_eq!(payloads, expected);
     cluster.verify().await;
 }

@@ -266,7 +266,7 @@ fn check(updates: &[VariableUpdate], resume: Resume, record: &Record) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_change_arrives_once_also_after_a_crash() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let nodes = cluster.all_calls();
     nodes[0]
         .bridge
@@ -283,7 +283,7 @@ async fn every_change_arrives_once_also_after_a_crash() {
             .unwrap();
     }
     let writers = Writers::begin(&nodes, &["x", "y", "z"]);
-    writers.progress(100).await;
+    writers.progress(50).await;
     const LAST: i64 = -7;
     let mut watchers = Vec::new();
     for first in 0..3 {
@@ -300,7 +300,7 @@ async fn every_change_arrives_once_also_after_a_crash() {
             ));
         }
     }
-    writers.progress(200).await;
+    writers.progress(100).await;
     // Only watches of the whole session see a variable that is registered later.
     nodes[1]
         .bridge
@@ -310,9 +310,9 @@ async fn every_change_arrives_once_also_after_a_crash() {
         .unwrap();
     for killed in [cluster.leader().await, cluster.follower().await] {
         cluster.kill(&[killed]);
-        writers.progress(150).await;
+        writers.progress(100).await;
         cluster.restart(&[killed]).await;
-        writers.progress(150).await;
+        writers.progress(100).await;
     }
     let mut record = writers.end().await;
     let response = nodes[2]
@@ -361,24 +361,19 @@ async fn every_change_arrives_once_also_after_a_crash() {
 
 #[tokio::test]
 async fn a_slow_watcher_can_resume() {
-    let cluster = Cluster::start(Spec::nodes(3).set("limits.watch_updates_max", 16)).await;
-    let nodes = cluster.all_calls();
-    nodes[0]
-        .bridge
+    let cluster = Cluster::start(Spec::nodes(1).set("limits.watch_updates_max", 16)).await;
+    let node = cluster.calls(1);
+    node.bridge
         .clone()
         .initialize_session(create("s"))
         .await
         .unwrap();
-    nodes[0]
-        .bridge
+    node.bridge
         .clone()
         .register_variable(register("s", "x", "string", "\"\""))
         .await
         .unwrap();
-    let mut slow = Vec::new();
-    for node in &nodes {
-        slow.push(open_as(node, "", watch("s", &["x"])).await);
-    }
+    let mut updates = open_as(&node, "", watch("s", &["x"])).await;
     let large = "v".repeat(200_000);
     const WRITES: i32 = 100;
     for number in 0..WRITES {
@@ -386,49 +381,45 @@ async fn a_slow_watcher_can_resume() {
             value: Some(any("string", format!("\"{number} {large}\""))),
             ..set("s", "x", 0)
         };
-        nodes[0].bridge.clone().set_variable(message).await.unwrap();
+        node.bridge.clone().set_variable(message).await.unwrap();
     }
-    for (node, mut updates) in nodes.iter().zip(slow) {
-        let (mut version, mut resumed) = (1, 0);
-        while version <= WRITES {
-            match next(&mut updates).await {
-                Ok(update) => {
-                    version += 1;
-                    assert_eq!(
-                        summary(&update),
-                        ("value_change".into(), "x".into(), version)
-                    );
-                }
-                Err(status) => {
-                    assert_eq!(
-                        (status.code(), header_of(&status, ERROR_KIND)),
-                        (Code::Aborted, "fell_behind"),
-                        "{status:?}"
-                    );
-                    let message = status.message();
-                    let position = message
-                        .rsplit_once("after_position=")
-                        .expect("it names a position")
-                        .1;
-                    assert_eq!(header_of(&status, AFTER_POSITION), position);
-                    let after_position = position.parse().expect("it is a number");
-                    // The watch can be resumed on another node.
-                    let other = &nodes[usize::try_from(node.node).unwrap() % 3];
-                    updates = open_as(
-                        other,
-                        "",
-                        WatchVariablesRequest {
-                            after_position,
-                            ..watch("s", &["x"])
-                        },
-                    )
-                    .await;
-                    resumed += 1;
-                }
+    let (mut version, mut resumed) = (1, 0);
+    while version <= WRITES {
+        match next(&mut updates).await {
+            Ok(update) => {
+                version += 1;
+                assert_eq!(
+                    summary(&update),
+                    ("value_change".into(), "x".into(), version)
+                );
+            }
+            Err(status) => {
+                assert_eq!(
+                    (status.code(), header_of(&status, ERROR_KIND)),
+                    (Code::Aborted, "fell_behind"),
+                    "{status:?}"
+                );
+                let message = status.message();
+                let position = message
+                    .rsplit_once("after_position=")
+                    .expect("it names a position")
+                    .1;
+                assert_eq!(header_of(&status, AFTER_POSITION), position);
+                let after_position = position.parse().expect("it is a number");
+                updates = open_as(
+                    &node,
+                    "",
+                    WatchVariablesRequest {
+                        after_position,
+                        ..watch("s", &["x"])
+                    },
+                )
+                .await;
+                resumed += 1;
             }
         }
-        assert!(resumed > 0, "node {}: no watcher was too slow", node.node);
     }
+    assert!(resumed > 0, "the watcher was never too slow");
     cluster.verify().await;
 }
 

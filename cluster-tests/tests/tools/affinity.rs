@@ -18,7 +18,11 @@ const POOL: &str = "bound";
 
 /// Three nodes with one worker each, in a pool with this affinity.
 async fn start(affinity: &str) -> Cluster {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    start_with(Spec::nodes(3), affinity).await
+}
+
+async fn start_with(spec: Spec, affinity: &str) -> Cluster {
+    let cluster = Cluster::start(spec).await;
     let settings = json!({"affinity": affinity, "queue_timeout_ms": 20_000, "breaker_failures": 0});
     cluster
         .put_pool(POOL, &definition("busy", 1, settings), &cluster.ids())
@@ -333,7 +337,7 @@ async fn a_busy_worker_refuses_and_a_lost_one_is_reported_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bound_worker_that_dies_with_its_node_is_reported() {
-    let mut cluster = start("strict_queue").await;
+    let mut cluster = start_with(Spec::nodes(3).quick_elections(), "strict_queue").await;
     // Create sessions until one is bound to node 3.
     let mut session = String::new();
     for number in 0..64 {

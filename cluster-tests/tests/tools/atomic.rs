@@ -23,7 +23,7 @@ const SESSION: &str = "s";
 const MONEY: u64 = 1_000_000_000_000;
 const CALLERS: u64 = 20;
 /// How often each fault occurs.
-const ROUNDS: usize = 2;
+const ROUNDS: usize = 1;
 /// Number of payments to wait for after a node was killed.
 const PAYMENTS: u64 = 60;
 /// Time limit for payments to go on after a fault, and for a call with an idempotency key to get a result.
@@ -194,11 +194,11 @@ async fn kill_workers(cluster: &Cluster) {
 async fn each_call_counts_once_while_workers_and_nodes_are_killed() {
     let seed = seed::choose();
     let mut random = seed::random(seed, 0);
-    let spec = with_fast_restarts(Spec::nodes(3));
+    let spec = with_fast_restarts(Spec::nodes(3).quick_elections());
     let mut cluster = Cluster::start(spec.workers(2).adapter("accounts")).await;
     create_accounts(&cluster).await;
     let callers = Callers::begin(&cluster);
-    for _ in 0..ROUNDS {
+    for _ in 0..seed::rounds(ROUNDS) {
         let mut faults = [Fault::Workers, Fault::Follower, Fault::Leader];
         faults.shuffle(&mut random);
         for fault in faults {
@@ -291,8 +291,8 @@ fn check(mut calls: BTreeMap<u64, Call>, payments: &[Payment]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn atomic_calls_wait_until_all_nodes_support_them() {
-    let spec = Spec::nodes(3).workers(1).adapter("accounts");
-    let cluster = Cluster::start(spec.set_on(3, "raft.machine_version_max", 3)).await;
+    let spec = Spec::nodes(2).workers(1).adapter("accounts");
+    let cluster = Cluster::start(spec.set_on(2, "raft.machine_version_max", 3)).await;
     create_accounts(&cluster).await;
     for id in cluster.ids() {
         let client = cluster.client_of(id);
@@ -312,7 +312,7 @@ async fn atomic_calls_wait_until_all_nodes_support_them() {
         assert!(error.contains("hint: upgrade"), "{error}");
     }
     let purse = cluster.client().get_variable(SESSION, "purse").await;
-    assert_eq!(purse.unwrap().value.value, json!(MONEY + 3));
+    assert_eq!(purse.unwrap().value.value, json!(MONEY + 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

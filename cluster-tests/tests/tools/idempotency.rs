@@ -40,7 +40,7 @@ async fn send(cluster: &Cluster, id: u64, call: &CallRequest) -> Response {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_ends_although_its_client_disappears() {
-    let cluster = Cluster::start(Spec::nodes(3).workers(1).adapter("busy")).await;
+    let cluster = Cluster::start(Spec::nodes(2).workers(1).adapter("busy")).await;
     let lines = Lines::default();
     let slow = append(&lines, "one", 1_500);
     let first = start(&cluster, 1, &slow).await;

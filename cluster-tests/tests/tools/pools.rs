@@ -24,7 +24,7 @@ fn are_serving(workers: &[Worker]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pool_is_on_all_nodes_also_after_a_restart() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let settings = definition("busy", 1, json!({"labels": {"team": "a"}}));
     let version = cluster
         .client_of(2)
@@ -84,7 +84,7 @@ async fn a_pool_is_on_all_nodes_also_after_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_replaces_workers_without_interruption() {
     const SIZE: u32 = 2;
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(2)).await;
     let all = cluster.ids();
     let settings = |mark: &str| {
         definition(

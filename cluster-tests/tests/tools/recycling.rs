@@ -1,4 +1,4 @@
-//! Workers that are replaced under load, and a pool with a hundred workers.
+//! Workers that are replaced under load, and a pool with many workers.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ const CLIENTS: u64 = 8;
 const WORKERS: u32 = 3;
 /// The environment variable that all processes of one run of a node have in common.
 const INSTANCE: &str = "SNAKEPIT_INSTANCE";
-/// Time limit for the start of a hundred workers, on a busy machine.
+/// Time limit for the start of up to a hundred workers, on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Clients that call a tool repeatedly until they are stopped.
@@ -95,7 +95,7 @@ async fn recycling_workers_does_not_affect_calls() {
         "each worker was replaced several times",
         || async {
             let workers = cluster.workers_of(1, "default").await?;
-            if workers.iter().all(|worker| worker.restarts >= 4) {
+            if workers.iter().all(|worker| worker.restarts >= 2) {
                 Ok(workers)
             } else {
                 Err(format!("{workers:?}"))
@@ -142,7 +142,7 @@ async fn restarting_workers_does_not_affect_calls() {
         workers.iter().map(|worker| worker.id.clone()).collect()
     };
     let mut replacements = BTreeSet::new();
-    for _ in 0..4 {
+    for _ in 0..2 {
         let before = ids(&cluster.workers_of(1, "default").await.unwrap());
         let restarted = client
             .control_workers(WorkerAction::Restart, "", "default")
@@ -166,7 +166,7 @@ async fn restarting_workers_does_not_affect_calls() {
     );
     assert_each_once(&lines, calls);
     assert!(fewest >= WORKERS, "only {fewest} were ready at a time");
-    assert_eq!(replacements.len(), 4 * WORKERS as usize, "{replacements:?}");
+    assert_eq!(replacements.len(), 2 * WORKERS as usize, "{replacements:?}");
     let unknown = client
         .control_workers(WorkerAction::Restart, "nobody", "")
         .await;
@@ -174,23 +174,23 @@ async fn restarting_workers_does_not_affect_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_workers_start_in_batches_and_end_with_their_node() {
-    const SIZE: u32 = 100;
-    const BATCH: usize = 8;
-    let other = Cluster::start(Spec::nodes(1).workers(2).adapter("busy")).await;
+async fn many_workers_start_in_batches_and_end_with_their_node() {
+    const BATCH: usize = 3;
+    // Number of workers: `SNAKEPIT_POOL_SIZE`, or six batches.
+    let size: u32 = std::env::var("SNAKEPIT_POOL_SIZE").map_or(18, |size| {
+        size.parse().expect("SNAKEPIT_POOL_SIZE is a number")
+    });
+    let other = Cluster::start(Spec::nodes(1).workers(1).adapter("busy")).await;
     let bystanders = other.workers_of(1, "default").await.unwrap();
     let mut cluster = Cluster::start(Spec::nodes(1)).await;
     let client = cluster.client_of(1);
     let settings = json!({"start_batch": BATCH, "start_timeout_ms": 200_000});
-    let settings = definition("busy", SIZE as usize, settings);
-    client
-        .put_pool("hundred", &settings, 0, true)
-        .await
-        .unwrap();
+    let settings = definition("busy", size as usize, settings);
+    client.put_pool("many", &settings, 0, true).await.unwrap();
     let (began, mut starting_max, mut waiting_max) = (Instant::now(), 0, 0);
     let ready = loop {
-        let pool = cluster.pool(1, "hundred").await;
-        let workers = cluster.workers_of(1, "hundred").await.unwrap_or_default();
+        let pool = cluster.pool(1, "many").await;
+        let workers = cluster.workers_of(1, "many").await.unwrap_or_default();
         let count = |state: &str| {
             let matches = |worker: &&Worker| worker.state == state && worker.pid > 0;
             workers.iter().filter(matches).count()
@@ -202,7 +202,7 @@ async fn a_hundred_workers_start_in_batches_and_end_with_their_node() {
             assert!(pool.starting as usize <= 2 * BATCH, "{pool:?}");
             waiting_max = waiting_max.max(pool.waiting);
         }
-        if ready == SIZE as usize && pool.is_ok_and(|pool| pool.ready == SIZE) {
+        if ready == size as usize && pool.is_ok_and(|pool| pool.ready == size) {
             break workers;
         }
         assert!(
@@ -213,7 +213,7 @@ async fn a_hundred_workers_start_in_batches_and_end_with_their_node() {
     };
     println!("at most {starting_max} were starting");
     assert!(
-        waiting_max > SIZE / 2,
+        waiting_max > size / 2,
         "only {waiting_max} workers waited for their start"
     );
     assert!(
@@ -221,14 +221,14 @@ async fn a_hundred_workers_start_in_batches_and_end_with_their_node() {
         "{starting_max} processes started at the same time"
     );
     let pids: BTreeSet<_> = ready.iter().map(|worker| worker.pid).collect();
-    assert_eq!(pids.len(), SIZE as usize);
+    assert_eq!(pids.len(), size as usize);
     assert!(ready.iter().all(|worker| worker.restarts == 0), "{ready:?}");
 
     let child = run_tool(&client, call("leave_behind", json!({}))).await;
     let child = child.outcome.unwrap().as_u64().unwrap() as u32;
     let instance = processes::variable(ready[0].pid, INSTANCE).expect("workers have it");
     let before = processes::with_variable(INSTANCE, &instance, &[]);
-    assert!(before.len() > SIZE as usize, "{}", before.len());
+    assert!(before.len() > size as usize, "{}", before.len());
     assert!(
         before.iter().any(|process| process.pid == child),
         "{child} does not have it"

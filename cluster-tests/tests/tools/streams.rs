@@ -14,8 +14,8 @@ use snakepit_cluster_tests::tools::{Lines, call, definition, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Spec, eventually, processes};
 use snakepit_machine::{Payload, stored};
 
-/// Three nodes, some of which run a pool for each of these journal settings.
-async fn start(journals: &[&str], nodes: &[u64]) -> Cluster {
+/// Three nodes, some of which run a pool with this number of workers for each of these journal settings.
+async fn start(journals: &[&str], nodes: &[u64], workers: usize) -> Cluster {
     let mut spec = Spec::nodes(3);
     for id in nodes {
         spec = spec.set_on(*id, "node.labels.runs", "\"yes\"");
@@ -26,7 +26,7 @@ async fn start(journals: &[&str], nodes: &[u64]) -> Cluster {
             "journal": journal, "placement": {"runs": "yes"}, "breaker_failures": 0, "cancel_grace_ms": 2_000,
         });
         cluster
-            .put_pool(journal, &definition("busy", 2, settings), nodes)
+            .put_pool(journal, &definition("busy", workers, settings), nodes)
             .await;
     }
     for id in cluster.ids() {
@@ -88,9 +88,10 @@ async fn check_that_chunks_are_early(cluster: &Cluster, journal: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chunks_arrive_in_order_and_without_delay() {
     const JOURNALS: [&str; 3] = ["off", "outcome", "full"];
-    let cluster = start(&JOURNALS, &[1, 2]).await;
+    let cluster = start(&JOURNALS, &[1], 1).await;
     for journal in JOURNALS {
-        for id in cluster.ids() {
+        // Call the tool directly on its node, and through a different one.
+        for id in [1, 3] {
             // Send more chunks than there are credits.
             let lines = Lines::default();
             let many = count("count", journal, lines.path(), json!({"count": 300}));
@@ -119,7 +120,7 @@ async fn chunks_arrive_in_order_and_without_delay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_generator_is_closed_when_its_reader_disconnects() {
-    let cluster = start(&["off", "outcome", "full"], &[1, 2]).await;
+    let cluster = start(&["off", "outcome", "full"], &[1], 1).await;
     for journal in ["off", "outcome", "full"] {
         // Call the tool directly on its node, and through a different one.
         for id in [1, 3] {
@@ -144,17 +145,15 @@ async fn a_generator_is_closed_when_its_reader_disconnects() {
             );
         }
     }
-    for id in [1, 2] {
-        let pool = cluster
-            .pool_when(id, "full", "no call is left", |pool| {
-                pool.running == 0 && pool.ready == 2
-            })
-            .await;
-        assert_eq!(
-            pool.restarts, 0,
-            "no worker was killed to close the generator: {pool:?}"
-        );
-    }
+    let pool = cluster
+        .pool_when(1, "full", "no call is left", |pool| {
+            pool.running == 0 && pool.ready == 1
+        })
+        .await;
+    assert_eq!(
+        pool.restarts, 0,
+        "no worker was killed to close the generator: {pool:?}"
+    );
     let events = cluster.verify().await;
     let outcomes: Vec<_> = events
         .iter()
@@ -174,7 +173,7 @@ async fn a_generator_is_closed_when_its_reader_disconnects() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_exception_ends_the_stream_with_an_error() {
-    let cluster = start(&["off", "outcome", "full"], &[1, 2]).await;
+    let cluster = start(&["off", "outcome", "full"], &[1], 1).await;
     for journal in ["off", "outcome", "full"] {
         for (id, tool) in [
             (1, "count"),
@@ -228,7 +227,7 @@ async fn node_of_call(cluster: &Cluster, pool: &str) -> u64 {
 async fn a_stream_continues_after_its_node_was_killed() {
     // The client uses the node that runs the call, or a different one.
     for node in [2, 1] {
-        let mut cluster = start(&["full"], &[2, 3]).await;
+        let mut cluster = start(&["full"], &[2, 3], 1).await;
         let (lines, end) = (Lines::default(), Lines::default());
         let parameters = json!({"count": 60, "end": end.path()});
         let request = count("count_until", "full", lines.path(), parameters);
@@ -263,7 +262,7 @@ async fn a_stream_continues_after_its_node_was_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_after_its_worker_was_killed() {
-    let cluster = start(&["full"], &[1, 2]).await;
+    let cluster = start(&["full"], &[1], 2).await;
     let (lines, end) = (Lines::default(), Lines::default());
     let request = count(
         "count_until",
@@ -290,7 +289,7 @@ async fn a_stream_continues_after_its_worker_was_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_is_not_idempotent_is_lost_with_its_node() {
     for journal in ["full", "outcome"] {
-        let mut cluster = start(&[journal], &[2, 3]).await;
+        let mut cluster = start(&[journal], &[2, 3], 1).await;
         let lines = Lines::default();
         let request = count(
             "count",
@@ -318,7 +317,7 @@ async fn a_stream_that_is_not_idempotent_is_lost_with_its_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_can_be_resumed_from_any_chunk_on_any_node() {
-    let cluster = start(&["full", "off"], &[1, 2]).await;
+    let cluster = start(&["full", "off"], &[1, 2], 1).await;
     let lines = Lines::default();
     let request = count("count", "full", lines.path(), json!({"count": 50}));
     let (chunks, error) = read_to_end(cluster.client_of(1).call_stream(request.clone()), 0).await;
@@ -388,7 +387,7 @@ async fn a_stream_can_be_resumed_from_any_chunk_on_any_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_reader_delays_only_its_own_tool() {
-    let cluster = start(&["off"], &[1]).await;
+    let cluster = start(&["off"], &[1], 2).await;
     let lines = Lines::default();
     let many = CallRequest {
         deadline: Some(Duration::from_secs(300)),

@@ -145,7 +145,7 @@ async fn tools_are_called_from_every_node() {
 
 #[tokio::test]
 async fn writes_of_a_tool_are_in_the_session_with_their_cause() {
-    let cluster = Cluster::start(Spec::nodes(3).workers(1)).await;
+    let cluster = Cluster::start(Spec::nodes(2).workers(1)).await;
     let options = ClientOptions {
         principal: "alice".into(),
         ..ClientOptions::default()

@@ -67,19 +67,27 @@ pub fn is_alive(pid: u32) -> bool {
     !matches!(fields[0], "Z" | "X") || !matches!(fields[17], "0" | "1")
 }
 
+/// The children of a process, including zombies.
+pub fn children(parent: u32) -> Vec<u32> {
+    let children = children_with_states(parent);
+    children.map(|(pid, _)| pid).collect()
+}
+
 /// Number of zombie children of a process.
 pub fn dead_children(parent: u32) -> usize {
-    let parent = parent.to_string();
-    let Ok(all) = fs::read_dir("/proc") else {
-        return 0;
-    };
-    all.filter_map(|item| fs::read_to_string(item.ok()?.path().join("stat")).ok())
-        .filter_map(|stat| Some(stat.rsplit_once(") ")?.1.to_owned()))
-        .filter(|fields| {
-            let mut fields = fields.split_ascii_whitespace();
-            fields.next() == Some("Z") && fields.next() == Some(&parent)
-        })
-        .count()
+    let children = children_with_states(parent);
+    children.filter(|(_, state)| state == "Z").count()
+}
+
+fn children_with_states(parent: u32) -> impl Iterator<Item = (u32, String)> {
+    let all = fs::read_dir("/proc").into_iter().flatten();
+    all.filter_map(move |item| {
+        let stat = fs::read_to_string(item.ok()?.path().join("stat")).ok()?;
+        let pid = stat.split_once(' ')?.0.parse().ok()?;
+        let mut fields = stat.rsplit_once(") ")?.1.split_ascii_whitespace();
+        let state = fields.next()?.to_owned();
+        (fields.next()?.parse() == Ok(parent)).then_some((pid, state))
+    })
 }
 
 /// Send a signal. Returns false if the process has ended.

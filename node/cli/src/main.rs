@@ -1,5 +1,7 @@
 //! The `snakepit` command.
 
+mod init;
+
 use std::process::ExitCode;
 
 /// RocksDB uses this allocator too. Threads constantly free memory that other threads allocated, and RocksDB frees the
@@ -9,5 +11,8 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    snakepit_cli::main()
+    match std::process::id() {
+        1 => init::run(),
+        _ => snakepit_cli::main(),
+    }
 }

@@ -66,7 +66,7 @@ pub(crate) fn is_idle(pid: Pid) -> bool {
 pub(crate) fn is_descendant(pid: i32) -> bool {
     let own_pid = std::process::id().cast_signed();
     let mut next = Some(pid);
-    while let Some(pid) = next.filter(|pid| *pid > 1) {
+    while let Some(pid) = next.filter(|pid| *pid > 0) {
         if pid == own_pid {
             return true;
         }

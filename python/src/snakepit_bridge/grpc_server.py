@@ -17,6 +17,7 @@ import os
 from collections.abc import Sequence
 
 import snakepit
+from snakepit._offers.service import serve_until, stop_signals
 from snakepit.errors import Invalid, SnakepitError
 from snakepit.worker import _host
 from snakepit_bridge.base_adapter_threaded import validate_thread_safety
@@ -42,8 +43,12 @@ def main(arguments: Sequence[str] | None = None, *, threaded: bool = False) -> N
             return
         name = source.__name__.rpartition(".")[2]
         slots = max(1, flags.max_workers) if is_safe else 1
-        with snakepit.serve(source, flags.elixir_address, name=name, slots=slots) as service:
-            service.serve_forever()
+        # The handlers come first: whoever sees the tools may send SIGTERM before `serve` has returned.
+        with (
+            stop_signals() as signals,
+            snakepit.serve(source, flags.elixir_address, name=name, slots=slots) as service,
+        ):
+            serve_until(service, signals)
     except SnakepitError as error:
         sys.stderr.write(f"error: {error}; {error.hint}\n")
         sys.exit(2)

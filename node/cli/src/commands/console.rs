@@ -27,6 +27,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let console = OwnConsole::bind(port).await.map_err(|_| {
         failed!("cannot listen on port {port}").hint("choose another port, or omit --port")
     })?;
+    let interrupted = interrupted();
     let url = format!("http://{}/", console.address().map_err(Error::failed)?);
     match context.is_json() {
         true => context.json_line(&json!({"url": url}))?,
@@ -38,7 +39,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     note!("press Ctrl-C to close the console");
     tokio::select! {
         served = console.serve(client) => served.map_err(Error::failed),
-        () = interrupted() => Ok(()),
+        () = interrupted => Ok(()),
     }
 }
 

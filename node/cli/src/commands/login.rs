@@ -81,6 +81,8 @@ async fn ask() -> io::Result<Option<String>> {
     note!(
         "paste the connection string from `snakepit user add` and press Enter (input is hidden):"
     );
+    // Without a handler, Ctrl-C would end the process while the terminal hides all input.
+    let interrupted = interrupted();
     let _hidden = HiddenInput::begin()?;
     let (sender, line) = oneshot::channel();
     // After Ctrl-C, this thread still waits for a line. The process does not wait for it, as it would for a task.
@@ -88,10 +90,9 @@ async fn ask() -> io::Result<Option<String>> {
         let mut text = String::new();
         sender.send(io::stdin().read_line(&mut text).map(|_| text))
     });
-    // Without a handler, Ctrl-C would end the process while the terminal hides all input.
     tokio::select! {
         line = line => line.map_err(io::Error::other)?.map(Some),
-        () = interrupted() => Ok(None),
+        () = interrupted => Ok(None),
     }
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import queue
 import signal
 import threading
 from collections.abc import Coroutine, Iterator, Sequence
@@ -66,11 +67,8 @@ class Service:
 
     def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
         """Serve until SIGINT or SIGTERM, then stop. Call it in the main thread."""
-        stop_requested = threading.Event()
-        with _signals(stop_requested):
-            while not stop_requested.wait(0.5) and not self._stopped.is_set():
-                pass
-            self.stop(stop_timeout_s)
+        with stop_signals() as signals:
+            serve_until(self, signals, stop_timeout_s)
 
     def __enter__(self) -> Self:
         return self
@@ -221,22 +219,35 @@ def _offers(
     return Offers(host, targets, tls, name=name, slots=slots, principal=principal)
 
 
+def serve_until(
+    service: Service, signals: queue.SimpleQueue[int], stop_timeout_s: float = STOP_TIMEOUT_S
+) -> None:
+    """Serve until a signal of `stop_signals` has arrived, then stop."""
+    while not service.wait(0):
+        with contextlib.suppress(queue.Empty):
+            signals.get(timeout=0.5)
+            break
+    service.stop(stop_timeout_s)
+
+
 @contextlib.contextmanager
-def _signals(stop_requested: threading.Event) -> Iterator[None]:
-    """Set an event on SIGINT or SIGTERM. A second signal has its previous effect."""
+def stop_signals() -> Iterator[queue.SimpleQueue[int]]:
+    """Queue the first SIGINT or SIGTERM. A second signal has its previous effect."""
+    # A handler that sets a `threading.Event` deadlocks if it interrupts the `wait` of that event.
+    signals: queue.SimpleQueue[int] = queue.SimpleQueue()
     previous_handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
 
     def restore() -> None:
         for number, handler in previous_handlers.items():
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
-    def handle(_number: int, _frame: FrameType | None) -> None:
-        stop_requested.set()
+    def handle(number: int, _frame: FrameType | None) -> None:
+        signals.put(number)
         restore()
 
     for number in previous_handlers:
         signal.signal(number, handle)
     try:
-        yield
+        yield signals
     finally:
         restore()

@@ -53,7 +53,7 @@ spec:
                   matchLabels: {app: snakepit}
       containers:
         - name: node
-          image: localhost/snakepit:0.3.0
+          image: localhost/snakepit:0.4.0
           imagePullPolicy: IfNotPresent
           args: [node]
           env:

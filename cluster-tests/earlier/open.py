@@ -45,6 +45,8 @@ def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
     expected = HERE / format_name / "expected" / name
     unpack(HERE / format_name / f"{name}.tar.xz", folder, name)
     os.chdir(folder)  # Workers look for adapters here.
+    if (HERE / format_name / "repeat.py").exists():
+        return open_with_own_scripts(HERE / format_name, name)
 
     left_out = NOT_COMPARED | NOT_RESTORED if is_restored else NOT_COMPARED
 
@@ -78,6 +80,36 @@ def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
         # A failed restore leaves no cluster, and its error must stay the last one.
         if Path(name, "cluster.json").exists():
             snakepit("cluster", "down", "--dir", name)
+    for difference in differences:
+        print(f"DIFFERENT: {difference}")
+    return bool(differences)
+
+
+def open_with_own_scripts(recording: Path, name: str) -> int:
+    """Open a recording that has its own scripts for collecting answers and repeating requests."""
+    expected = recording / "expected" / name
+    shutil.copy(recording / "recorded_tools.py", ".")
+    record = json.loads(Path(name, "cluster.json").read_text("utf-8"))
+    endpoints = ",".join(node["client"] for node in record["nodes"])
+    try:
+        snakepit("cluster", "up", "--detach", "--dir", name)
+        answers = ask(name, endpoints, expected, "first", recording)
+        differences = [
+            file.name
+            for file in expected.iterdir()
+            if file.name not in NOT_COMPARED and lost(read(file), read(answers / file.name))
+        ]
+        command = [sys.executable, recording / "repeat.py", endpoints, expected]
+        repeated = subprocess.run(command, check=False, text=True, encoding="utf-8", stdout=subprocess.PIPE)
+        print(repeated.stdout)
+        if repeated.returncode != 0 or "skipped: " in repeated.stdout:
+            differences.append("repeat.py: see above")
+        # The first start may have written a new format.
+        snakepit("cluster", "down", "--dir", name)
+        snakepit("cluster", "up", "--detach", "--dir", name)
+        snakepit("log", "verify", "--endpoints", endpoints)
+    finally:
+        snakepit("cluster", "down", "--dir", name)
     for difference in differences:
         print(f"DIFFERENT: {difference}")
     return bool(differences)
@@ -128,9 +160,9 @@ def run_together(scripts: dict[str, list[str]]) -> list[str]:
     return [f"{script}: see above" for script, process in started.items() if process.wait() != 0]
 
 
-def ask(name: str, endpoints: str, expected: Path, out: str) -> Path:
+def ask(name: str, endpoints: str, expected: Path, out: str, scripts: Path = HERE) -> Path:
     """Collect today's answers in a folder."""
-    command = [sys.executable, HERE / "answers.py", name, endpoints, expected / "applied.json", out]
+    command = [sys.executable, scripts / "answers.py", name, endpoints, expected / "applied.json", out]
     subprocess.run(command, check=True)
     return Path(out)
 

@@ -9,7 +9,12 @@ const ID: &str = "a\u{1b}b";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_version_waits_until_all_nodes_support_it() {
-    let mut cluster = Cluster::start(Spec::nodes(3).set_on(3, "raft.machine_version_max", 1)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections().set_on(
+        3,
+        "raft.machine_version_max",
+        1,
+    ))
+    .await;
     let client = cluster.client();
     client
         .create_session(ID, None, BTreeMap::new())

@@ -1,14 +1,14 @@
 //! Real nodes of the previous release beside today's, through an upgrade of one node after the other.
 //!
 //! `SNAKEPIT_PREVIOUS_BIN` is the program of that release. `SNAKEPIT_PREVIOUS_PYTHON` is a Python with its package, for
-//! the workers of old nodes. Without it, they use today's. CONTRIBUTING.md says how to build both.
+//! the workers of old nodes. Without it, they use today's. `scripts/test mixed_releases` builds both.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
-use snakepit_client::{ClientError, JobRequest};
+use snakepit_client::JobRequest;
 use snakepit_cluster_tests::callers::Callers;
 use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::history::Outcome;
@@ -41,13 +41,10 @@ struct Busy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
 async fn nodes_of_the_previous_release_are_upgraded_under_load() {
-    let Some(program) = file_in("SNAKEPIT_PREVIOUS_BIN") else {
-        snakepit_cluster_tests::skip("SNAKEPIT_PREVIOUS_BIN is not set");
-        return;
-    };
     let old = Release {
-        program,
+        program: file_in("SNAKEPIT_PREVIOUS_BIN").expect("SNAKEPIT_PREVIOUS_BIN is set"),
         python: file_in("SNAKEPIT_PREVIOUS_PYTHON").unwrap_or_else(programs::python),
     };
     let new = Release {
@@ -75,9 +72,7 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
     // A new node gets a snapshot of the previous release.
     busy.restart(1, &new, CatchUp::Snapshot).await;
     busy.work_under(3, [&new, &old, &old]).await;
-    jobs_are_refused(&busy.cluster, &[1]).await;
     busy.work_under(1, [&new, &old, &old]).await;
-    jobs_are_refused(&busy.cluster, &[1]).await;
 
     // An old node gets a snapshot from the new leader, and must be able to lead with it.
     busy.restart(2, &old, CatchUp::Snapshot).await;
@@ -85,14 +80,12 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
 
     busy.restart(2, &new, CatchUp::Log).await;
     busy.work_under(2, [&new, &new, &old]).await;
-    jobs_are_refused(&busy.cluster, &[1, 2]).await;
     busy.work_under(3, [&new, &new, &old]).await;
 
     // The last old node hands the leadership over to a new one.
     busy.restart(3, &new, CatchUp::Log).await;
     busy.work_under(3, [&new, &new, &new]).await;
     wait_for_highest_version(&busy.cluster).await;
-    jobs_run(&busy.cluster).await;
 
     let (called, counts) = (busy.callers.end().await, lines.counts());
     assert_eq!(counts.len(), called.len());
@@ -123,7 +116,9 @@ fn file_in(variable: &str) -> Option<PathBuf> {
 
 /// Start three nodes of a release.
 async fn start(release: &Release) -> Cluster {
-    let spec = Spec::nodes(3).set("raft.log_entries_kept", 0);
+    let spec = Spec::nodes(3)
+        .quick_elections()
+        .set("raft.log_entries_kept", 0);
     let spec = spec.workers(1).adapter("busy");
     let mut cluster = Cluster::prepare(spec.pool("queue_timeout_ms", 30_000));
     let ids = cluster.ids();
@@ -176,6 +171,7 @@ impl Busy {
             for (id, release) in (1..).zip(releases) {
                 check_node(&self.cluster, id, release).await;
             }
+            jobs_run(&self.cluster).await;
             tokio::join!(self.load.progress(WRITES), self.callers.progress());
             let status = self.cluster.status(leader).await;
             if (status.leader_id, status.term) == (leader, term) {
@@ -246,34 +242,14 @@ fn job_on(id: u64) -> JobRequest {
     }
 }
 
-/// Old nodes could not apply the commands of jobs, so no node may accept one. Old nodes do not know the request,
-/// and the `new` ones refuse it.
-async fn jobs_are_refused(cluster: &Cluster, new: &[u64]) {
-    for id in cluster.ids() {
-        let client = cluster.client_of(id);
-        let submitted = client.submit_job(job_on(id)).await.map(drop);
-        for result in [submitted, client.pause_jobs(0).await.map(drop)] {
-            let error = result.expect_err("an old node is a member");
-            assert!(
-                error.to_string().contains("upgrade"),
-                "node {id}: {error:?}"
-            );
-            let is_refused = matches!(error, ClientError::Refused(_));
-            assert!(is_refused || !new.contains(&id), "node {id}: {error:?}");
-        }
-    }
-}
-
-/// Each node runs jobs, without another restart. Those that were refused do not exist.
+/// Each node runs a job that was submitted through the next one.
 async fn jobs_run(cluster: &Cluster) {
-    let client = cluster.client();
     for id in cluster.ids() {
+        let client = cluster.client_of(id % 3 + 1);
         let job = client.submit_job(job_on(id)).await.unwrap();
         let job = client.wait_for_job(&job, Some(WORKERS)).await.unwrap();
         assert_eq!((&*job.state, job.node), ("succeeded", id), "{job:?}");
     }
-    let jobs = client.list_jobs(&Default::default(), usize::MAX).await;
-    assert_eq!(jobs.unwrap().len(), cluster.ids().len());
 }
 
 /// Wait until all nodes use the highest version of the state machine that they support.

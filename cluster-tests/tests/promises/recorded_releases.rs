@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value as Json;
-use snakepit_cluster_tests::isolated::isolated;
+use snakepit_cluster_tests::isolated::{can_isolate, isolated};
 use snakepit_cluster_tests::programs;
 
 /// A script in `earlier/`, on a machine of its own.
@@ -30,6 +30,9 @@ fn earlier() -> PathBuf {
 }
 
 fn opens(format: &str, name: &str, options: &[&str]) {
+    if !can_isolate() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let mut script = script("open.py");
     let script = script.args([format, name]).arg(folder.path()).args(options);
@@ -78,6 +81,17 @@ fn killed_nodes_of_format_2_are_restored() {
     opens("format-2", "cluster", &["restore"]);
 }
 
+/// This also lets the recorded jobs run, in the opened cluster and in its restored backup.
+#[test]
+fn a_stopped_node_of_format_3_opens() {
+    opens("format-3", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_3_open() {
+    opens("format-3", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -112,6 +126,9 @@ fn restore(format: &str, node: u64, options: &[&str]) -> Result<Json, String> {
 
 #[test]
 fn each_single_disk_can_be_restored() {
+    if !can_isolate() {
+        return;
+    }
     // Each node had all 837 events, or at least their log entries.
     for node in [1, 2, 4] {
         let restored = restore("format-1", node, &[]).unwrap();
@@ -134,6 +151,9 @@ fn each_single_disk_can_be_restored() {
 
 #[test]
 fn each_single_disk_of_format_2_can_be_restored() {
+    if !can_isolate() {
+        return;
+    }
     // Each node had log entries that it had not applied. Only node 1 had the last one. Node 5 has no vote.
     for (node, events) in [(1, 934), (2, 933), (4, 933), (5, 933)] {
         let restored = restore("format-2", node, &[]).unwrap();
@@ -147,6 +167,9 @@ fn each_single_disk_of_format_2_can_be_restored() {
 /// Nodes do not convert data by themselves, because the old release could not read it any more.
 #[test]
 fn data_of_format_0_is_refused_without_a_change() {
+    if !can_isolate() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     unpack("format-0", "stopped", folder.path());
     let node = folder.path().join("stopped/node-1");
@@ -185,20 +208,29 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
+fn examples_work(format: &str) {
+    if can_isolate() {
+        let status = script("examples.py").arg(format).status();
+        assert!(status.unwrap().success(), "see the output above");
+    }
+}
+
 #[test]
 fn documented_examples_of_format_0_work() {
-    let status = script("examples.py").arg("format-0").status();
-    assert!(status.unwrap().success(), "see the output above");
+    examples_work("format-0");
 }
 
 #[test]
 fn documented_examples_of_format_1_work() {
-    let status = script("examples.py").arg("format-1").status();
-    assert!(status.unwrap().success(), "see the output above");
+    examples_work("format-1");
 }
 
 #[test]
 fn documented_examples_of_format_2_work() {
-    let status = script("examples.py").arg("format-2").status();
-    assert!(status.unwrap().success(), "see the output above");
+    examples_work("format-2");
+}
+
+#[test]
+fn documented_examples_of_format_3_work() {
+    examples_work("format-3");
 }

@@ -1,6 +1,6 @@
 """Compare Snakepit with Postgres, Restate, etcd, Redis, Ray and Celery, one at a time on this machine.
 
-``scripts/bench`` installs and builds what this needs, and runs it. docs/reference/benchmarks.md has the results.
+``scripts/bench`` installs and builds what this needs, and runs it. benchmarks.md has the results.
 """
 
 from __future__ import annotations

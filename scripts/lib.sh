@@ -44,3 +44,4 @@ references() {
 . scripts/lib/rocksdb.sh
 . scripts/lib/tools.sh
 . scripts/lib/python.sh
+. scripts/lib/previous.sh

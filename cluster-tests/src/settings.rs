@@ -29,10 +29,13 @@ pub struct Spec {
     pub(crate) faulty: bool,
     /// Whether the nodes have a node key.
     pub(crate) encrypted: bool,
+    /// Whether the nodes have the Raft timeouts of production.
+    quick_elections: bool,
 }
 
 impl Spec {
-    /// A number of nodes without workers.
+    /// A number of nodes without workers, and with long Raft timeouts, so that a busy machine causes no election.
+    /// A leader that is killed or stopped is still replaced immediately.
     pub fn nodes(nodes: u64) -> Self {
         Self {
             nodes,
@@ -45,6 +48,7 @@ impl Spec {
             python: None,
             faulty: false,
             encrypted: false,
+            quick_elections: false,
         }
     }
 
@@ -68,6 +72,14 @@ impl Spec {
     #[must_use]
     pub fn faulty(mut self) -> Self {
         self.faulty = true;
+        self.quick_elections()
+    }
+
+    /// Use the Raft timeouts of production, for tests of partitions, frozen nodes and leases. Tests also need them if a
+    /// node must vote soon after its restart, or if they set one of these timeouts.
+    #[must_use]
+    pub fn quick_elections(mut self) -> Self {
+        self.quick_elections = true;
         self
     }
 
@@ -131,6 +143,11 @@ impl Spec {
         put("node", "data_dir", &quoted(&data.display().to_string()));
         for (kind, address) in Addresses::of(address, id).by_kind() {
             put("listen", kind, &quoted(&address));
+        }
+        if !self.quick_elections {
+            put("raft", "heartbeat_interval_ms", "1000");
+            put("raft", "election_timeout_min_ms", "4000");
+            put("raft", "election_timeout_max_ms", "5000");
         }
         for (section, key, value) in &self.set {
             put(section, key, value);

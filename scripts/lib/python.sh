@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # The project's own virtual environment, .venv.
 
+# The versions of all packages in .venv. scripts/fix updates this file.
+python_lock=$root/python/locks/dev.txt
+
 # The first Python on PATH that is new enough, or the one in SNAKEPIT_SETUP_PYTHON.
 need_python() {
     local name
@@ -19,30 +22,58 @@ venv_packages() {
         "$1" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'
 }
 
-# venv_key PYTHON: a digest of everything that the environment depends on: interpreter, package settings, build hook and
-# schemas.
+# venv_key PYTHON: a digest of everything that the environment depends on: interpreter, package settings, lock file, build
+# hook and schemas.
 venv_key() {
     {
         echo "$root"
         "$1" --version
+        cat "$python_lock"
         find python -maxdepth 1 \( -name pyproject.toml -o -name '*.py' \) -print0 | sort -z | xargs -0r cat
         find proto -name '*.proto' -print0 | sort -z | xargs -0r cat
     } | digest
 }
 
-# need_venv PYTHON [dev]: create or update the environment if necessary. With `dev`, it also gets the packages of tests
-# and lints, which are much larger than those of the demo.
+# use_pip_settings PYTHON: uv reads none of pip's settings. Give it the mirror and the certificates of this machine.
+use_pip_settings() {
+    local index
+    index=${PIP_INDEX_URL:-$("$1" -m pip config get global.index-url 2>/dev/null || true)}
+    if [ -n "$index" ]; then export UV_DEFAULT_INDEX=${UV_DEFAULT_INDEX:-$index}; fi
+    export UV_SYSTEM_CERTS=true
+}
+
+# need_venv PYTHON [demo|test|dev]: create or update the environment if necessary. Each level includes the previous one:
+# `test` adds the packages of the core suite, and `dev` those of all other suites, which are much larger.
 need_venv() {
-    local stamp=.venv/snakepit.stamp extras=demo${2:+,dev} key
+    local stamp=.venv/snakepit.stamp level=${2:-demo} key
     key=$(venv_key "$1")
-    case $(cat "$stamp" 2>/dev/null) in "$key $extras" | "$key demo,dev") return ;; esac
+    case "$(cat "$stamp" 2>/dev/null) $level" in
+        "$key dev "* | "$key test test" | "$key "*" demo") return ;;
+    esac
     say 'installing the Python package into .venv'
-    local options=()
-    [ "$(.venv/bin/python --version 2>/dev/null)" = "$("$1" --version)" ] || options=(--clear)
-    "$1" -m venv "${options[@]}" .venv
-    .venv/bin/python -m pip install --no-compile --quiet --disable-pip-version-check -e "./python[$extras]"
+    [ "$(.venv/bin/python --version 2>/dev/null)" = "$("$1" --version)" ] && [ -x .venv/bin/pip ] || "$1" -m venv --clear .venv
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
+    use_pip_settings .venv/bin/python
+    local packages=(--group python/pyproject.toml:test)
+    case $level in
+        demo) packages=(-e './python[demo]') ;;
+        test) packages+=(-e './python[demo]') ;;
+        dev) packages+=(-e './python[demo,dev]') ;;
+    esac
+    # uv splits the values of these options at spaces, so the path is relative.
+    .venv/bin/uv pip install --quiet --python .venv/bin/python --reinstall-package snakepit-cluster \
+        --constraints python/locks/dev.txt --build-constraints python/locks/dev.txt "${packages[@]}"
     # The demo imports few modules, and compiles them itself. Many tests forbid Python to write bytecode. Some packages have
     # files that are no valid Python.
-    if [ -n "${2:-}" ]; then .venv/bin/python -W ignore -m compileall -qq .venv/lib python/src || true; fi
-    echo "$key $extras" >"$stamp"
+    if [ "$level" != demo ]; then .venv/bin/python -W ignore -m compileall -qq -x '/tests/' .venv/lib python/src || true; fi
+    echo "$key $level" >"$stamp"
+}
+
+# lock_packages FOLDER: bring the lock files in FOLDER in line with python/pyproject.toml. Pinned versions stay if they fit.
+lock_packages() {
+    local name project=python/pyproject.toml
+    local compile=(.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command scripts/fix)
+    use_pip_settings .venv/bin/python
+    "${compile[@]}" "$project" --all-extras --group "$project:test" --group "$project:tools" -o "$1/dev.txt"
+    for name in mcp-1 fastmcp-tasks schemathesis; do "${compile[@]}" --group "$project:$name" -o "$1/$name.txt"; done
 }

@@ -8,9 +8,12 @@ read -ra compiler <<<"${CXX:-c++}"
 apt_install() {
     [ $# -gt 0 ] || return 0
     local as_root=(env)
-    [ "$(id -u)" = 0 ] || as_root=(sudo -n env)
-    if ! have apt-get || ! "${as_root[@]}" true 2>/dev/null; then fail_without "$@"; fi
+    if [ "$(id -u)" != 0 ]; then
+        # sudo asks for the password on the terminal, even if standard input is redirected.
+        if (: </dev/tty) 2>/dev/null; then as_root=(sudo env); else as_root=(sudo -n env); fi
+    fi
     say "installing system packages: $*"
+    if ! have apt-get || ! "${as_root[@]}" true; then fail_without "$@"; fi
     "${as_root[@]}" apt-get update -qq
     "${as_root[@]}" DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
 }

@@ -1,8 +1,10 @@
 # shellcheck shell=bash
 # The Rust toolchain, and tools for cargo. Tools that are not on PATH are installed once per machine.
-nextest_version=0.9.143
-deny_version=0.20.2
+nextest_version=0.9.132
+deny_version=0.19.0
+actionlint_version=1.7.12
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
+tools+=:$cache/tools/actionlint-$actionlint_version/bin
 [[ $PATH == *"$tools"* ]] || PATH=$PATH:$tools
 
 need_rust() {
@@ -23,11 +25,15 @@ need_component() {
 need_cargo_tool() { have "$1" || locked "$1" install_cargo_tool "$1" "$2"; }
 install_cargo_tool() {
     if have "$1"; then return; fi # another run installed it while this one waited
-    if have micromamba; then
-        say "downloading $1 from conda-forge"
-        micromamba create --yes --quiet --channel conda-forge --prefix "$cache/tools/$1-$2" "$1" >&2 && return
-    fi
+    if download_tool "$1" "$2"; then return; fi
     say "compiling $1 $2: some minutes, once per machine"
     # Without optimisation, because each run takes only seconds.
     CARGO_PROFILE_DEV_DEBUG=0 cargo install --debug --force --locked --quiet --root "$cache/tools/$1-$2" "$1@$2" >&2
+}
+
+# download_tool NAME VERSION: install a build of conda-forge. Fails on machines without micromamba.
+download_tool() {
+    have micromamba || return
+    say "downloading $1 $2 from conda-forge"
+    micromamba create --yes --quiet --channel conda-forge --prefix "$cache/tools/$1-$2" "$1==$2" >&2
 }

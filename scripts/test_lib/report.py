@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from xml.etree import ElementTree
 
 from .stages import Result
 
 _SLOWEST = 20
+# No registry has a build of grpcio for a free-threaded Python, and compiling it takes too long.
+_EXPECTED_SKIPS = ("no free-threaded Python with grpcio",)
 # What `snakepit_cluster_tests::skip` prints.
 _RUST_SKIP = re.compile(r"^skipped: (.*)", re.MULTILINE)
 
@@ -25,24 +26,26 @@ class Case:
     skip: str | None
 
 
-def read_cases(file: Path) -> list[Case]:
-    """The tests in a JUnit file; none if it is missing."""
-    if not file.exists():
-        return []
-    return [_case(element) for element in ElementTree.parse(file).iter("testcase")]  # noqa: S314
+def summarise(results: Sequence[Result], names: Sequence[str], *, is_ci: bool = False) -> bool:
+    """Print the summary. Returns whether all stages have passed, and a test has run for each name.
 
-
-def summarise(results: Sequence[Result], cases: Sequence[Case], names: Sequence[str]) -> bool:
-    """Print the summary. Returns whether all stages have passed, and a test has run for each name."""
+    In CI, a skipped test also fails the run, unless its reason is expected.
+    """
+    cases = [
+        _case(element)
+        for result in results
+        if result.report
+        for element in ElementTree.parse(result.report).iter("testcase")  # noqa: S314
+    ]
     if len(cases) > _SLOWEST:
         print("\nThe slowest tests, in seconds:")
         for case in sorted(cases, key=lambda case: -case.seconds)[:_SLOWEST]:
             print(f"{case.seconds:7.1f}  {case.name}")
-    print(f"\n{'Stage, in seconds':<18} {'began':>6} {'took':>6} {'processor':>9}")
+    print(f"\n{'Stage, in seconds':<28} {'began':>6} {'took':>6} {'CPU':>6}")
     for result in results:
-        times = f"{result.began_s:6.0f} {result.duration_s:6.0f} {result.processor_s:9.0f}"
-        print(f"{result.name:<18} {times}  {result.outcome}")
-    print(f"{'all':<25} {max(result.began_s + result.duration_s for result in results):6.0f}\n")
+        times = f"{result.began_s:6.0f} {result.duration_s:6.0f} {result.processor_s:6.0f}"
+        print(f"{result.name:<28} {times}  {result.outcome}")
+    print(f"{'all':<35} {max(result.began_s + result.duration_s for result in results):6.0f}\n")
     failed = [case for case in cases if case.has_failed]
     skipped = [case for case in cases if case.skip is not None and not case.has_failed]
     for case in skipped:
@@ -50,13 +53,21 @@ def summarise(results: Sequence[Result], cases: Sequence[Case], names: Sequence[
     for case in failed:
         print(f"FAILED: {case.name}")
     passed = [case.name for case in cases if not case.has_failed and case.skip is None]
-    print(f"{len(passed)} passed, {len(failed)} failed, {len(skipped)} skipped")
-    idle = [name for name in names if not any(name.removesuffix(".py") in case for case in passed)]
-    if stages := [result.name for result in results if result.outcome == "FAILED"]:
-        print(f"error: these stages have failed: {', '.join(stages)}")
-    elif idle or not passed:
-        print(f"error: no test has run for {', '.join(idle) or 'this selection'}")
-    return bool(passed) and not (failed or idle) and all(result.outcome == "passed" for result in results)
+    errors = [f"the stage {result.name} has failed" for result in results if result.outcome == "FAILED"]
+    errors += [
+        f"this test must run in CI: {case.name}"
+        for case in skipped
+        if is_ci and not str(case.skip).startswith(_EXPECTED_SKIPS)
+    ]
+    if idle := [name for name in names if not any(name.removesuffix(".py") in case for case in passed)]:
+        errors.append(f"no test has run for {', '.join(idle)}")
+    elif not passed and any(result.report for result in results):
+        errors.append("no test has run for this selection")
+    for error in errors:
+        print(f"error: {error}")
+    if cases:
+        print(f"{len(passed)} passed, {len(failed)} failed, {len(skipped)} skipped")
+    return not (failed or errors) and all(result.outcome == "passed" for result in results)
 
 
 def _case(element: ElementTree.Element) -> Case:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+from .suites import PYTHON
 
 _RUST_TEST = re.compile(r"#\[(?:tokio::)?test\b[^\]]*\]\s*(?:#\[[^\]]*\]\s*)*(?:async )?fn (\w+)")
 _PYTHON_TEST = re.compile(r"^\s*(?:async )?def (test_\w+)", re.MULTILINE)
@@ -20,32 +23,43 @@ class Program:
     target: str
 
 
-def rust_programs(root: Path, name: str) -> set[Program]:
-    """The programs with a test whose full name contains `name`, as in `joins::machines`."""
-    return {
-        program
+@dataclass(frozen=True)
+class Test:
+    """A test: its id for `suites`, and its Rust program or Python file."""
+
+    id: str
+    place: Program | Path
+
+
+def find(root: Path, name: str) -> list[Test]:
+    """The tests that match. In Rust, `name` is part of the full name, as in `joins::machines`.
+
+    In Python, it is part of the function's name, or of a folder or file in its path.
+    """
+    found = [
+        Test(f"{program.package} {module}::{test}", program)
         for program, module, file in _rust_files(root)
-        for test in _RUST_TEST.findall(file.read_text())
+        for test in _tests_in(file)
         if name in f"{module}::{test}" or name in f"{module}::tests::{test}"
-    }
-
-
-def python_files(root: Path, name: str) -> set[Path]:
-    """The files whose path contains `name`, or that have a test whose name does."""
+    ]
     tests = root / "python/tests"
-    return {
-        file
+    return found + [
+        Test(f"{PYTHON}{file.relative_to(tests)}::{test}", file)
         for file in tests.rglob("test_*.py")
-        if any(
-            name in part for part in (*file.relative_to(tests).parts, *_PYTHON_TEST.findall(file.read_text()))
-        )
-    }
+        for test in _tests_in(file)
+        if any(name in part for part in (*file.relative_to(tests).parts, test))
+    ]
 
 
 def cargo_options(programs: Sequence[Program]) -> list[str]:
     """Options that build these programs, with the features of a full run."""
     packages = {"snakepit-features", *(program.package for program in programs)}
     return [*(f"--package={package}" for package in sorted(packages)), *sorted({p.target for p in programs})]
+
+
+@functools.cache
+def _tests_in(file: Path) -> list[str]:
+    return (_RUST_TEST if file.suffix == ".rs" else _PYTHON_TEST).findall(file.read_text())
 
 
 def _rust_files(root: Path) -> Iterator[tuple[Program, str, Path]]:

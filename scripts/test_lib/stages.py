@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 _printing = threading.Lock()
@@ -24,6 +25,9 @@ class Stage:
     after: Sequence[str] = ()
     # The output of a stage that runs beside others is printed when it ends.
     is_alone: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict)
+    # The JUnit file that the command writes.
+    report: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -35,6 +39,7 @@ class Result:
     began_s: float = 0
     duration_s: float = 0
     processor_s: float = 0
+    report: Path | None = None
 
 
 def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
@@ -60,17 +65,28 @@ def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
 def _run(stage: Stage, log: Path, origin: float) -> Result:
     began = time.monotonic()
     _print(f"==== {stage.name} begins" + ("" if stage.is_alone else f"; its output goes to {log}"))
+    environment = {**os.environ, **stage.variables}
+    if stage.report:
+        stage.report.unlink(missing_ok=True)
     if stage.is_alone:
-        process = subprocess.Popen(stage.command)
+        process = subprocess.Popen(stage.command, env=environment)
     else:
         with log.open("w") as file:
-            process = subprocess.Popen(stage.command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            process = subprocess.Popen(
+                stage.command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+            )
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
     outcome, duration_s = "FAILED" if process.returncode else "passed", time.monotonic() - began
     output = "" if stage.is_alone else f"==== output of {stage.name}\n{log.read_text(errors='replace')}"
     _print(f"{output}==== {stage.name} {outcome} after {duration_s:.0f} s")
-    return Result(stage.name, outcome, began - origin, duration_s, usage.ru_utime + usage.ru_stime)
+    # The next stage may write the same file.
+    report = (
+        Path(shutil.move(stage.report, log.with_suffix(".xml")))
+        if stage.report and stage.report.exists()
+        else None
+    )
+    return Result(stage.name, outcome, began - origin, duration_s, usage.ru_utime + usage.ru_stime, report)
 
 
 def _print(text: str) -> None:

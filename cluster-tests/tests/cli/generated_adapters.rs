@@ -1,12 +1,15 @@
 //! The files that `snakepit gen adapter` writes.
 
 use snakepit_cluster_tests::command::printed;
-use snakepit_cluster_tests::isolated::isolated;
+use snakepit_cluster_tests::isolated::{can_isolate, isolated};
 use snakepit_cluster_tests::programs;
 
 /// The commands and the tests in generated files are run as they are printed, on the default ports.
 #[test]
 fn generated_adapters_keep_their_promises() {
+    if !can_isolate() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let program = programs::snakepit();
     let python = programs::python();

@@ -13,7 +13,7 @@ const WRITES: u64 = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_killed() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let leader = cluster.leader().await;
@@ -35,6 +35,7 @@ async fn the_leader_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_are_killed_without_optimisations() {
     let spec = Spec::nodes(3)
+        .quick_elections()
         .set("raft.apply_lag_max_ms", 0)
         .set("raft.reads_with_votes", false)
         .set("listen.batch_responses", false);
@@ -52,7 +53,7 @@ async fn all_are_killed_without_optimisations() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_is_killed() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let follower = cluster.follower().await;
@@ -65,7 +66,7 @@ async fn a_follower_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_are_killed() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let survivor = cluster.follower().await;
@@ -79,7 +80,7 @@ async fn two_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_are_killed() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     let all = cluster.ids();
     for round in 0..snakepit_cluster_tests::seed::rounds(2) {
@@ -94,7 +95,7 @@ async fn all_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_killed_at_random() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     let mut random = seed::random(load.seed(), u64::MAX);
     for round in 0..4 {
@@ -112,7 +113,7 @@ async fn nodes_are_killed_at_random() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_paused_and_resumes_with_an_old_term() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let leader = cluster.leader().await;

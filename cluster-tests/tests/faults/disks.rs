@@ -253,7 +253,7 @@ async fn wait_for_log(cluster: &Cluster, id: u64, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_empty_disk_has_no_vote_until_it_is_replaced() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let client = cluster.client();
     client
         .create_session("s", None, BTreeMap::new())
@@ -328,7 +328,7 @@ async fn a_node_with_an_empty_disk_has_no_vote_until_it_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_disk_is_never_used_again() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let client = cluster.client();
     client
         .create_session("s", None, BTreeMap::new())
@@ -367,7 +367,7 @@ async fn an_old_copy_of_a_disk_is_never_used_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_two_clusters_refuse_each_other() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let lost = cluster.follower().await;
     cluster.node(lost).stop();
     cluster.node(lost).lose_disk();

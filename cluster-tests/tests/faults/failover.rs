@@ -9,6 +9,7 @@ use snakepit_cluster_tests::{Cluster, Spec};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_without_a_timeout() {
     let spec = Spec::nodes(3)
+        .quick_elections()
         .encrypted()
         .set("raft.election_timeout_min_ms", 500_000)
         .set("raft.election_timeout_max_ms", 600_000);

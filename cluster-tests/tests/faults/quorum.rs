@@ -17,7 +17,9 @@ const TIMEOUT_MS: u64 = 1_500;
 const GRACE: Duration = Duration::from_secs(10);
 
 fn spec() -> Spec {
-    Spec::nodes(3).set("limits.request_timeout_ms", TIMEOUT_MS)
+    Spec::nodes(3)
+        .quick_elections()
+        .set("limits.request_timeout_ms", TIMEOUT_MS)
 }
 
 async fn register_x(cluster: &Cluster) {

@@ -126,7 +126,7 @@ fn another_machine_joins_and_leaves() {
 /// Each round replaces the oldest node, and kills the leader during this change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_are_replaced_under_load() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     // The clients know the new nodes from the beginning.
     for _ in 0..seed::rounds(3) {
         cluster.add();
@@ -186,7 +186,7 @@ fn relocate(cluster: &mut Cluster, ids: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moved_nodes_are_found() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let client = cluster.client();
     let created = client.create_session("s", None, Default::default()).await;
     created.unwrap();

@@ -10,7 +10,7 @@ const WRITES: u64 = 80;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_hands_over_before_it_stops() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let leader = cluster.leader().await;
@@ -30,7 +30,7 @@ async fn a_leader_hands_over_before_it_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_restarted_one_after_the_other() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     for id in cluster.ids() {
         load.progress(WRITES).await;
@@ -49,7 +49,7 @@ async fn nodes_are_restarted_one_after_the_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_stop_at_the_same_time() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     load.progress(WRITES).await;
     let all = cluster.ids();
@@ -68,7 +68,7 @@ async fn all_nodes_stop_at_the_same_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_majority_stops_with_unrecorded_calls() {
-    let mut cluster = Cluster::start(Spec::nodes(3).workers(1)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections().workers(1)).await;
     cluster
         .wait_for_tool(3, &tools::call("echo", json!({"value": 1})))
         .await;

@@ -22,7 +22,7 @@ async fn wait_for_voters(cluster: &Cluster, expected: &[u64]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_ids_form_a_cluster_and_return_after_the_loss_of_a_disk() {
-    let mut cluster = Cluster::prepare(Spec::nodes(3));
+    let mut cluster = Cluster::prepare(Spec::nodes(3).quick_elections());
     let all = cluster
         .ids()
         .into_iter()
@@ -83,7 +83,7 @@ fn machines_join_at_once_and_a_failed_join_can_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_the_leader_cannot_reach_is_not_ready_and_replaces_nobody() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let closed = format!("{}:{}", own_address(), own_range());
     let hide = |cluster: &mut Cluster, id| {
         let node = cluster.node(id);
@@ -116,7 +116,7 @@ async fn a_node_that_the_leader_cannot_reach_is_not_ready_and_replaces_nobody() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_pass_requests_of_operators_on_to_the_leader() {
-    let cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     // Like a client behind a proxy, this one reaches no other node.
     let client = cluster.client().at(&cluster.endpoint(follower)).unwrap();
@@ -130,7 +130,7 @@ async fn followers_pass_requests_of_operators_on_to_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_no_member_has_are_shown_and_block_nothing() {
-    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut cluster = Cluster::start(Spec::nodes(1).quick_elections()).await;
     let new = NewSession {
         subject: "ada".into(),
         ..NewSession::default()
@@ -175,7 +175,7 @@ async fn keys_that_no_member_has_are_shown_and_block_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_keys_and_segments_are_replaced_before_the_other_copy_leaves() {
-    let mut cluster = Cluster::start(Spec::nodes(2)).await;
+    let mut cluster = Cluster::start(Spec::nodes(2).quick_elections()).await;
     cluster.succeed(&["session", "create", "sealed:a", "--subject", "ada"]);
     cluster.succeed(&["var", "set", "x", "1", "-s", "sealed:a"]);
     cluster.succeed(&["log", "archive", "--through", "3"]);
@@ -204,7 +204,7 @@ async fn damaged_keys_and_segments_are_replaced_before_the_other_copy_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_removed_in_its_absence_stops_when_it_returns() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     cluster.kill(&[3]);
     cluster.succeed(&["cluster", "remove", "3"]);
     cluster.node(3).start();
@@ -215,7 +215,7 @@ async fn a_node_that_was_removed_in_its_absence_stops_when_it_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_removal_takes_the_vote_of_a_node_that_shall_replace_another_one() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let new = cluster.add();
     cluster.node(new).start();
     let own = cluster.status(new).await.own.unwrap();

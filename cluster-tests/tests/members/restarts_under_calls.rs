@@ -8,6 +8,7 @@ use snakepit_cluster_tests::{Cluster, Spec};
 
 fn spec() -> Spec {
     Spec::nodes(3)
+        .quick_elections()
         .workers(2)
         .adapter("busy")
         .pool("queue_timeout_ms", 30_000)

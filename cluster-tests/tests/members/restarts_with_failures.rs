@@ -54,7 +54,11 @@ async fn replace(cluster: &mut Cluster, lost: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_if_a_node_dies_during_an_upgrade() {
-    let pools = Spec::nodes(3).workers(2).workers_on(4, 2).adapter("busy");
+    let pools = Spec::nodes(3)
+        .quick_elections()
+        .workers(2)
+        .workers_on(4, 2)
+        .adapter("busy");
     let pools = pools.pool("queue_timeout_ms", 30_000);
     let mut cluster = Cluster::start(pools.pool("journal", "\"full\"")).await;
     let (calls, streams) = (Lines::default(), Lines::default());
@@ -106,7 +110,7 @@ fn a_command_waits_until_all_nodes_are_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_one_node_survives_its_death() {
     const ANSWERS: &str = "snakepit_requests_total{call=\"Status\",code=\"ok\"}";
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let before = cluster.metric(1, ANSWERS).await.unwrap();
     let options = ClientOptions {
         finds_nodes: true,

@@ -6,7 +6,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 
 #[tokio::test]
 async fn listed_nodes_create_a_cluster_only_if_all_are_empty() {
-    let mut cluster = Cluster::prepare_listed(Spec::nodes(3));
+    let mut cluster = Cluster::prepare_listed(Spec::nodes(3).quick_elections());
     for id in [1, 3] {
         cluster.node(id).start();
     }

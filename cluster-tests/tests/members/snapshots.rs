@@ -9,6 +9,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 /// A cluster that frequently creates snapshots, and purges all log entries that they cover.
 fn spec() -> Spec {
     Spec::nodes(3)
+        .quick_elections()
         .set("raft.snapshot_entries", 100)
         .set("raft.log_entries_kept", 0)
 }

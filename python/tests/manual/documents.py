@@ -8,7 +8,7 @@ import re
 import signal
 import subprocess
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from tests.manual import examples, page_interpreter
@@ -18,7 +18,7 @@ FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md",
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
 _END = page_interpreter.END
-_PAGE_S = 900.0
+_PAGE_S = 280.0
 
 
 def runnable_blocks(page: str) -> list[examples.Block]:
@@ -39,14 +39,23 @@ def _is_runnable(block: examples.Block) -> bool:
 class Page:
     """One page. All `sh` blocks share a shell, all `python` blocks an interpreter.
 
-    A block whose first line is a comment with a file name is written to this file, and not run.
+    A block whose first line is a comment with a file name is written to this file, and not run. `enter` is
+    the beginning of the commands that start both.
     """
 
-    def __init__(self, path: Path, folder: Path, environment: Mapping[str, str], python: Path) -> None:
+    def __init__(
+        self,
+        path: Path,
+        folder: Path,
+        environment: Mapping[str, str],
+        python: Path,
+        enter: Sequence[str] = (),
+    ) -> None:
         self._path = path
         self._folder = folder
         self._environment = dict(environment)
         self._python = python
+        self._enter = enter
         self._shell = self._start("bash", "-e", "-o", "pipefail")
         # Started by the first block that needs it, because an earlier block may install it.
         self._interpreter: subprocess.Popen[str] | None = None
@@ -94,7 +103,7 @@ class Page:
 
     def _start(self, *command: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            command,
+            [*self._enter, *command],
             cwd=self._folder,
             env=self._environment,
             stdin=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""Compares the errors in docs/reference/errors.md, and the headers in docs/reference/bridge.md, with the code."""
+"""Compares the errors in errors.md, and the headers in bridge.md, with the code."""
 
 from __future__ import annotations
 
@@ -107,5 +107,7 @@ def test_the_page_has_all_base_classes() -> None:
 
 def test_the_api_has_a_row_for_each_header() -> None:
     recorded = set((ROOT / "cluster-tests/interface/headers.txt").read_text().split())
-    documented = re.findall(r"^\| `([\w-]+)` \|", (ROOT / "docs/reference/bridge.md").read_text(), re.MULTILINE)
+    documented = re.findall(
+        r"^\| `([\w-]+)` \|", (ROOT / "docs/reference/bridge.md").read_text(), re.MULTILINE
+    )
     assert recorded - set(documented) == BETWEEN_NODES

@@ -8,13 +8,19 @@ from pathlib import Path
 from tests.manual import documents, examples
 from tests.manual.examples import Block
 
+# Blocks in these languages show what an example prints, or a diagram.
+SHOWN = ("output", "mermaid")
 # The blocks that no test runs: the page, the beginning of the block, and the reason.
 NOT_RUN = [
     ("ARCHITECTURE.md", "", "it has only a diagram"),
     ("CONTRIBUTING.md", "", "these commands build the project and run these tests"),
     ("cluster-tests/earlier/README.md", "", "it builds an earlier release"),
     ("docs/start/concepts.md", "client ──► node", "it is a diagram"),
-    ("docs/reference/evidence-format.md", "snakepit/<cluster id>", "it describes a format; test_verify.py tests it"),
+    (
+        "docs/reference/evidence-format.md",
+        "snakepit/<cluster id>",
+        "it describes a format; test_verify.py tests it",
+    ),
     ("docs/operations/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/agent/README.md", "pip install transformers", "it downloads a language model"),
 ]
@@ -30,7 +36,9 @@ def test_each_block_has_a_test_or_a_reason() -> None:
     for path in folder.rglob("test_*.py"):
         if "@examples_of(" in path.read_text():
             importlib.import_module(".".join(path.relative_to(folder.parent).with_suffix("").parts))
-    blocks = {block for page in examples.pages() for block in examples.read(page)}
+    blocks = {
+        block for page in examples.pages() for block in examples.read(page) if block.language not in SHOWN
+    }
     run = {
         block
         for page in (*documents.FIRST_PAGES, *documents.runnable())

@@ -1,4 +1,4 @@
-"""Runs the examples of the manual that need several machines. test_remote.py runs those of docs/operations/remote.md."""
+"""Runs the examples of the manual that need several machines. test_remote.py runs those of remote.md."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    """Three encrypted nodes, as in docs/operations/remote.md. The first machine has the key in its home folder."""
+    """Three encrypted nodes, as in remote.md. The first machine has the key in its home folder."""
     network = Network(tmp_path_factory.mktemp("servers"))
     try:
         machines = [network.add(f"server-{number}", f"10.0.0.{number}") for number in (1, 2, 3)]

@@ -8,20 +8,24 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import socket
 import subprocess
 import sys
 import venv
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 import snakepit
 from tests.manual.documents import INSTALL, README, TUTORIAL, Page, runnable
-from tests.support.waiting import wait_until
+from tests.mcp.clients.packages import LOCKS
+from tests.support.machines import own_loopback
 
 ROOT = Path(__file__).parents[3]
+PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
+ASSUMED = ("pip", "numpy", "cryptography", "duckdb", "pyarrow")
+INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
 # These pages start their own cluster, or need none.
 SELF_CONTAINED = ("docs/guides/http.md", "docs/guides/testing.md", "docs/guides/tools.md", "python/README.md")
 # Prerequisites of the other pages.
@@ -41,55 +45,55 @@ snakepit var set best 2 --session demo
 
 
 @pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path]) -> Path:
-    """A virtual environment with both wheels and the packages that the pages mention."""
-    folder = tmp_path_factory.mktemp("installed") / "venv"
-    venv.create(folder, with_pip=False)
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(folder / "bin/python")]
-    packages = ["pip", "numpy", "cryptography", "duckdb", "pyarrow"]
-    subprocess.run([*pip, "install", "--quiet", "--no-compile", *wheels, *packages], check=True)
+def downloads(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path]) -> Path:
+    """The pinned packages that pages install. Pages run without a network, so pip takes them from here."""
+    folder = tmp_path_factory.mktemp("downloads")
+    download = ["download", "--quiet", "--dest", folder, "--constraint", LOCKS / "dev.txt"]
+    subprocess.run([*PIP, *download, *wheels, *ASSUMED, *INSTALLED_BY_PAGES], check=True)
     return folder
 
 
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path], downloads: Path) -> Path:
+    """A virtual environment with both wheels and the packages that the pages mention."""
+    folder = tmp_path_factory.mktemp("installed") / "venv"
+    venv.create(folder, with_pip=False)
+    install = ["--python", folder / "bin/python", "install", "--quiet", "--no-compile", "--no-index"]
+    subprocess.run([*PIP, *install, "--find-links", downloads, *wheels, *ASSUMED], check=True)
+    return folder
+
+
+@dataclass
+class User:
+    """A new user, with a home folder and a loopback interface on which the default ports are free."""
+
+    home: Path
+    environment: dict[str, str]
+    enter: list[str]
+
+    def run(self, *command: str, check: bool = True) -> None:
+        subprocess.run([*self.enter, *command], cwd=self.home, env=self.environment, check=check)
+
+    def follow(self, name: str, python: Path) -> str:
+        with contextlib.closing(Page(ROOT / name, self.home, self.environment, python, self.enter)) as page:
+            return page.run()
+
+
 @pytest.fixture
-def default_ports() -> Iterator[None]:
-    """Waits until no page in another process uses the ports 7001 and following, and reserves them."""
-    with socket.socket(socket.AF_UNIX) as reservation:
-
-        def reserve() -> bool:
-            with contextlib.suppress(OSError):
-                reservation.bind("\0snakepit-ports-7001")
-            return bool(reservation.getsockname())
-
-        wait_until(reserve, 3600)
-        yield
-
-
-@pytest.fixture
-def environment(tmp_path: Path, default_ports: None) -> Iterator[dict[str, str]]:
-    """The environment of a new user. A cluster that a page leaves running is stopped afterwards."""
-    if not os.environ.get("SNAKEPIT_BIN"):
-        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
-    for port in (7001, 7002, 7003, 8017):
-        with socket.socket() as probe:
-            assert probe.connect_ex(("127.0.0.1", port)) != 0, (
-                f"port {port} is in use; stop what listens there"
-            )
+def user(tmp_path: Path, downloads: Path) -> Iterator[User]:
+    """A cluster that a page leaves running is stopped afterwards."""
     variables = {
         name: value for name, value in os.environ.items() if not name.startswith(("SNAKEPIT_", "PYTHON"))
     }
     variables |= {"HOME": str(tmp_path), "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
+    variables |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(downloads)}
     variables.pop("XDG_STATE_HOME", None)
-    yield variables
-    # The tutorial keeps its cluster in a folder of its own.
-    for options in ([], ["--dir", str(tmp_path / "cluster")]):
-        down = [os.environ["SNAKEPIT_BIN"], "cluster", "down", *options]
-        subprocess.run(down, env=variables, check=False, capture_output=True)
-
-
-def run(name: str, folder: Path, environment: dict[str, str], python: Path) -> str:
-    with contextlib.closing(Page(ROOT / name, folder, environment, python)) as page:
-        return page.run()
+    with own_loopback() as enter:
+        user = User(tmp_path, variables, enter)
+        yield user
+        # The tutorial keeps its cluster in a folder of its own.
+        for options in ([], ["--dir", str(tmp_path / "cluster")]):
+            user.run(os.environ["SNAKEPIT_BIN"], "cluster", "down", *options, check=False)
 
 
 def write_script(path: Path, command: str = "") -> None:
@@ -99,7 +103,7 @@ def write_script(path: Path, command: str = "") -> None:
     path.chmod(0o755)
 
 
-def test_readme(environment: dict[str, str], tmp_path: Path) -> None:
+def test_readme(user: User, tmp_path: Path) -> None:
     binary = os.environ["SNAKEPIT_BIN"]
     # The demo runs without its build, which would wait for the lints. `scripts/test` checks that build.
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -108,24 +112,24 @@ def test_readme(environment: dict[str, str], tmp_path: Path) -> None:
     demo = f'SNAKEPIT_BIN="{binary}" exec "{sys.executable}" "{ROOT}/scripts/demo.py" --trials 12'
     write_script(tmp_path / "scripts/demo", demo)
     write_script(tmp_path / "scripts/test")
-    output = run(README, tmp_path, environment, Path(sys.executable))
+    output = user.follow(README, Path(sys.executable))
     assert "all checks passed" in output
     assert re.search(r'"best": 0.3,\s+"rate": 0.2', output)
     assert len(re.findall(r" ok$", output.rpartition("VERDICT")[2], re.MULTILINE)) == 3
 
 
-def test_install(environment: dict[str, str], tmp_path: Path, wheels: list[Path]) -> None:
+def test_install(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     (tmp_path / "dist").symlink_to(wheels[0].parent)
     write_script(tmp_path / "scripts/package")
-    output = run(INSTALL, tmp_path, environment, tmp_path / "snakepit-env/bin/python")
+    output = user.follow(INSTALL, tmp_path / "snakepit-env/bin/python")
     assert output.splitlines()[-1] == f"snakepit {snakepit.__version__}"
 
 
-def test_tutorial(environment: dict[str, str], tmp_path: Path, wheels: list[Path]) -> None:
+def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     # pip would compile this wheel from the clone.
     [wheel] = wheels[0].parent.glob("from-source/*.whl")
-    environment["CLONE"] = str(wheel)
-    output = run(TUTORIAL, tmp_path, environment, tmp_path / "snakepit-env/bin/python")
+    user.environment["CLONE"] = str(wheel)
+    output = user.follow(TUTORIAL, tmp_path / "snakepit-env/bin/python")
     assert '"best": 0.3' in output
     assert "'best': 0.4" in output
     assert re.search(r"^best .* bob .*rate.*99", output, re.MULTILINE)
@@ -134,10 +138,10 @@ def test_tutorial(environment: dict[str, str], tmp_path: Path, wheels: list[Path
 
 
 @pytest.mark.parametrize("name", runnable())
-def test_page(environment: dict[str, str], tmp_path: Path, installed: Path, name: str) -> None:
-    environment["PATH"] = f"{installed}/bin{os.pathsep}{environment['PATH']}"
+def test_page(user: User, tmp_path: Path, installed: Path, name: str) -> None:
+    user.environment["PATH"] = f"{installed}/bin{os.pathsep}{user.environment['PATH']}"
     if name not in SELF_CONTAINED:
-        environment["PYTHONPATH"] = str(tmp_path)
+        user.environment["PYTHONPATH"] = str(tmp_path)
         (tmp_path / "my_tools.py").write_text(MY_TOOLS)
-        subprocess.run(["bash", "-ec", BEFORE], cwd=tmp_path, env=environment, check=True)
-    run(name, tmp_path, environment, installed / "bin/python")
+        user.run("bash", "-ec", BEFORE)
+    user.follow(name, installed / "bin/python")

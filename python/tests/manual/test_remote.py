@@ -1,4 +1,4 @@
-"""Runs the commands of docs/operations/remote.md on machines with their own addresses, and records what they send."""
+"""Runs the commands of remote.md on machines with their own addresses, and records what they send."""
 
 from __future__ import annotations
 

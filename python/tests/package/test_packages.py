@@ -45,7 +45,8 @@ def test_wheels_run_a_cluster(tmp_path: Path, wheels: list[Path], pattern: str) 
     (tmp_path / "program.py").write_text(PROGRAM)
     python = tmp_path / "venv" / "bin" / "python"
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(python)]
-    subprocess.run([*pip, "install", "--quiet", "--no-compile", *wheels[0].parent.glob(pattern)], check=True)
+    install = ["install", "--quiet", "--no-compile", "--constraint", ROOT / "python/locks/dev.txt"]
+    subprocess.run([*pip, *install, *wheels[0].parent.glob(pattern)], check=True)
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("SNAKEPIT_", "PYTHON"))
     }

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import subprocess
 from pathlib import Path
 
 
-def program(package: str, path: str, folder: Path, *libraries: str) -> str:
-    """Unpack a program, if this machine lacks it. Installing the package would start a service.
-
-    `libraries` are the packages that it needs, and that this machine may lack too.
-    """
+def program(package: str, path: str, folder: Path) -> str:
+    """Unpack a program with its missing libraries. Installing the package would start a service."""
     if installed := shutil.which(Path(path).name):
         return installed
+    simulate = ["apt-get", "install", "--simulate", "--no-install-recommends", package]
+    if subprocess.run(simulate, check=False, capture_output=True).returncode:
+        subprocess.run(["apt-get", "update"], check=True, capture_output=True)
+    libraries = re.findall(r"^Inst (lib\S+)", subprocess.check_output(simulate, text=True), re.MULTILINE)
+    libraries = [name for name in libraries if not name.startswith("libjs-")]
     download = f"apt-get download {package} {' '.join(libraries)}"
     unpack = "; ".join(f"dpkg-deb -x {name}_*.deb ." for name in (package, *libraries))
     script = f"{download} || {{ apt-get update && {download}; }}; {unpack}"
@@ -33,5 +36,4 @@ def nginx(folder: Path) -> str:
 
 
 def haproxy(folder: Path) -> str:
-    libraries = ("liblua5.3-0", "libopentracing-c-wrapper0", "libopentracing1")
-    return program("haproxy", "usr/sbin/haproxy", folder, *libraries)
+    return program("haproxy", "usr/sbin/haproxy", folder)

@@ -5,10 +5,11 @@ All of them are inside a namespace that ends with the test, even if the test is 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
@@ -93,12 +94,37 @@ with open(sys.argv[1], "wb", buffering=0) as file:
 """
 
 
+def skip_unless_allowed(probe: list[str]) -> None:
+    """Skip the test if this command cannot create its namespaces. Even root may lack the capabilities."""
+    done = subprocess.run(probe, capture_output=True, text=True, check=False)
+    if done.returncode:
+        pytest.skip(f"cannot create namespaces: {done.stderr.strip()}")
+
+
+@contextlib.contextmanager
+def own_loopback() -> Iterator[list[str]]:
+    """A network namespace in which all ports are free. Gives the beginning of a command that runs there."""
+    is_root = os.geteuid() == 0
+    unshare = ["unshare", "--net", *([] if is_root else ["--map-root-user"])]
+    skip_unless_allowed([*unshare, "ip", "link", "set", "lo", "up"])
+    command = [*unshare, "sh", "-c", "ip link set lo up && echo ready && exec cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as holder:
+        assert holder.stdout is not None
+        assert holder.stdout.readline() == "ready\n"
+        yield [
+            "nsenter",
+            f"--target={holder.pid}",
+            "--net",
+            *([] if is_root else ["--user", "--preserve-credentials"]),
+        ]
+
+
 class Network:
     """A network with machines. Needs root, because the machines have several users and file systems."""
 
     def __init__(self, folder: Path) -> None:
-        if os.geteuid() != 0:
-            pytest.skip("only root can create machines in network namespaces")
+        unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        skip_unless_allowed([*unshare, "ip", "link", "add", "name", "bridge", "type", "bridge"])
         self.folder = folder
         self._machines = 0
         self._records = 0
@@ -111,7 +137,6 @@ class Network:
         (programs / "snakepit").symlink_to(os.environ["SNAKEPIT_BIN"])
         (programs / "python").write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
         (programs / "python").chmod(0o755)
-        unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         # Bash stays the first process, because it must remove ended processes that have lost their parent.
         self._first = subprocess.Popen(
             [*unshare, "bash", "-euc", _BEGIN, "begin", sys.prefix],

@@ -15,25 +15,20 @@ from collections.abc import Callable
 from pathlib import Path
 
 SOURCE = Path(__file__).parent
+LOCKS = Path(__file__).parents[3] / "locks"
 _CACHE = Path(__file__).parents[4] / "target" / "mcp-clients"
 _JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
-_MCP_1 = "mcp==1.30.0"
-_FASTMCP_TASKS = "fastmcp[tasks]==4.2.8"
 # The conformance suite does not start with an older release.
 _NODE_MAJOR = 22
 
 
 @functools.cache
 def node() -> Path:
-    """A Node.js that is new enough: that of this machine, of conda-forge, or of a package of npm."""
+    """A Node.js that is new enough: that of this machine, or of a package of npm."""
     if installed := shutil.which("node"):
         version = subprocess.run([installed, "--version"], capture_output=True, text=True, check=True).stdout
         if int(version.removeprefix("v").partition(".")[0]) >= _NODE_MAJOR:
             return Path(installed)
-    if shutil.which("micromamba"):
-        command = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
-        package = f"nodejs={_NODE_MAJOR}"
-        return _install(package, lambda folder: [*command, "--prefix", folder, package]) / "bin/node"
     package = f"node-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
     return npm(f"{package}@{_NODE_MAJOR}.24.0") / "node_modules" / package / "bin/node"
 
@@ -45,17 +40,30 @@ def javascript() -> Path:
 
 def mcp_1() -> Path:
     """The folder with release 1 of the Python client and its dependencies."""
-    return pip(_MCP_1)
+    return pip("mcp-1")
 
 
 def fastmcp_tasks() -> Path:
     """The folder with FastMCP, its extension for tasks, and their dependencies."""
-    return pip(_FASTMCP_TASKS)
+    return pip("fastmcp-tasks")
 
 
-def pip(package: str) -> Path:
-    command = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
-    return _install(f"{package} {sys.version}", lambda folder: [*command, "--target", folder, package])
+def pip(group: str) -> Path:
+    """The folder with the packages of a dependency group in pyproject.toml, as its lock file pins them."""
+    lock = LOCKS / f"{group}.txt"
+    command = [
+        sys.executable,
+        "-m",
+        "uv",
+        "pip",
+        "install",
+        "--quiet",
+        "--python",
+        sys.executable,
+        "-r",
+        str(lock),
+    ]
+    return _install(f"{lock.read_text()} {sys.version}", lambda folder: [*command, "--target", folder])
 
 
 def npm(*packages: str) -> Path:

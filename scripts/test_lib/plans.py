@@ -1,0 +1,149 @@
+"""The stages that run a selection of tests."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from . import selection, suites
+from .stages import Stage
+from .suites import CORE, SOAK
+
+ROOT = Path(__file__).resolve().parents[2]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+LOGS = TARGET / "test-logs"
+# Tests start programs that import modules of `tests`.
+PYTEST = ["env", "--chdir=python", "../.venv/bin/python", "-m", "pytest"]
+# What each suite needs from scripts/setup.
+_SETUP = {
+    CORE: ["--test"],
+    "lint": ["--dev"],
+    "faults": ["--test", "iproute2"],
+    "compat": ["--extended"],
+    "interop": ["--extended", "npm", "chromium"],
+    "release": ["--extended", "npm", "chromium", "debhelper", "lintian"],
+    SOAK: ["--extended", "--previous"],
+}
+# Tests of other suites that `soak` runs for longer: a name, and its SNAKEPIT_ROUNDS.
+_LONGER = {
+    "faults::crashes": 20,
+    "members::changes": 20,
+    "life::": 200,
+    "tools::storms::changes": 20,
+    "sessions::long_lists": 400,
+    "test_session_model.py": 60,
+    "test_histories.py": 10,
+    "test_beside.py": 600,
+    "test_complaints.py": 500,
+    "test_lost_nodes.py": 10,
+}
+_SOAK_TIMEOUT_S = 3600
+# The programs that tests start.
+_PROGRAMS = ["--bin=snakepit", "--example=tamper"]
+# Stages that only compute get the CPU time in which tests wait.
+_IN_SPARE_TIME = ["nice", "-n", "19"]
+_SIMULATION = str(TARGET / "debug/snakepit-simulation")
+
+
+def plan(
+    selected: Collection[str], languages: Collection[str], names: Sequence[str], seed: int
+) -> list[Stage]:
+    """The stages for the tests of these suites in these languages, and for the tests with these names."""
+    named = {suites.suite_of(test.id) for name in names for test in selection.find(ROOT, name)}
+    needed = {*selected, *named}
+    options = sorted({option for suite in needed for option in _SETUP[suite]})
+    stages = [Stage("setup", ["scripts/setup", *options], is_alone=True), _build(selected, languages)]
+    if "release" in needed and "python" in languages:
+        stages.append(Stage("demo", ["scripts/test_lib/same_build"], ["build"], is_alone=True))
+        stages.append(Stage("packages", ["scripts/package", "--fast"], ["build"], ["demo"], is_alone=True))
+    ready = stages[-1].name
+    tests = _suites(set(selected) - {"lint", SOAK}, languages, seed)
+    if names:
+        tests += _named("named", names, seed, is_long=SOAK in named)
+    if SOAK in selected:
+        tests += _soak(seed)
+    # Each of these stages uses all cores, so they run one at a time.
+    for stage in tests:
+        stages.append(replace(stage, needs=["build"], after=[stages[-1].name], is_alone=True))
+    spare = {}
+    if "lint" in selected:
+        spare["lints"] = ["scripts/verify"]
+        spare["coverage"] = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
+    if "faults" in selected and "rust" in languages:
+        spare["simulation"] = [_SIMULATION, "--seeds", "100"]
+        spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs"]
+    # Clippy holds Cargo's lock for minutes, and nextest needs it to start, so the lints come last.
+    for name, command in reversed(spare.items()):
+        stages.append(Stage(name, [*_IN_SPARE_TIME, *command], ["build"], [ready]))
+        ready = name
+    return stages
+
+
+def pytest_suites(names: Collection[str]) -> list[str]:
+    """The options with which pytest runs these suites."""
+    plugin = ["-o", "pythonpath=. ..", "-p", "scripts.test_lib.pytest_suites"]
+    return [*plugin, f"--suites={','.join(sorted(names))}"]
+
+
+def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
+    targets = [*_PROGRAMS, *(["--tests"] if selected and "rust" in languages else [])]
+    if {"faults", SOAK} & set(selected) and "rust" in languages:
+        targets.append("--bins")
+    else:
+        targets.append("--exclude=snakepit-simulation")
+    return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], ["setup"], is_alone=True)
+
+
+def _suites(selected: Collection[str], languages: Collection[str], seed: int) -> list[Stage]:
+    stages = []
+    if selected and "rust" in languages:
+        # The simulation compiles the Raft crate once more.
+        crates = ["--workspace", *([] if "faults" in selected else ["--exclude=snakepit-simulation"])]
+        stages.append(_nextest("rust", [*crates, "--tests", "-E", suites.filterset(selected)], seed))
+    if selected and "python" in languages:
+        # The tests of one file share clusters, so they stay in one process.
+        processes = [f"--numprocesses={len(os.sched_getaffinity(0))}", "--dist=loadfile"]
+        stages.append(_pytest("python", [*pytest_suites(selected), *processes], seed))
+    return stages
+
+
+def _named(
+    label: str, names: Sequence[str], seed: int, *, is_long: bool, variables: Mapping[str, str] = {}
+) -> list[Stage]:
+    """The stages for the tests with these names. They build and import only what these tests need."""
+    places = {test.place for name in names for test in selection.find(ROOT, name)}
+    stages = []
+    if programs := sorted(place for place in places if isinstance(place, selection.Program)):
+        options = [*selection.cargo_options(programs), "--no-tests=warn", "--run-ignored=all", *names]
+        stages.append(_nextest(f"{label} rust", options, seed, "soak" if is_long else "default"))
+    if files := sorted(str(place) for place in places if isinstance(place, Path)):
+        options = [*files, "-k", " or ".join(names), *([f"--timeout={_SOAK_TIMEOUT_S}"] if is_long else [])]
+        stages.append(_pytest(f"{label} python", options, seed))
+    return [replace(stage, variables={**stage.variables, **variables}) for stage in stages]
+
+
+def _soak(seed: int) -> list[Stage]:
+    """The previous release, and variants of CI's tests with a fresh seed or more rounds."""
+    selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
+    stages = [_nextest("previous release", selected, seed, "soak")]
+    stages += _suites([CORE, "faults"], ["rust", "python"], seed)
+    stages[1:] = [replace(stage, name=f"reseeded {stage.name}") for stage in stages[1:]]
+    for name, rounds in _LONGER.items():
+        label = name.strip(":").replace("::", " ").removesuffix(".py")
+        stages += _named(label, [name], seed, is_long=True, variables={"SNAKEPIT_ROUNDS": str(rounds)})
+    return [*stages, Stage("long simulation", [_SIMULATION, "--seeds", "1000", "--from", str(seed)])]
+
+
+def _nextest(name: str, options: Sequence[str], seed: int, profile: str = "default") -> Stage:
+    command = ["cargo", "nextest", "run", "--locked", "--status-level=slow", f"--profile={profile}", *options]
+    # With the last variable, a test that cannot run prints the reason for `report` instead of failing.
+    variables = {"SNAKEPIT_SEED": str(seed), "PROPTEST_RNG_SEED": str(seed), "SNAKEPIT_REPORT_SKIPS": "1"}
+    return Stage(name, command, variables=variables, report=ROOT / f"target/nextest/{profile}/junit.xml")
+
+
+def _pytest(name: str, options: Sequence[str], seed: int) -> Stage:
+    report = LOGS / "junit.xml"
+    command = [*PYTEST, f"--junitxml={report}", f"--hypothesis-seed={seed}", *options]
+    return Stage(name, command, variables={"SNAKEPIT_SEED": str(seed)}, report=report)

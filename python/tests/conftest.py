@@ -1,4 +1,4 @@
-"""Fixtures: a fake node, which is closed together with its workers, and a real cluster."""
+"""Fixtures: a fake node, which is closed together with its workers, and real clusters."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from hypothesis import HealthCheck, settings
 import snakepit_bridge_pb2_grpc as service
 from snakepit import LocalCluster
 from snakepit._local import _ports
-from tests.support import skips
 from tests.support.fake_bridge import FakeBridge
 from tests.support.fake_node import FakeNode, Link
 from tests.support.mcp_node import snakepit
+from tests.support.real_nodes import local_cluster
 from tests.support.waiting import Gate
 
 # Tests must not fail on a slow machine, and a failure must print how to repeat it.
@@ -28,8 +28,11 @@ settings.register_profile(
 settings.load_profile("snakepit")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    skips.guard(config)
+    """Give SNAKEPIT_SEED to Hypothesis, unless the command line has a seed."""
+    if config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = os.environ.get("SNAKEPIT_SEED") or None
 
 
 @pytest.fixture
@@ -47,10 +50,22 @@ def gate(tmp_path: Path) -> Gate:
 # Idle nodes of a development build need processor time, so they do not stay for the whole session.
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    """Three real nodes without workers. A test that kills a node must start it again."""
+    """One real node without workers."""
     if not os.environ.get("SNAKEPIT_BIN"):
         pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
-    with LocalCluster(3) as cluster:
+    with local_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def three_nodes() -> Iterator[LocalCluster]:
+    """Three real nodes without workers, for tests of replication, forwarding and failover.
+
+    A test that kills a node must start it again.
+    """
+    if not os.environ.get("SNAKEPIT_BIN"):
+        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
+    with local_cluster(3, quick_elections=True) as cluster:
         yield cluster
 
 
@@ -61,7 +76,7 @@ def mcp_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalClust
         pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     key = str(tmp_path_factory.mktemp("mcp") / "node.key")
     snakepit("cluster", "keygen", key)
-    with LocalCluster(
+    with local_cluster(
         adapter="tests.mcp.mcp_tools", workers=2, environment={"SNAKEPIT_NODE__KEY": key}
     ) as cluster:
         yield cluster

@@ -1,4 +1,4 @@
-"""Three nodes with users, a low limit for values, and one origin whose pages may use them."""
+"""One node with users, a low limit for values, and one origin whose pages may use it."""
 
 import http.server
 import os
@@ -7,11 +7,9 @@ import uuid
 
 import pytest
 
-from snakepit import LocalCluster
 from tests.api.client import Api
-from tests.console.conftest import browser  # noqa: F401
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import PATIENT
+from tests.support.real_nodes import local_cluster
 
 
 @pytest.fixture(scope="package")
@@ -31,18 +29,23 @@ def origin():
 
 
 @pytest.fixture(scope="package")
-def nodes(tmp_path_factory, origin):
+def environment(tmp_path_factory, origin):
+    """The settings of the nodes."""
     if not os.environ.get("SNAKEPIT_BIN"):
         pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     key = str(tmp_path_factory.mktemp("api") / "node.key")
     snakepit("cluster", "keygen", key)
-    environment = {
-        **PATIENT,
+    return {
         "SNAKEPIT_NODE__KEY": key,
         "SNAKEPIT_LISTEN__WEB_ORIGINS": f"https://app.example, {origin}/",
         "SNAKEPIT_LIMITS__VALUE_BYTES_MAX": "65536",
     }
-    with LocalCluster(3, adapter="tests.api.tools", workers=1, environment=environment) as cluster:
+
+
+@pytest.fixture(scope="package")
+def nodes(environment):
+    # The second worker takes the calls after a test has killed the first.
+    with local_cluster(adapter="tests.api.tools", workers=2, environment=environment) as cluster:
         yield cluster
 
 
@@ -57,9 +60,3 @@ def session(api):
     session = api.at(session=f"s-{uuid.uuid4().hex}")
     session("PUT session")
     return session
-
-
-@pytest.fixture
-def elsewhere(nodes, session):
-    """The same session on another node."""
-    return Api.of(nodes, 2).at(**session.query)

@@ -6,13 +6,13 @@ import signal
 from snakepit import LocalCluster
 from tests.api.client import Api
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 
 pytestmark = needs_nodes
 
 
 def test_arguments_are_not_taken_without_their_schema():
-    with LocalCluster() as cluster:
+    with local_cluster() as cluster:
         snakepit(
             "pool",
             "add",
@@ -29,7 +29,7 @@ def test_arguments_are_not_taken_without_their_schema():
 
 
 def test_streams_of_a_node_that_stops_say_so():
-    with LocalCluster(adapter="tests.api.tools", workers=1) as cluster:
+    with local_cluster(adapter="tests.api.tools", workers=1) as cluster:
         api = Api.of(cluster)
         job = api("POST submit/echo", delay_ms=3_600_000)
         with api.follow("GET job/progress", **job) as progress, api.follow("GET events/follow") as log:
@@ -39,6 +39,7 @@ def test_streams_of_a_node_that_stops_say_so():
 
 def test_the_time_limit_of_a_call_holds_without_a_leader():
     environment = {"SNAKEPIT_LIMITS__REQUEST_TIMEOUT_MS": "300000"}
+    # The default timeouts are short enough that the leader gives up its lease before the call.
     with LocalCluster(3, adapter="tests.api.tools", workers=1, environment=environment) as cluster:
         session = Api.of(cluster).at(session="s")
         session("PUT session")
@@ -49,7 +50,7 @@ def test_the_time_limit_of_a_call_holds_without_a_leader():
 
 def test_no_tag_and_no_stream_outlives_a_restore(tmp_path, reserve_port):
     backup, folder, port = str(tmp_path / "backup"), str(tmp_path / "restored"), reserve_port()
-    with LocalCluster() as cluster:
+    with local_cluster() as cluster:
         session = Api.of(cluster).at(session="s")
         session("PUT session")
         session("PUT variable", {"value": 1}, name="x")

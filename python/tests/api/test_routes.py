@@ -5,11 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from snakepit import LocalCluster
 from tests.api.client import Api
 from tests.mcp.clients import packages
 from tests.package.test_interface import _recorded
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 
 RIGHTS = Path(__file__).parents[3] / "cluster-tests/tests/access/http_rights.txt"
 BODIES = {
@@ -106,7 +105,7 @@ def test_schemathesis_finds_nothing(tmp_path):
     lines = [f'"query.{name}" = "{value}"' for name, value in known.items()]
     (tmp_path / "schemathesis.toml").write_text("\n".join(["[parameters]", *lines]))
     checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
-    with LocalCluster(adapter="tests.api.tools", workers=1, environment=PATIENT) as cluster:
+    with local_cluster(adapter="tests.api.tools", workers=1) as cluster:
         api = Api.of(cluster)
         api("PUT session", session="s")
         api("POST items", {"items": [1]}, session="s", name="x")
@@ -120,6 +119,6 @@ def test_schemathesis_finds_nothing(tmp_path):
         # These have no end, or would take the session away from the others.
         command += ["--exclude-operation-id-regex=watch|follow|halves|_die|(delete|change)_session"]
         (tmp_path / "hooks.py").write_text(HOOKS)
-        paths = os.pathsep.join([str(packages.pip("schemathesis==4.32.5")), str(tmp_path)])
+        paths = os.pathsep.join([str(packages.pip("schemathesis")), str(tmp_path)])
         environment = os.environ | {"PYTHONPATH": paths, "SCHEMATHESIS_HOOKS": "hooks"}
         subprocess.run(command, cwd=tmp_path, env=environment, check=True)

@@ -7,12 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from snakepit import LocalCluster
 from tests.api.client import Api
 from tests.manual.examples import examples_of, read
 from tests.mcp.clients import packages
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 PAGE = "docs/guides/http.md"
@@ -45,7 +44,7 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    with LocalCluster(3, adapter="web_tools", workers=1) as cluster:
+    with local_cluster(3, adapter="web_tools", workers=1) as cluster:
 
         def with_ports(text):
             return re.sub(r"http://127.0.0.1:730(\d)", lambda match: Api.of(cluster, int(match[1])).url, text)

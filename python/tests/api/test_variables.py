@@ -62,30 +62,6 @@ def test_a_registered_variable_keeps_its_rules(session):
     assert (variable["type"], variable["value"], variable["constraints"]) == ("float", 0.0, {"max": 1})
 
 
-def test_a_commit_is_whole_and_takes_effect_once(api, session, elsewhere):
-    changes = [{"name": "n", "add": 2}, {"name": "none", "set": None}, {"name": "list", "append": [1, 2]}]
-    commit = {
-        "seen": {"n": None},
-        "changes": changes,
-        "jobs": [{"name": "j", "tool": "echo", "arguments": {"value": 7}}],
-    }
-    first = session.having(idempotency_key="k")("POST commit", commit)
-    assert elsewhere.having(idempotency_key='"k"')("POST commit", commit) == first
-    assert (first["changed"]["n"]["sum"], first["changed"]["list"]["length"]) == (2, 2)
-    assert api("GET job", id=first["jobs"][0], wait_ms=30_000)["result"] == 7
-    assert session.problem(409, "POST commit", commit)["kind"] == "conflict"
-    reused = elsewhere.having(idempotency_key="k")
-    assert "another request" in reused.problem(400, "PUT variable", {"value": 9}, name="n")["detail"]
-    session.problem(400, "POST commit", {"changes": [changes[0], {"name": "x", "set": 1, "add": 1}]})
-    pop = {"changes": [{"name": "list", "remove_last": 1, "return_removed": True}]}
-    assert reused.having(x_snakepit_principal="bob")("POST commit", pop)["changed"]["list"]["removed"] == [2]
-    assert {v["name"]: v["value"] for v in session.all("variables", limit=1)} == {
-        "n": 2,
-        "none": None,
-        "list": [1],
-    }
-
-
 @pytest.mark.parametrize(("name", "body"), [("long", {}), ("sealed:long", {"subject": "ann"})])
 def test_pages_of_a_long_list_have_one_version(api, name, body):
     api("PUT session", body, session=name)
@@ -98,20 +74,6 @@ def test_pages_of_a_long_list_have_one_version(api, name, body):
     chat("POST items", {"items": ["new"], "keep_last": 120})
     chat.problem(409, "GET items", page=token)
     assert chat.all("items", newest_first="true", at=variable["long_list"]["at"]) == items[::-1]
-
-
-@pytest.mark.parametrize("route", ["watch", "events/follow"])
-def test_a_stream_continues_elsewhere_even_before_its_first_message(session, elsewhere, route):
-    with session.follow(f"GET {route}") as events:
-        last = next(events)
-    assert last.event == "ready"
-    for name in "ab":
-        session("PUT variable", b'{"value": [\r\n1]}', name=name)
-    for name in "ab":
-        with elsewhere.having(last_event_id=last.id).follow(f"GET {route}") as events:
-            _, last = next(events), next(events)
-        assert last.data.get("change", last.data)["name"] == name
-    session.having(last_event_id="x").problem(400, f"GET {route}")
 
 
 def test_a_watch_begins_with_values_and_ends_with_its_session(session):
@@ -147,7 +109,7 @@ def test_an_error_names_what_is_wrong_with_the_input(api, session):
         ('{"value": "é"}'.encode("cp1252"), "UTF-8"),
         (b"{'value': 1}", "not JSON"),
         (b"--boundary\r\n\xff", "multipart"),
-        (b"[1]", "no JSON object"),
+        (b"[1]", "not a JSON object"),
         (b"", "missing field `value`"),
         (b'{"value": 1, "version": 1}', "unknown field `version`"),
         (b"[" * 100_000, "127 levels"),

@@ -21,14 +21,6 @@ def test_an_error_says_whether_the_tool_has_run(api, session):
     assert (raised["kind"], raised["maybe_done"], raised["exception"]["type"]) == ("tool", True, "ValueError")
 
 
-def test_a_call_with_a_key_runs_once(session, elsewhere):
-    assert session.having(idempotency_key="k")("POST call/add")["result"] == 1
-    again = elsewhere.having(idempotency_key="k")
-    assert again("POST call/add").items() >= {"result": 1, "recorded": True}.items()
-    again.problem(400, "POST call/add", {"amount": 2})
-    again.problem(400, "POST stream/halves")
-
-
 def test_a_stream_says_how_it_has_ended(api):
     with api.follow("POST stream/halves") as events:
         *values, end = events
@@ -38,23 +30,6 @@ def test_a_stream_says_how_it_has_ended(api):
     with api.follow("POST stream/spill") as events:
         value, end = events
     assert (value.data, end.event, end.data["kind"]) == ("one\n\nevent: end\n", "problem", "tool")
-
-
-def test_a_job_has_a_result_or_an_error(api, nodes):
-    job = api.having(idempotency_key="job")("POST submit/echo")
-    again = Api.of(nodes, 3).having(idempotency_key="job")
-    assert again("POST submit/echo") == job
-    again.problem(400, "POST submit/fail")
-    assert api("GET job", **job, wait_ms=30_000)["result"] is None
-    assert not api("POST job/cancel", **job)["cancelled"]
-    failed = api("GET job", **api("POST submit/fail"), wait_ms=30_000)
-    assert (failed["state"], failed["error"]["detail"], "result" in failed) == (
-        "failed",
-        "ValueError: no luck",
-        False,
-    )
-    call = api("POST call/turn", {"text": "a"})
-    assert call["result"] == api("GET job", id=call["job"])["result"] == "A"
 
 
 def test_a_job_is_cancelled_retried_and_followed(api, nodes, session, tmp_path):

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -17,7 +18,7 @@ import snakepit_bridge_pb2 as pb
 from snakepit import LocalCluster
 from snakepit._values import _encoding
 from snakepit_bridge import SessionContext, VariableNotFoundError, VariableType
-from tests.support.real_nodes import bridge_stub, needs_nodes
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, eventually
 
 pytestmark = needs_nodes
@@ -25,13 +26,14 @@ pytestmark = needs_nodes
 
 @pytest.fixture(scope="module")
 def old() -> Iterator[LocalCluster]:
-    with LocalCluster(3, adapter="tests.bridge.adapters.Thermostat", workers=1) as cluster:
+    with local_cluster(adapter="tests.bridge.adapters.Thermostat", workers=1) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def new() -> Iterator[LocalCluster]:
-    with LocalCluster(3, adapter="tests.bridge.adapters_013.OnlyTools", workers=1) as cluster:
+    # A tool that calls another tool needs a second worker.
+    with local_cluster(adapter="tests.bridge.adapters_013.OnlyTools", workers=2) as cluster:
         yield cluster
 
 
@@ -87,16 +89,18 @@ def execute(stub: Any, tool: str, session: str = "", /, **arguments: Any) -> Any
     ],
 )
 def test_all_types_on_all_nodes(
-    old: LocalCluster, session: str, kind: VariableType, value: Any, expected: Any
+    three_nodes: LocalCluster, session: str, kind: VariableType, value: Any, expected: Any
 ) -> None:
-    ctx = create_context(bridge_stub(old.endpoints[0]), session)
+    ctx = create_context(bridge_stub(three_nodes.endpoints[0]), session)
     assert ctx.register_variable("x", kind, value).startswith("var_x_")
     for node in range(3):
-        value_on_node = SessionContext(bridge_stub(old.endpoints[node]), session)["x"]
+        value_on_node = SessionContext(bridge_stub(three_nodes.endpoints[node]), session)["x"]
         assert value_on_node == expected
         assert type(value_on_node) is type(expected)
     ctx["x"] = value
-    assert SessionContext(bridge_stub(old.endpoints[1]), session).get_variables(["x"])["x"] == expected
+    assert (
+        SessionContext(bridge_stub(three_nodes.endpoints[1]), session).get_variables(["x"])["x"] == expected
+    )
 
 
 def test_script_for_0_4(old: LocalCluster, session: str) -> None:
@@ -131,31 +135,31 @@ def test_script_for_0_4(old: LocalCluster, session: str) -> None:
         ctx.delete_variable("none")
         assert "none" not in ctx
     with pytest.raises(grpc.RpcError) as caught:
-        bridge_stub(old.endpoints[1]).GetSession(pb.GetSessionRequest(session_id=session), timeout=WAIT_S)
+        bridge_stub(old.endpoints[0]).GetSession(pb.GetSessionRequest(session_id=session), timeout=WAIT_S)
     error: Any = caught.value
     assert error.code() is grpc.StatusCode.NOT_FOUND
 
 
 def test_adapter_for_0_4(old: LocalCluster, session: str) -> None:
-    stubs = [bridge_stub(old.endpoints[node]) for node in range(3)]
-    create_context(stubs[0], session)
-    eventually(lambda: execute(stubs[0], "values", session))
-    for number, stub in enumerate(stubs):
+    stub = bridge_stub(old.endpoints[0])
+    create_context(stub, session)
+    eventually(lambda: execute(stub, "values", session))
+    for number in range(3):
         heated = execute(stub, "heat", session, to=20 + number)
         assert heated == {"temperature": 20.0 + number, "heated": True, "session": session}
-    assert SessionContext(stubs[2], session)["temperature"] == 22.0
-    failed = stubs[1].ExecuteTool(request("heat", session, to=99), timeout=WAIT_S)
+    assert SessionContext(stub, session)["temperature"] == 22.0
+    failed = stub.ExecuteTool(request("heat", session, to=99), timeout=WAIT_S)
     assert not failed.success
     assert "above maximum" in failed.error_message
-    assert execute(stubs[1], "missing", session).startswith("caught: ")
-    assert execute(stubs[2], "batch", session) == [2, [3], 2]
-    assert execute(stubs[0], "values", session)["int"] == 2**70
-    assert execute(stubs[0], "raw_stub", session)[0] == "NOT_FOUND"
-    assert execute(stubs[0], "argument", session, value=b"\0\xff") == b"\0\xff"
+    assert execute(stub, "missing", session).startswith("caught: ")
+    assert execute(stub, "batch", session) == [2, [3], 2]
+    assert execute(stub, "values", session)["int"] == 2**70
+    assert execute(stub, "raw_stub", session)[0] == "NOT_FOUND"
+    assert execute(stub, "argument", session, value=b"\0\xff") == b"\0\xff"
 
 
 def test_streams_for_0_4(old: LocalCluster, session: str) -> None:
-    stub = bridge_stub(old.endpoints[1])
+    stub = bridge_stub(old.endpoints[0])
     create_context(stub, session)
     eventually(lambda: execute(stub, "values", session))
     chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=200), timeout=WAIT_S))
@@ -180,7 +184,7 @@ def test_adapter_for_0_13(new: LocalCluster, session: str) -> None:
 
 
 def test_async_streams_for_0_13(new: LocalCluster, session: str) -> None:
-    stub = bridge_stub(new.endpoints[2])
+    stub = bridge_stub(new.endpoints[0])
     create_context(stub, session)
     eventually(lambda: execute(stub, "add", session, a=1, b=1))
     chunks = list(stub.ExecuteStreamingTool(request("stream", session, count=3), timeout=WAIT_S))
@@ -201,12 +205,39 @@ def test_tool_calls_another_tool(new: LocalCluster, session: str) -> None:
         ctx.call_elixir_tool("fail")
 
 
-def test_server_of_another_process(new: LocalCluster) -> None:
+def test_server_of_another_process(three_nodes: LocalCluster) -> None:
     command = [sys.executable, "-m", "snakepit_bridge.grpc_server", "--port", "0"]
-    adapter = ["--adapter", "tests.bridge.adapters_013.Doubler", "--elixir-address", new.endpoints[0]]
+    adapter = ["--adapter", "tests.bridge.adapters_013.Doubler", "--elixir-address", three_nodes.endpoints[0]]
     with subprocess.Popen([*command, *adapter]) as server:
         try:
-            assert eventually(lambda: execute(bridge_stub(new.endpoints[1]), "double", "", x=4)) == 8
+            assert eventually(lambda: execute(bridge_stub(three_nodes.endpoints[1]), "double", "", x=4)) == 8
         finally:
             server.terminate()
     assert server.returncode == 0
+
+
+EARLY_SIGTERM = """
+import signal, snakepit
+from snakepit_bridge import grpc_server
+
+serve = snakepit.serve
+
+def serve_and_signal(*arguments, **options):
+    service = serve(*arguments, **options)
+    print("offered to", service.nodes, flush=True)
+    signal.raise_signal(signal.SIGTERM)
+    return service
+
+snakepit.serve = serve_and_signal
+grpc_server.main()
+"""
+
+
+def test_server_stops_cleanly_as_soon_as_its_tools_are_offered(new: LocalCluster) -> None:
+    """SIGTERM arrives when callers can already see the tools, but `snakepit.serve` has not returned yet."""
+    adapter = ["--adapter", "tests.bridge.adapters_013.Doubler", "--elixir-address", new.endpoints[0]]
+    command = [sys.executable, "-c", EARLY_SIGTERM, *adapter]
+    server = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=WAIT_S, check=False
+    )
+    assert (server.returncode, server.stdout) == (0, "offered to [1]\n"), server.stderr

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit import CallOptions, LocalCluster, errors
-from tests.support.real_nodes import needs_nodes
+from snakepit import CallOptions, errors
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
@@ -24,7 +24,7 @@ DEFAULT = CallOptions(pool="default")
 @pytest.fixture(scope="module")
 def client() -> Iterator[snakepit.Client]:
     # Two workers are needed, because one can be busy with a tool that calls another tool.
-    showcase = LocalCluster(adapter=f"{ADAPTERS}.showcase.ShowcaseAdapter")
+    showcase = local_cluster(adapter=f"{ADAPTERS}.showcase.ShowcaseAdapter")
     with showcase, showcase.connect(timeout_s=60) as client:
         yield client
 
@@ -32,7 +32,7 @@ def client() -> Iterator[snakepit.Client]:
 @pytest.fixture(scope="module")
 def other_client() -> Iterator[snakepit.Client]:
     """The other examples, on a separate node, because some of their tools have the same names."""
-    template = LocalCluster(adapter=f"{ADAPTERS}.TemplateAdapter", workers=1)
+    template = local_cluster(adapter=f"{ADAPTERS}.TemplateAdapter", workers=1)
     with template, template.connect(timeout_s=60) as client:
         path = f"{ADAPTERS}.threaded_showcase.ThreadedShowcaseAdapter"
         threads = {"size": 1, "concurrency": "thread", "slots": 4}

@@ -17,13 +17,13 @@ from snakepit import LocalCluster, errors, testing, tool
 from snakepit._proto.session_v1_pb2 import CommitRequest, Submit
 from snakepit._testing._arguments import OPTIONS
 from tests.client import submit_tools
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
 def local() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter=submit_tools, workers=1) as local:
+    with local_cluster(adapter=submit_tools, workers=1) as local:
         yield local
 
 

@@ -17,13 +17,13 @@ import snakepit
 from snakepit import JobOptions, LocalCluster, Session, Transaction, current_job, errors, testing
 from tests.client import job_tools
 from tests.support import surfaces
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, Gate, wait_until
 
 
 @pytest.fixture(scope="module")
 def local() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter=job_tools, workers=2) as local:
+    with local_cluster(adapter=job_tools, workers=2) as local:
         yield local
 
 
@@ -486,7 +486,7 @@ def test_a_cron_job_waits_for_its_next_time(session: Any) -> None:
     first = submit(f"30 7 15 {month} * Asia/Kolkata")
     assert (first.state, first.error, first.due_at.timetuple()[1:5]) == ("waiting", None, (month, 15, 2, 0))
     assert submit(first.cron) == first
-    with pytest.raises(errors.Invalid, match="Europe/Atlantis is no time zone"):
+    with pytest.raises(errors.Invalid, match="Europe/Atlantis is not a known time zone"):
         submit("30 2 * * * Europe/Atlantis")
     with pytest.raises(errors.Refused, match="ends only if it is cancelled"):
         session.job("yearly").result()
@@ -513,7 +513,7 @@ def test_an_offer_runs_jobs_and_submits_them(local: LocalCluster) -> None:
 def test_a_cluster_without_jobs_writes_no_changes_without_them() -> None:
     environment = {"SNAKEPIT_RAFT__MACHINE_VERSION_MAX": "8"}
     with (
-        LocalCluster(adapter=job_tools, workers=1, environment=environment) as local,
+        local_cluster(adapter=job_tools, workers=1, environment=environment) as local,
         snakepit.connect(local.endpoints) as client,
     ):
         session = client.create_session("s")

@@ -18,7 +18,7 @@ from snakepit import AsyncSession, LocalCluster, Session, Transaction, errors
 from snakepit_bridge import SessionContext
 from tests.client import list_tools
 from tests.support import surfaces
-from tests.support.real_nodes import bridge_stub, needs_nodes
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S
 
 pytestmark = needs_nodes
@@ -34,7 +34,7 @@ def low_node() -> Iterator[LocalCluster]:
         "SNAKEPIT_LIMITS__MESSAGE_BYTES_MAX": "65536",
         "SNAKEPIT_SESSION__DEFAULT_TTL_S": str(YEAR_S),
     }
-    with LocalCluster(adapter=list_tools, workers=1, environment=environment) as cluster:
+    with local_cluster(adapter=list_tools, workers=1, environment=environment) as cluster:
         yield cluster
 
 

@@ -18,7 +18,7 @@ from snakepit import LocalCluster
 from tests.client import session_model
 from tests.client.session_model import LIMITS, SessionMachine
 from tests.support import surfaces
-from tests.support.real_nodes import bridge_stub, needs_nodes
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S
 
 ROUNDS = int(os.environ.get("SNAKEPIT_ROUNDS", "6"))
@@ -27,7 +27,7 @@ ROUNDS = int(os.environ.get("SNAKEPIT_ROUNDS", "6"))
 @pytest.fixture(scope="module")
 def low_node() -> Iterator[LocalCluster]:
     limits = {f"SNAKEPIT_LIMITS__{name.upper()}": str(limit) for name, limit in LIMITS.items()}
-    with LocalCluster(adapter=session_model, workers=1, environment=limits) as cluster:
+    with local_cluster(adapter=session_model, workers=1, environment=limits) as cluster:
         yield cluster
 
 

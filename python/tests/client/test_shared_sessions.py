@@ -16,12 +16,12 @@ from snakepit import AsyncSession, LocalCluster, Transaction, errors
 from snakepit._client import _lost_changes
 
 
-@pytest.fixture(params=["nodes", "memory"])
+@pytest.fixture(params=["cluster", "memory"])
 def session(request: pytest.FixtureRequest) -> Iterator[Any]:
     if request.param == "memory":
         yield snakepit.testing.connect(__name__).create_session("s")
         return
-    cluster: LocalCluster = request.getfixturevalue("cluster")
+    cluster: LocalCluster = request.getfixturevalue(request.param)
     with snakepit.connect(cluster.endpoints, principal="ada", spread=True) as client:
         yield client.create_session(f"s-{uuid.uuid4()}", ttl_s=600)
 
@@ -105,6 +105,7 @@ def test_a_transaction_writes_all_or_nothing(session: Any) -> None:
     assert dict(session.items()) == {"a": 6, "b": 1, "e": 1, "log": ["swapped"]}
 
 
+@pytest.mark.parametrize("session", ["three_nodes", "memory"], indirect=True)
 def test_no_caller_loses_an_update(session: Any) -> None:
     def pay(t: Transaction, amount: int) -> int:
         t["purse"] = t.get("purse", 100) - amount

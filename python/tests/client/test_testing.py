@@ -20,11 +20,12 @@ import pytest
 from snakepit import Adapter, CallOptions, LocalCluster, Session, Transaction, errors, testing, tool
 from snakepit._client._ops import commits
 from tests.support import surfaces, user_tools
+from tests.support.real_nodes import local_cluster
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter="tests.support.user_tools", workers=1) as cluster:
+    with local_cluster(adapter="tests.support.user_tools", workers=1) as cluster:
         yield cluster
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from snakepit import CallOptions, LocalCluster, errors
 from tests.support import surfaces
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S
 
 pytestmark = needs_nodes
@@ -23,7 +23,7 @@ CROWDED = {"size": 1, "queue_max": 1, "queue_timeout_ms": 100}
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(workers=1) as cluster, cluster.connect() as client:
+    with local_cluster(workers=1) as cluster, cluster.connect() as client:
         for name, settings in (("short", SHORT), ("crowded", CROWDED)):
             client.put_pool(
                 name, {"adapter": "tests.support.user_tools", "python": sys.executable, **settings}

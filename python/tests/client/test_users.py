@@ -10,7 +10,7 @@ import pytest
 
 from snakepit import CallOptions, LocalCluster, errors
 from tests.support import surfaces
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
 pytestmark = needs_nodes
@@ -18,7 +18,7 @@ pytestmark = needs_nodes
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter="tests.support.user_tools", workers=1) as cluster:
+    with local_cluster(adapter="tests.support.user_tools", workers=1) as cluster:
         yield cluster
 
 

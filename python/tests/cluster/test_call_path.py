@@ -19,7 +19,7 @@ import snakepit
 from snakepit import CallOptions, Client, LocalCluster, Session, errors, testing
 from tests.cluster import path_tools
 from tests.support import mcp_node, surfaces
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
@@ -31,7 +31,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """One node that can have users. Its only pool is `default`."""
     key = str(tmp_path_factory.mktemp("key") / "node.key")
     mcp_node.snakepit("cluster", "keygen", key)
-    with LocalCluster(adapter=ADAPTER, workers=2, environment={"SNAKEPIT_NODE__KEY": key}) as cluster:
+    with local_cluster(adapter=ADAPTER, workers=2, environment={"SNAKEPIT_NODE__KEY": key}) as cluster:
         yield cluster
 
 
@@ -44,7 +44,7 @@ def client(node: LocalCluster) -> Iterator[Client]:
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
     """Three nodes with the pools `default` and `full`."""
-    with LocalCluster(3, adapter=ADAPTER, workers=1, environment=PATIENT) as cluster:
+    with local_cluster(3, adapter=ADAPTER, workers=1, quick_elections=True) as cluster:
         with cluster.connect() as client:
             client.put_pool("full", definition(journal="full"))
         yield cluster

@@ -17,7 +17,7 @@ import snakepit
 from snakepit import CallOptions, LocalCluster, errors
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._values import _arrays, _encoding, _tool_values
-from tests.support.real_nodes import PATIENT, bridge_stub, needs_nodes
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
@@ -28,7 +28,7 @@ FULL = CallOptions(pool="full")
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
-    with LocalCluster(3, adapter=ADAPTER, workers=1, environment=PATIENT) as cluster:
+    with local_cluster(3, adapter=ADAPTER, workers=1, quick_elections=True) as cluster:
         yield cluster
 
 
@@ -36,6 +36,13 @@ def nodes() -> Iterator[LocalCluster]:
 def client(nodes: LocalCluster) -> Iterator[snakepit.Client]:
     with snakepit.connect(nodes.endpoints, timeout_s=120) as client:
         assert client.put_pool("full", definition(journal="full")) == 1
+        yield client
+
+
+@pytest.fixture
+def single(cluster: LocalCluster) -> Iterator[snakepit.Client]:
+    """A client of a single node, for tests that start workers of their own."""
+    with cluster.connect(timeout_s=120) as client:
         yield client
 
 
@@ -124,25 +131,25 @@ def test_stream_without_journal_fails(nodes: LocalCluster, client: snakepit.Clie
             nodes.start(3)
 
 
-def test_pools_and_workers(client: snakepit.Client) -> None:
-    assert client.put_pool("more", definition(), create_only=True) == 1
+def test_pools_and_workers(single: snakepit.Client) -> None:
+    assert single.put_pool("more", definition(), create_only=True) == 1
     with pytest.raises(errors.AlreadyExists):
-        client.put_pool("more", definition(), create_only=True)
+        single.put_pool("more", definition(), create_only=True)
     with pytest.raises(errors.Conflict):
-        client.put_pool("more", definition(size=2), expected_version=7)
-    assert client.put_pool("more", definition(size=2), expected_version=1) == 2
+        single.put_pool("more", definition(size=2), expected_version=7)
+    assert single.put_pool("more", definition(size=2), expected_version=1) == 2
     with pytest.raises(errors.Invalid, match="colour"):
-        client.put_pool("more", definition(colour="red"))
-    pool = next(pool for pool in client.pools() if pool.name == "more")
+        single.put_pool("more", definition(colour="red"))
+    pool = next(pool for pool in single.pools() if pool.name == "more")
     assert (pool.origin, pool.version, pool.definition["size"]) == ("cluster", 2, 2)
-    ready(client, "more", 6)
-    old_ids = {worker.id for worker in client.workers() if worker.pool == "more"}
-    assert set(client.control_workers("restart", pool="more")) == old_ids
-    wait_until(lambda: not old_ids & {worker.id for worker in client.workers()})
+    ready(single, "more", 2)
+    old_ids = {worker.id for worker in single.workers() if worker.pool == "more"}
+    assert set(single.control_workers("restart", pool="more")) == old_ids
+    wait_until(lambda: not old_ids & {worker.id for worker in single.workers()})
     with pytest.raises(errors.Invalid, match="no worker nobody"):
-        client.control_workers("kill", worker_id="nobody")
-    assert client.remove_pool("more")
-    assert not client.remove_pool("more")
+        single.control_workers("kill", worker_id="nobody")
+    assert single.remove_pool("more")
+    assert not single.remove_pool("more")
 
 
 def _crash_until_refused(client: snakepit.Client) -> None:
@@ -151,32 +158,33 @@ def _crash_until_refused(client: snakepit.Client) -> None:
             client.call("crash", options=CallOptions(pool="brittle"))
 
 
-def test_open_circuit(client: snakepit.Client) -> None:
-    client.put_pool("brittle", definition(breaker_failures=1, breaker_reset_ms=600_000))
-    ready(client, "brittle")
+def test_open_circuit(single: snakepit.Client) -> None:
+    single.put_pool("brittle", definition(breaker_failures=1, breaker_reset_ms=600_000))
+    ready(single, "brittle", 1)
     start = time.monotonic()
     with pytest.raises(errors.CircuitOpen) as caught:
-        _crash_until_refused(client)
+        _crash_until_refused(single)
     assert 0 < caught.value.retry_after_s <= 600
     assert not caught.value.maybe_done
     # An open circuit refuses calls until its time is over.
     assert time.monotonic() - start < 100
-    client.remove_pool("brittle")
+    single.remove_pool("brittle")
 
 
-def test_session_with_a_lost_worker(client: snakepit.Client, session: snakepit.Session) -> None:
-    client.put_pool("bound", definition(affinity="strict_fail_fast"))
-    ready(client, "bound")
+def test_session_with_a_lost_worker(single: snakepit.Client) -> None:
+    session = single.create_session(f"s-{uuid.uuid4().hex}")
+    single.put_pool("bound", definition(size=2, affinity="strict_fail_fast"))
+    ready(single, "bound", 2)
     bound = CallOptions(pool="bound")
-    first = client.call("stamp", session, options=bound)
-    assert client.control_workers("kill", worker_id=first.worker_id) == [first.worker_id]
-    wait_until(lambda: first.worker_id not in {worker.id for worker in client.workers()})
+    first = single.call("stamp", session, options=bound)
+    assert single.control_workers("kill", worker_id=first.worker_id) == [first.worker_id]
+    wait_until(lambda: first.worker_id not in {worker.id for worker in single.workers()})
     with pytest.raises(errors.WorkerLost) as caught:
-        client.call("stamp", session, options=bound)
+        single.call("stamp", session, options=bound)
     assert not caught.value.maybe_done
-    ready(client, "bound")
-    assert client.call("stamp", session, options=bound).worker_id != first.worker_id
-    client.remove_pool("bound")
+    ready(single, "bound", 2)
+    assert single.call("stamp", session, options=bound).worker_id != first.worker_id
+    single.remove_pool("bound")
 
 
 @pytest.mark.parametrize("dtype", sorted(_arrays.DTYPES))

@@ -19,7 +19,7 @@ import snakepit
 from snakepit import CallOptions, Client, LocalCluster, Session, errors
 from tests.cluster import serializable
 from tests.support import mcp_node
-from tests.support.real_nodes import PATIENT, metric, needs_nodes
+from tests.support.real_nodes import local_cluster, metric, needs_nodes
 from tests.support.waiting import FOREVER_MS, FOREVER_S, WAIT_S, Gate, eventually, wait_until
 
 pytestmark = needs_nodes
@@ -80,7 +80,7 @@ class Nodes:
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[Nodes]:
     with (
-        LocalCluster(3, adapter=ADAPTER, workers=1, environment=PATIENT) as cluster,
+        local_cluster(3, adapter=ADAPTER, workers=1) as cluster,
         ThreadPoolExecutor(CALLERS) as threads,
     ):
         nodes = Nodes(cluster, threads)
@@ -324,7 +324,7 @@ def test_a_slow_link_holds_up_no_others(
 def test_a_slow_link_holds_up_no_others_after_its_chain_has_waited(gate: Gate, tmp_path: Path) -> None:
     free, has_queued = Gate(tmp_path / "free"), threading.Event()
     pool = {"adapter": ADAPTER, "python": sys.executable, "size": 1, "concurrency": "thread", "slots": 4}
-    with LocalCluster() as cluster, cluster.connect(timeout_s=FOREVER_S) as client:
+    with local_cluster() as cluster, cluster.connect(timeout_s=FOREVER_S) as client:
         client.put_pool("threads", {**pool, "queue_timeout_ms": FOREVER_MS})
         wait_until(lambda: [worker.state for worker in client.workers()] == ["ready"])
         session = client.create_session("s")

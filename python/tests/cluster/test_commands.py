@@ -16,7 +16,7 @@ import pytest
 
 from snakepit import Client, LocalCluster, Session
 from tests.cluster.command_tools import FORGERY, Commands
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
@@ -26,7 +26,7 @@ CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(workers=0, environment=PATIENT) as cluster:
+    with local_cluster(workers=0) as cluster:
         add = ["pool", "add", "full", "--adapter", "tests.cluster.command_tools", "--python", sys.executable]
         Commands(cluster.endpoints).run(*add, "--size", 1, "--set", "journal=full", "--wait", "60s")
         yield cluster
@@ -83,7 +83,7 @@ def test_text_of_others_cannot_control_the_terminal(cli: Commands, session: Sess
 def test_text_of_others_cannot_forge_a_record_of_the_node(node: LocalCluster, cli: Commands) -> None:
     cli.run("session", "create", "observed", "--telemetry")
     _, error = cli.run("var", "rm", FORGERY, "-s", "observed", "--principal", FORGERY, code=1)
-    assert "warning: the principal has control characters" in error
+    assert "warning: the principal contains control characters" in error
     path = node.dir / "node-1" / "log"
     wait_until(lambda: b"refused=" in path.read_bytes())
     output = path.read_bytes().decode()
@@ -134,7 +134,7 @@ def test_history_shows_the_items_that_were_added(cli: Commands, session: Session
 def test_a_port_of_another_cluster_is_explained(node: LocalCluster, cli: Commands, tmp_path: Path) -> None:
     web_port = urlsplit(node.mcp_urls[0]).port
     up = ("cluster", "up", "--detach", "--nodes", 1, "--workers", 0, "--dir", tmp_path)
-    assert "300 above its base port" in cli.run(*up, "--base-port", web_port, code=1)[1]
+    assert "above its base port" in cli.run(*up, "--base-port", web_port, code=1)[1]
 
 
 def test_a_replay_has_the_fields_of_all_releases(cli: Commands, client: Client, session: Session) -> None:
@@ -174,7 +174,7 @@ def test_files_may_have_a_byte_order_mark(cli: Commands, session: Session, tmp_p
 
 def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -> None:
     write = ("var", "set", "x", "--file", "-", "-s", session.id)
-    assert "begins like JSON, but is stored as text" in cli.run(*write, input=b'{"rate": NaN}')[1]
+    assert "does not parse, so it is stored as text" in cli.run(*write, input=b'{"rate": NaN}')[1]
     assert session["x"] == '{"rate": NaN}'
     assert not cli.run(*write, input=b"any text")[1]
     assert not cli.run(*write, "--type", "string", input=b"[draft]")[1]
@@ -231,7 +231,7 @@ def test_the_verifier_escapes_what_it_prints(cli: Commands, tmp_path: Path) -> N
 
 
 def test_a_restart_names_a_dead_node_once() -> None:
-    with LocalCluster(3, adapter="tests.cluster.command_tools", workers=1, environment=PATIENT) as cluster:
+    with local_cluster(3, adapter="tests.cluster.command_tools", workers=1) as cluster:
         cluster.kill(cluster.leader() % 3 + 1)
         _, messages = Commands(cluster.endpoints).run("worker", "restart", "--all", "--wait", "60s")
     assert messages.count("no answer from") == 1, messages

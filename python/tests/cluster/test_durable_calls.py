@@ -13,7 +13,7 @@ import snakepit
 from snakepit import CallOptions, Client, LocalCluster, errors
 from tests.cluster import durable_tools
 from tests.support.mcp_node import snakepit as command
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
@@ -25,7 +25,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     key = str(tmp_path_factory.mktemp("durable") / "node.key")
     command("cluster", "keygen", key)
     environment = {"SNAKEPIT_NODE__KEY": key, "SNAKEPIT_LIMITS__CONCURRENT_REQUESTS_MAX": str(REQUESTS_MAX)}
-    with LocalCluster(adapter=durable_tools, workers=2, environment=environment) as cluster:
+    with local_cluster(adapter=durable_tools, workers=2, environment=environment) as cluster:
         yield cluster
 
 

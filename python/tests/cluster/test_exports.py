@@ -1,4 +1,4 @@
-"""Tests that export data from a real cluster, verify it, and read it with the tools in docs/operations/evidence.md."""
+"""Tests that export data from a real cluster, verify it, and read it as docs/operations/evidence.md shows."""
 
 from __future__ import annotations
 

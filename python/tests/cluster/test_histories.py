@@ -21,7 +21,7 @@ import snakepit
 from snakepit import CallOptions, LocalCluster, errors
 from tests.cluster import accounts, booking, serializable
 from tests.cluster.serializable import Operation
-from tests.support.real_nodes import PATIENT, metric, needs_nodes
+from tests.support.real_nodes import local_cluster, metric, needs_nodes
 from tests.support.waiting import WAIT_S
 
 ROUNDS = int(os.environ.get("SNAKEPIT_ROUNDS", "1"))
@@ -163,9 +163,11 @@ def new_seed() -> int:
 @needs_nodes
 def test_histories_are_strictly_serializable() -> None:
     seed = new_seed()
-    environment = {**PATIENT, "SNAKEPIT_LIMITS__VALUE_BYTES_MAX": "1024"}
+    environment = {"SNAKEPIT_LIMITS__VALUE_BYTES_MAX": "1024"}
     with (
-        LocalCluster(3, adapter=booking, workers=1, environment=environment) as cluster,
+        local_cluster(
+            3, adapter=booking, workers=1, quick_elections=True, environment=environment
+        ) as cluster,
         cluster.connect() as client,
     ):
         session = client.create_session(SESSION)
@@ -277,7 +279,7 @@ async def record_chains(cluster: LocalCluster, seed: int) -> list[Operation]:
 def test_chains_are_strictly_serializable() -> None:
     seed = new_seed()
     with (
-        LocalCluster(3, adapter=accounts, workers=1, environment=PATIENT) as cluster,
+        local_cluster(3, adapter=accounts, workers=1, quick_elections=True) as cluster,
         cluster.connect() as client,
     ):
         session = client.create_session(SESSION)

@@ -15,7 +15,7 @@ import pytest
 import snakepit
 from snakepit import CallOptions, Client, Job, LocalCluster, errors
 from tests.cluster import slot_tools
-from tests.support.real_nodes import metric, needs_nodes
+from tests.support.real_nodes import local_cluster, metric, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, Gate, is_alive, wait_until
 
 pytestmark = needs_nodes
@@ -23,7 +23,7 @@ pytestmark = needs_nodes
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter=slot_tools, workers=2) as cluster:
+    with local_cluster(adapter=slot_tools, workers=2) as cluster:
         yield cluster
 
 
@@ -207,7 +207,7 @@ def test_a_job_without_a_worker_shows_as_the_alert_expects(node: LocalCluster, c
 
 
 def test_jobs_without_their_key_hold_up_no_others(tmp_path: Path) -> None:
-    cluster = LocalCluster(adapter=slot_tools, workers=1, dir=tmp_path)
+    cluster = local_cluster(adapter=slot_tools, workers=1, dir=tmp_path)
     with cluster, cluster.connect() as client:
         client.pause_jobs()
         sealed = client.create_session("sealed:ann", subject="ann")

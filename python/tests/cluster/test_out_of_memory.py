@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from snakepit import LocalCluster
 from tests.support.machines import ROOT
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import eventually
 
 ADAPTER = "snakepit.demo.showcase"
@@ -25,7 +24,7 @@ def score(pid: int) -> int:
 @needs_nodes
 @pytest.mark.parametrize("setting", ["start=fork", "start=spawn", f"command={json.dumps(COMMAND)}"])
 def test_the_kernel_prefers_workers(setting: str) -> None:
-    with LocalCluster() as cluster, cluster.connect() as client:
+    with local_cluster() as cluster, cluster.connect() as client:
         [node] = cluster.pids
         adapter = ["--adapter", ADAPTER, "--python", sys.executable]
         options = ["--size", "2", "--set", setting, "--endpoints", cluster.endpoints[0]]

@@ -23,7 +23,7 @@ from snakepit._transport._methods import LIST_POOLS
 from tests.cluster import pool_tools
 from tests.support.fake_node import FakeNode
 from tests.support.mcp_node import snakepit as command
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_MS, WAIT_S, Gate, is_alive, wait_until
 
 pytestmark = needs_nodes
@@ -35,7 +35,7 @@ TOKEN_S = 0.8
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter=pool_tools, workers=1, environment=LIMITS) as cluster:
+    with local_cluster(adapter=pool_tools, workers=1, environment=LIMITS) as cluster:
         yield cluster
 
 

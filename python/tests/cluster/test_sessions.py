@@ -1,4 +1,7 @@
-"""Tests of sessions with real nodes: what docs/reference/bridge.md, docs/reference/values.md and docs/operations/security.md promise."""
+"""Tests of sessions with real nodes.
+
+They check what docs/reference/bridge.md, docs/reference/values.md and docs/operations/security.md promise.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ import pytest
 import snakepit
 from snakepit import LocalCluster, errors
 from tests.support import surfaces
+from tests.support.real_nodes import local_cluster
 
 
 @pytest.fixture(params=["sync", "async"])
 def client(request: pytest.FixtureRequest, cluster: LocalCluster) -> Iterator[Any]:
-    # With `spread`, each call goes to the next node.
-    yield from surfaces.connect(request.param, cluster.endpoints, principal="ada", spread=True)
+    yield from surfaces.connect(request.param, cluster.endpoints, principal="ada")
 
 
 @pytest.fixture
@@ -73,6 +76,18 @@ def test_arrays_are_preserved_exactly(session: Any, dtype: str) -> None:
             session.set("e", np.zeros(4))
         session.set("e", [1, 2, 3])
         assert session.get("e").tolist() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("surface", ["sync", "async"])
+def test_a_client_reads_its_writes_on_every_node(three_nodes: LocalCluster, surface: str) -> None:
+    # With `spread`, each request goes to the next node. A round has four, so the next one starts elsewhere.
+    for client in surfaces.connect(surface, three_nodes.endpoints, spread=True):
+        session = client.create_session(f"s-{uuid.uuid4()}")
+        for n in range(1, 4):
+            assert session.put("n", n) == n
+            assert session.get("n") == n
+            assert [version.value for version in session.history("n")] == list(range(n, 0, -1))
+            assert session.names() == ["n"]
 
 
 def test_types_and_constraints(session: Any) -> None:
@@ -262,7 +277,7 @@ def test_default_time_to_live(client: Any) -> None:
 
 def test_lower_limit_of_the_cluster() -> None:
     limit = {"SNAKEPIT_LIMITS__TTL_MAX_MS": "7200000"}
-    with LocalCluster(environment=limit) as cluster, cluster.connect() as limited:
+    with local_cluster(environment=limit) as cluster, cluster.connect() as limited:
         assert limited.create_session("s").info().ttl_s == 7200
         with pytest.raises(errors.Invalid, match="7200000 ms"):
             limited.create_session("t", ttl_s=7201)

@@ -15,8 +15,8 @@ from tests.support import surfaces
 
 
 @pytest.fixture(params=["sync", "async"])
-def client(request: pytest.FixtureRequest, cluster: LocalCluster) -> Iterator[Any]:
-    yield from surfaces.connect(request.param, cluster.endpoints, principal="ada")
+def client(request: pytest.FixtureRequest, three_nodes: LocalCluster) -> Iterator[Any]:
+    yield from surfaces.connect(request.param, three_nodes.endpoints, principal="ada")
 
 
 @pytest.fixture
@@ -57,14 +57,14 @@ def test_watch_ends_with_its_session(session: Any) -> None:
             next(watch)
 
 
-def test_watch_has_no_gaps_or_duplicates_while_nodes_die(cluster: LocalCluster, session: Any) -> None:
+def test_watch_has_no_gaps_or_duplicates_while_nodes_die(three_nodes: LocalCluster, session: Any) -> None:
     """Kill and restart each node, including the leader, while one client writes and another watches."""
     count = 300
     session.register("n", 0)
     session.register("m", 0)
 
     def write() -> None:
-        with snakepit.connect(cluster.endpoints, timeout_s=60) as writer_client:
+        with snakepit.connect(three_nodes.endpoints, timeout_s=60) as writer_client:
             writer_session = writer_client.session(session.id)
             for n in range(1, count + 1):
                 writer_session.update({"n": n, "m": n})
@@ -81,8 +81,8 @@ def test_watch_has_no_gaps_or_duplicates_while_nodes_die(cluster: LocalCluster, 
                 positions.append(update.position)
             if update.name == "n" and update.value in (50, 130, 210):
                 node = next(kill)
-                cluster.kill(node)
-                cluster.start(node)
+                three_nodes.kill(node)
+                three_nodes.start(node)
             if len(values["n"]) + len(values["m"]) == 2 * count + 2:
                 break
     writer.join(60)
@@ -90,12 +90,12 @@ def test_watch_has_no_gaps_or_duplicates_while_nodes_die(cluster: LocalCluster, 
     assert positions == sorted(set(positions))
 
 
-def test_write_takes_effect_once_if_the_leader_dies(cluster: LocalCluster, session: Any) -> None:
+def test_write_takes_effect_once_if_the_leader_dies(three_nodes: LocalCluster, session: Any) -> None:
     session.register("n", 0)
-    leader = cluster.leader()
+    leader = three_nodes.leader()
     for n in range(40):
         if n == 20:
-            cluster.kill(leader)
+            three_nodes.kill(leader)
         assert session.change("n", lambda value: value + 1) == n + 1
-    cluster.start(leader)
+    three_nodes.start(leader)
     assert [version.value for version in session.history("n")] == list(range(40, -1, -1))

@@ -1,4 +1,4 @@
-"""Fixtures for tests of the console: the system's Chromium, and a cluster with tools."""
+"""Fixtures for tests of the console: the system's Chromium, and a node with tools."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from snakepit import Client, LocalCluster, Session
 from tests.console.finding import console
-from tests.support.real_nodes import PATIENT
+from tests.support.real_nodes import local_cluster
 from tests.support.waiting import WAIT_S
 
 expect.set_options(timeout=1000 * WAIT_S)
@@ -30,7 +30,8 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
-    with LocalCluster(3, adapter="tests.console.tools", workers=1, environment=PATIENT) as cluster:
+    # The second worker takes calls while the first one runs a tool that waits.
+    with local_cluster(adapter="tests.console.tools", workers=2) as cluster:
         yield cluster
 
 

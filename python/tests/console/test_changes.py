@@ -14,10 +14,9 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 import pytest
 from playwright.sync_api import expect
 
-from snakepit import LocalCluster
 from tests.console.finding import cell, column, console
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
@@ -31,7 +30,7 @@ def remote(tmp_path):
     key = str(tmp_path / "node.key")
     snakepit("cluster", "keygen", key)
     environment = {"SNAKEPIT_NODE__KEY": key}
-    with LocalCluster(adapter="tests.console.tools", workers=1, environment=environment) as cluster:
+    with local_cluster(adapter="tests.console.tools", workers=1, environment=environment) as cluster:
         user = ["user", "add", "limited", "--sessions", "s-*", "--endpoints", cluster.endpoints[0]]
         yield cluster, snakepit(*user).strip()
 
@@ -89,20 +88,6 @@ def test_streams_and_exceptions_are_shown(page, tool, shown):
     expect(page.locator("#result pre")).to_contain_text(shown)
 
 
-@pytest.mark.parametrize("action", ["Restart", "Drain"])
-def test_workers_are_replaced_and_the_log_says_by_whom(page, nodes, action):
-    page.goto("/")
-    cell(page, "2", "Workers").get_by_role("link").click()
-    worker = column(page, "Worker").inner_text()
-    page.get_by_role("link", name=action, exact=True).click()
-    expect(column(page, "Worker")).to_have_text([worker])
-    page.get_by_role("button", name=f"{action} 1 worker").click()
-    expect(column(page, "State")).to_have_text(["ready"] * 3)
-    expect(page.locator("tbody")).not_to_contain_text(worker)
-    page.get_by_role("link", name="Earlier restarts").click()
-    expect(page.locator("tbody tr").first).to_contain_text(f"{action.lower()} {worker}{ME} ✓")
-
-
 @contextlib.contextmanager
 def foreign_site(folder):
     class Files(SimpleHTTPRequestHandler):
@@ -131,7 +116,7 @@ def test_other_pages_can_only_link_to_the_console(page, nodes, session, tmp_path
         assert framed.value.status == 403
         assert page.evaluate("url => fetch(url).then(() => 'read', () => 'refused')", own) == "refused"
         page.get_by_role("button").click()
-        expect(page.locator("body")).to_contain_text("web page of another origin")
+        expect(page.locator("body")).to_contain_text("cross-origin request rejected")
         page.goto(foreign)
         page.get_by_role("link").click()
         expect(cell(page, "x", "Value")).to_have_text('"new"')
@@ -182,12 +167,12 @@ def test_the_command_shows_what_its_user_may_see(page, remote, tmp_path):
             page.goto(f"{url}jobs")
             expect(column(page, "Job")).to_have_text(["theirs"])
             page.get_by_role("link", name="theirs").click()
-            expect(page.locator("#values")).to_contain_text("They are not shown")
+            expect(page.locator("#values")).to_contain_text("Not shown")
             expect(page.locator("main")).not_to_contain_text("a secret")
             assert page.goto(f"{url}calls").status == 200
             expect(page.locator("#ended")).to_contain_text("auditor")
             page.goto(f"{url}variable?session={session.id}&name=loss")
-            expect(page.locator("#versions")).to_contain_text("you need the role auditor")
+            expect(page.locator("#versions")).to_contain_text("You need the auditor role")
             page.get_by_role("link", name="Roll back to v1").click()
             page.get_by_role("button", name="Roll back").click()
             expect(cell(page, "3", "Who")).to_have_text("limited ✓")

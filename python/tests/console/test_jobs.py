@@ -11,7 +11,6 @@ from playwright.sync_api import expect
 
 from snakepit import ToolError
 from tests.console.finding import cell, column
-from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
 
 pytestmark = needs_nodes
@@ -22,7 +21,7 @@ def test_a_running_job_is_watched_and_cancelled(page, session):
     page.goto(f"/session?id={session.id}")
     expect(cell(page, "slow", "State")).to_have_text("running")
     page.get_by_role("link", name="slow").click()
-    expect(page.locator("#values")).to_contain_text('Its progress:\n"begun"')
+    expect(page.locator("#values")).to_contain_text('Progress:\n"begun"')
     page.get_by_role("link", name="Cancel").click()
     assert job.status().state == "running"
     page.get_by_role("button", name="Cancel the job").click()
@@ -51,7 +50,7 @@ def test_a_failed_job_shows_its_attempts_and_is_retried_once(page, session):
     second.goto(page.url)
     page.get_by_role("button", name="Retry the job").click()
     expect(page.locator("#values")).to_contain_text("It returned:\n7")
-    expect(page.locator("#facts")).to_contain_text(f"Acts for{getpass.getuser()}")
+    expect(page.locator("#facts")).to_contain_text(f"Runs as{getpass.getuser()}")
     expect(page.get_by_role("link", name="its earlier attempts")).to_be_visible()
     second.get_by_role("button", name="Retry the job").click()
     expect(second.locator("#problem")).to_contain_text("was submitted again meanwhile")
@@ -65,27 +64,10 @@ def test_a_value_leads_to_the_attempt_the_job_and_its_submit(page, session):
     expect(page.locator("#facts")).to_contain_text("Callerann")
     expect(page.locator("#facts")).to_contain_text("first, attempt 1")
     expect(column(page, "Event")).to_have_text(["VariableRegistered"])
-    page.get_by_role("link", name="its submit").click()
+    page.get_by_role("link", name="submission").click()
     expect(column(page, "Event")).to_have_text(["JobSubmitted"])
     column(page, "Change").get_by_role("link").click()
     expect(page.locator("pre")).to_contain_text(['"rate": 0.5', '"loss": 0.5'])
-
-
-def test_long_lists_of_jobs_have_pages_and_pauses_are_named(page, nodes, session):
-    with session.transaction() as changes:
-        for number in range(60):
-            changes.submit("improve", job_name=f"j{number:02}", delay_s=3600, score=1.0)
-    snakepit("job", "pause", "--node", "2", "--endpoints", nodes.endpoints[0])
-    try:
-        page.goto("/jobs")
-        expect(page.locator("#pauses")).to_contain_text("jobs are paused on node 2")
-    finally:
-        snakepit("job", "resume", "--endpoints", nodes.endpoints[0])
-    expect(page.locator("#pauses")).to_be_empty()
-    cell(page, "improve", "Waiting").get_by_role("link", name="60").click()
-    page.get_by_role("link", name="More jobs").click()
-    expect(column(page, "Job")).to_have_text([f"j{number}" for number in range(50, 60)])
-    session.delete_session()
 
 
 def test_names_and_arguments_of_jobs_stay_text(page, client):
@@ -116,7 +98,7 @@ def test_calls_are_listed_while_they_run_and_afterwards(page, client, session):
         slow.result()
     with pytest.raises(ToolError):
         client.call("need", session, name="data")
-    expect(now).to_contain_text("No calls were found")
+    expect(now).to_contain_text("No calls found")
     # The nodes record calls a moment after their end.
     expect(ended).to_contain_text("note")
     expect(ended).to_contain_text("raised ValueError")

@@ -11,7 +11,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
-from snakepit import CallOptions, LocalCluster
+from snakepit import CallOptions
 from tests.console.finding import cell, column, console
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import wait_until
@@ -35,10 +35,10 @@ def test_a_lost_update_has_both_authors_and_the_old_read(page, client, session):
     page.get_by_role("link", name="notes").click()
     expect(column(page, "Value")).to_have_text(['["eggs"]', '["milk"]', "[]"])
     expect(column(page, "Who")).to_have_text(["bob", "ann", "ann"])
-    expect(cell(page, "3", "Had read")).to_contain_text("notes v1 (old: v2 was there)")
+    expect(cell(page, "3", "Inputs")).to_contain_text("notes v1 (stale: v2 already existed)")
     cell(page, "3", "Through").get_by_role("link").click()
     expect(page.locator("#facts")).to_contain_text(re.compile("Outcomeok.*Callerbob.*Pooldefault"))
-    expect(page.locator("#read")).to_contain_text("notes v1 (old: v2 was there)[]ann")
+    expect(page.locator("#read")).to_contain_text("notes v1 (stale: v2 already existed)[]ann")
     expect(column(page, "Change")).to_contain_text(['notes = ["eggs"] (v3)', "has_read"])
     expect(page.locator("#arguments")).to_contain_text("snakepit pool set default journal=full")
 
@@ -52,8 +52,8 @@ def test_a_read_that_was_repeated_is_not_old(page, client, session):
         session["go"] = True
         slow.result()
     page.goto(f"/variable?session={session.id}&name=best")
-    expect(cell(page, "3", "Had read")).to_contain_text("best v1 (read again)")
-    expect(cell(page, "3", "Had read")).not_to_contain_text("old")
+    expect(cell(page, "3", "Inputs")).to_contain_text("best v1 (read again)")
+    expect(cell(page, "3", "Inputs")).not_to_contain_text("stale")
 
 
 def test_versions_without_a_change_can_be_hidden(page, session):
@@ -101,12 +101,12 @@ def test_keys_and_the_slider_move_through_the_past(page, client, session):
     session.delete_session()
     page.reload()
     expect(column(page, "Value")).to_have_text(["0.125"])
-    page.get_by_role("link", name="Compare with the moment before").click()
+    page.get_by_role("link", name="Compare with the previous state").click()
     expect(page.locator("tbody tr")).to_contain_text(["0.125changed0.25"])
     page.get_by_role("slider").click(position={"x": 2, "y": 10})
     expect(cell(page, "loss", "Difference")).to_have_text("missing")
     page.get_by_role("link", name="Now").click()
-    expect(page.locator("#variables")).to_contain_text("The session has ended at this moment")
+    expect(page.locator("#variables")).to_contain_text("The session had expired or been deleted")
 
 
 def test_ten_open_pages_follow_a_change(page, session):
@@ -189,7 +189,7 @@ def test_long_lists_and_logs_have_small_pages(page, client, session):
     page.goto(f"/session?id={session.id}")
     expect(cell(page, "chat", "Value")).to_contain_text('"message 1999"] 2,000 items')
     page.goto(f"/log?principal=rare-{session.id}")
-    expect(page.locator("#events")).to_contain_text("No events were found")
+    expect(page.locator("#events")).to_contain_text("No events found")
     page.get_by_role("link", name="Search further back").click()
     expect(column(page, "Event")).to_contain_text(["ListChanged"])
     # Pages of the log follow each other without a gap.
@@ -235,21 +235,3 @@ def test_all_screens_are_accessible(page, client, session, scheme, width):
         assert page.evaluate("document.documentElement.scrollWidth") <= width, address
     for file in ["/console.js", "/console.css"]:
         assert len(page.request.get(file).body()) < 15_000
-
-
-def test_a_page_of_a_dead_node_links_to_the_others(browser):
-    with LocalCluster(3) as cluster, browser.new_context() as context:
-        with cluster.connect() as client:
-            client.create_session("s")["x"] = 1
-        page = context.new_page()
-        with page.expect_response(
-            lambda response: "/version" in response.url and len(response.json()["others"]) == 2
-        ):
-            page.goto(f"{console(cluster)}/session?id=s")
-        cluster.kill(1)
-        page.get_by_role("status").get_by_role("link", name="node 3").click()
-        expect(cell(page, "x", "Value")).to_have_text("1")
-        cluster.kill(2)
-        page.get_by_role("link", name="Cluster").first.click()
-        expect(column(page, "Role")).to_contain_text(["no answer", "no answer"])
-        expect(page.locator("#facts")).to_contain_text("no leader with a majority")

@@ -149,9 +149,9 @@ async def test_refused_events_change_nothing(cluster: LocalCluster) -> None:
 
 
 @in_loop
-async def test_two_writers_lose_nothing(cluster: LocalCluster) -> None:
+async def test_two_writers_lose_nothing(three_nodes: LocalCluster) -> None:
     prefix = new_prefix()
-    services = [SnakepitSessionService(node, prefix=prefix) for node in cluster.endpoints[:2]]
+    services = [SnakepitSessionService(node, prefix=prefix) for node in three_nodes.endpoints[:2]]
     created = await asyncio.gather(
         *(service.create_session(**ANN, session_id="s") for service in services), return_exceptions=True
     )

@@ -89,9 +89,9 @@ async def test_history_is_larger_than_a_value(cluster: LocalCluster) -> None:
 
 
 @in_loop
-async def test_two_writers_lose_nothing(cluster: LocalCluster) -> None:
+async def test_two_writers_lose_nothing(three_nodes: LocalCluster) -> None:
     prefix = new_prefix()
-    first, second = (SnakepitSession("chat", node, prefix=prefix) for node in cluster.endpoints[:2])
+    first, second = (SnakepitSession("chat", node, prefix=prefix) for node in three_nodes.endpoints[:2])
     await asyncio.gather(
         *((first, second)[number % 2].add_items(messages(number, number)) for number in range(30))
     )

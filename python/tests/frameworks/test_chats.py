@@ -1,4 +1,4 @@
-"""Tests of whole chats with the runners of all frameworks, of the examples, and of docs/guides/frameworks.md."""
+"""Tests of whole chats with each framework's runner, of the examples, and of docs/guides/frameworks.md."""
 
 from __future__ import annotations
 
@@ -128,34 +128,27 @@ async def adk_chat(endpoints: Endpoints, prefix: str, limit: int | None = None) 
 CHATS = (langgraph_chat, agents_chat, adk_chat)
 
 
-@pytest.fixture(scope="module")
-def single_node() -> Iterator[Node]:
-    """Has the same events as three nodes, and needs less processor time."""
-    with Node() as node:
-        yield node
-
-
 @needs_nodes
 @pytest.mark.parametrize("chat", [*CHATS, langgraph_plain_chat])
 @in_loop
-async def test_300_turns_of_1_kb(single_node: Node, chat: Any) -> None:
+async def test_300_turns_of_1_kb(cluster: LocalCluster, chat: Any) -> None:
     prefix = new_prefix()
     for first in range(0, 300, 100):
         # A limit for reads saves time in the frameworks that have one, and does not change what they write.
-        async with chat(single_node.endpoint, prefix, limit=4) as say:
+        async with chat(cluster.endpoints, prefix, limit=4) as say:
             for turn in range(first, first + 99):
                 await say(text_of(1000 + turn, 500) if turn else "hi")
-        async with chat(single_node.endpoint, prefix) as say:
+        async with chat(cluster.endpoints, prefix) as say:
             assert await say(text_of(1099 + first, 500)) == 2 * (first + 99) + 1
-    size = log_bytes(single_node, prefix)
+    size = log_bytes(cluster, prefix)
     print(f"{chat.__name__}: {size} bytes of events")
     assert size < 3_000_000
 
 
 @in_loop
-async def test_leader_dies_between_two_turns(cluster: LocalCluster) -> None:
-    prefix, leader = new_prefix(), cluster.leader()
-    endpoints = cluster.endpoints
+async def test_leader_dies_between_two_turns(three_nodes: LocalCluster) -> None:
+    prefix, leader = new_prefix(), three_nodes.leader()
+    endpoints = three_nodes.endpoints
     # Clients use their first endpoint until it fails.
     endpoints.insert(0, endpoints.pop(leader - 1))
     async with contextlib.AsyncExitStack() as stack:
@@ -163,8 +156,8 @@ async def test_leader_dies_between_two_turns(cluster: LocalCluster) -> None:
         store = await stack.enter_async_context(SnakepitStore(endpoints, prefix=prefix))
         await store.put("key", {"a": 1})
         assert [await say("before") for say in chats] == [1, 1, 1]
-        cluster.kill(leader)
-        stack.callback(cluster.start, leader)
+        three_nodes.kill(leader)
+        stack.callback(three_nodes.start, leader)
         assert await asyncio.gather(*(say("after") for say in chats)) == [3, 3, 3]
         assert await store.get("key") == {"a": 1}
 

@@ -35,6 +35,12 @@ def prefix() -> str:
 
 
 @pytest.fixture
+def cluster(request: pytest.FixtureRequest, cluster: LocalCluster) -> LocalCluster:
+    """Three nodes for tests with the `other` saver, which uses another node. One node for the rest."""
+    return request.getfixturevalue("three_nodes") if "other" in request.fixturenames else cluster
+
+
+@pytest.fixture
 def saver(cluster: LocalCluster, prefix: str) -> Iterator[SnakepitSaver]:
     with SnakepitSaver(cluster.endpoints, prefix=prefix) as saver:
         yield saver

@@ -77,16 +77,16 @@ async def test_time_to_live(cluster: LocalCluster) -> None:
 
 
 @in_loop
-async def test_three_writers(cluster: LocalCluster) -> None:
+async def test_three_writers(three_nodes: LocalCluster) -> None:
     prefix = new_prefix()
 
     async def write(writer: int) -> None:
-        async with SnakepitStore(cluster.endpoints[writer], prefix=prefix) as store:
+        async with SnakepitStore(three_nodes.endpoints[writer], prefix=prefix) as store:
             for number in range(10):
                 await store.put(f"{writer}-{number}", {"number": number})
 
     await asyncio.gather(*map(write, range(3)))
-    async with SnakepitStore(cluster.endpoints, prefix=prefix) as store:
+    async with SnakepitStore(three_nodes.endpoints, prefix=prefix) as store:
         found = await store.get_many([f"{writer}-{number}" for writer in range(3) for number in range(10)])
     assert found == [{"number": number} for number in range(10)] * 3
 

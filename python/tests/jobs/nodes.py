@@ -13,10 +13,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from snakepit import Client, Job, LocalCluster, LogEvent, connect
+from snakepit import Client, Job, LogEvent, connect
 from snakepit._local import _ports
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import PATIENT
+from tests.support.real_nodes import local_cluster
 from tests.support.waiting import FOREVER_MS, WAIT_S, still_running, wait_until
 
 ROUNDS = int(os.environ.get("SNAKEPIT_ROUNDS", "1"))
@@ -45,12 +45,15 @@ class Nodes:
 
     def __init__(self, count: int, stack: contextlib.ExitStack, environment: dict[str, str]) -> None:
         self.ids = list(range(1, count + 1))
-        self._environment = {**PATIENT, NODE_TIMEOUT: str(10 * FOREVER_MS), **environment}
+        self._environment = {NODE_TIMEOUT: str(10 * FOREVER_MS), **environment}
         self._sizes: dict[str, int] = {}
         # The folder and the ports must outlive the death of all nodes.
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="snakepit-"))
         port = _ports.reserve_base(count, stack)
-        self.cluster = LocalCluster(count, dir=folder, base_port=port, environment=self._environment)
+        # All tests with several nodes freeze or restart some of them.
+        self.cluster = local_cluster(
+            count, quick_elections=count > 1, dir=folder, base_port=port, environment=self._environment
+        )
         stack.enter_context(self.cluster)
         self.client = stack.enter_context(self.cluster.connect(timeout_s=WAIT_S))
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from snakepit import CallOptions, Client, Job, LocalCluster, Session, connect
+from snakepit import CallOptions, Client, Job, Session, connect
 from tests.jobs import waiting_tools
 from tests.jobs.nodes import Nodes, running, state_at_end
 from tests.jobs.outside import Outside
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, growing_limits, wait_until
 
 pytestmark = needs_nodes
@@ -125,7 +125,7 @@ def test_requests_of_a_job_outlast_an_outage(
 
 
 def test_a_job_whose_arguments_are_in_a_missing_segment_is_blocked(tmp_path: Path) -> None:
-    cluster = LocalCluster(adapter=waiting_tools, workers=1, dir=tmp_path)
+    cluster = local_cluster(adapter=waiting_tools, workers=1, dir=tmp_path)
     with cluster, cluster.connect(timeout_s=WAIT_S) as client:
         client.pause_jobs()
         job = client.submit("echo")

@@ -8,11 +8,10 @@ from __future__ import annotations
 import contextlib
 from urllib.parse import urlsplit
 
-from snakepit import LocalCluster
 from tests.mcp.clients import balancer, packages
 from tests.mcp.clients.programs import start
 from tests.support.mcp_node import LEGACY, MODERN, Mcp
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
@@ -31,7 +30,7 @@ def test_sessions_survive_the_death_of_two_nodes() -> None:
     packages.mcp_1()
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(
-            LocalCluster(3, adapter="tests.mcp.mcp_tools", workers=1, environment=PATIENT)
+            local_cluster(3, adapter="tests.mcp.mcp_tools", workers=1, quick_elections=True)
         )
         urls = dict(enumerate(cluster.mcp_urls, 1))
         first = cluster.leader()

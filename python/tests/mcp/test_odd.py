@@ -18,6 +18,7 @@ from snakepit import LocalCluster, errors, serve, tool
 from snakepit._tools._annotations import reader_of
 from tests.support import mcp_node
 from tests.support.mcp_node import LEGACY, Mcp
+from tests.support.real_nodes import local_cluster
 from tests.support.waiting import FOREVER_S, wait_until
 
 PLOT = {"type": "image", "data": "iVBORw0KGgo=", "mimeType": "image/png"}
@@ -26,7 +27,7 @@ PHOTO = {"type": "image", "data": "AA==", "mimeType": "image/png"}
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter="tests.mcp.odd_tools", workers=2) as cluster:
+    with local_cluster(adapter="tests.mcp.odd_tools", workers=2) as cluster:
         yield cluster
 
 
@@ -188,7 +189,7 @@ def late() -> int:
 def test_a_list_fails_if_a_pool_starts_for_too_long(tmp_path: Path) -> None:
     source = f"import time\ntime.sleep({FOREVER_S})\n"
     environment = {"SNAKEPIT_LIMITS__REQUEST_TIMEOUT_MS": "1000"}
-    with LocalCluster(environment=environment, shutdown_timeout_s=1) as cluster, cluster.connect() as client:
+    with local_cluster(environment=environment, shutdown_timeout_s=1) as cluster, cluster.connect() as client:
         client.put_pool("slow", pool(tmp_path, source))
         wait_until(client.workers)
         reply = Mcp(cluster.mcp_urls[0]).request("tools/list")

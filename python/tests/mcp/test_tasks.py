@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from snakepit import LocalCluster
-from tests.mcp.clients import packages, programs, switch
+from tests.mcp.clients import programs, switch
 from tests.support.mcp_node import CAPABILITIES, LEGACY, MODERN, Json, Mcp, Reply, reply, snakepit
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, Gate, wait_until
 
 pytestmark = needs_nodes
@@ -24,12 +24,10 @@ TASKS = "io.modelcontextprotocol/tasks"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    # Installing takes both cores, which could cause elections.
-    packages.fastmcp_tasks()
     key = str(tmp_path_factory.mktemp("tasks") / "node.key")
     snakepit("cluster", "keygen", key)
-    environment = {**PATIENT, "SNAKEPIT_NODE__KEY": key}
-    with LocalCluster(2, adapter="tests.mcp.durable_tools", workers=1, environment=environment) as cluster:
+    environment = {"SNAKEPIT_NODE__KEY": key}
+    with local_cluster(2, adapter="tests.mcp.durable_tools", workers=1, environment=environment) as cluster:
         yield cluster
 
 
@@ -186,7 +184,7 @@ def test_each_request_needs_the_rights_for_the_job(cluster: LocalCluster, gate: 
     assert result_of(ann, shared)["structuredContent"] == {"result": 1}
     hidden = result_of(bob, shared)
     assert hidden["isError"]
-    assert "only for the user who submitted it" in hidden["content"][0]["text"]
+    assert "only to the user who submitted it" in hidden["content"][0]["text"]
 
     snakepit("user", "rm", "ann", "--endpoints", cluster.endpoints[0])
     wait_until(lambda: with_tasks(ann, "tasks/get", {"taskId": task_id}).status == 401)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 import threading
 import time
@@ -96,8 +97,16 @@ class Counter(Adapter):
         return self.total
 
 
+def _announce(previous_handler: object) -> None:
+    """Tests send signals once they have read this line, so it waits for the handlers of `serve_forever`."""
+    # The handler for SIGTERM is installed last.
+    while signal.getsignal(signal.SIGTERM) == previous_handler:
+        time.sleep(0.005)
+    print("serving", flush=True)
+
+
 if __name__ == "__main__":
     service = snakepit.serve([served_by, says], sys.argv[1], name=sys.argv[2], principal="eve")
-    print("serving", flush=True)
+    threading.Thread(target=_announce, args=(signal.getsignal(signal.SIGTERM),), daemon=True).start()
     service.serve_forever()
     print("stopped", flush=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import os
+from collections import ChainMap
 from typing import Any
 
 import grpc
@@ -17,12 +18,36 @@ from tests.support.waiting import WAIT_S
 needs_nodes = pytest.mark.skipif(
     not os.environ.get("SNAKEPIT_BIN"), reason="SNAKEPIT_BIN does not name the snakepit program"
 )
-# For tests that need the same leader for long. On a busy machine, the default time limits cause elections.
-PATIENT = {
+# On a busy machine, the default timeouts cause elections that no test has asked for.
+SLOW_ELECTIONS = {
+    "SNAKEPIT_RAFT__HEARTBEAT_INTERVAL_MS": "1000",
+    "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MIN_MS": "4000",
+    "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MAX_MS": "5000",
+}
+QUICK_ELECTIONS = {
     "SNAKEPIT_RAFT__HEARTBEAT_INTERVAL_MS": "250",
     "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MIN_MS": "1000",
     "SNAKEPIT_RAFT__ELECTION_TIMEOUT_MAX_MS": "2000",
 }
+
+
+def local_cluster(
+    nodes: int = 1,
+    *,
+    quick_elections: bool = False,
+    environment: dict[str, str] | None = None,
+    **options: Any,
+) -> LocalCluster:
+    """A cluster that keeps its leader on a busy machine. A killed or stopped leader is replaced at once.
+
+    Pass `quick_elections` if the test freezes the leader, loses the quorum, or needs the vote of a restarted
+    node. Otherwise, each of these takes 5 to 10 s.
+
+    Later changes to `environment` apply to the nodes that start afterwards.
+    """
+    timeouts = QUICK_ELECTIONS if quick_elections else SLOW_ELECTIONS
+    settings = ChainMap({} if environment is None else environment, timeouts)
+    return LocalCluster(nodes, environment=settings, **options)
 
 
 def metric(cluster: LocalCluster, name: str, label: str = "") -> float:

@@ -12,10 +12,10 @@ from pathlib import Path
 import grpc
 import pytest
 
-from snakepit import LocalCluster, connect, connect_async, errors
+from snakepit import connect, connect_async, errors
 from snakepit._transport import _absence
 from snakepit._transport._attempts import Attempts
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 
 TARGETS = ("127.0.0.1:1", "localhost:2")
 
@@ -87,7 +87,7 @@ def test_a_service_may_start_before_its_cluster(reserve_port: Callable[[], int])
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as service:
         assert service.stderr is not None
         assert "nothing listens" in service.stderr.readline()
-        with LocalCluster(base_port=port):
+        with local_cluster(base_port=port):
             assert service.communicate()[0] == "late\n"
 
 

@@ -22,7 +22,7 @@ from snakepit._transport._methods import HISTORY
 from tests.support import surfaces
 from tests.support.fake_node import FakeNode
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import QUICK_ELECTIONS, needs_nodes
 from tests.support.waiting import WAIT_S, eventually
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -156,7 +156,8 @@ class RealNode:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        self._process = subprocess.Popen([os.environ["SNAKEPIT_BIN"], "node", "--config", self.settings])
+        command = [os.environ["SNAKEPIT_BIN"], "node", "--config", self.settings]
+        self._process = subprocess.Popen(command, env=os.environ | QUICK_ELECTIONS)
 
     def kill(self) -> None:
         if self._process is not None:

@@ -6,12 +6,11 @@ import contextlib
 
 import pytest
 
-import snakepit
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._transport._channels import Tls
 from snakepit._transport._nodes import ASK_INTERVAL_S, Nodes, may_follow
 from tests.support import surfaces
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 
 
 def status(*addresses: str) -> cluster.StatusResponse:
@@ -63,7 +62,7 @@ def test_tokens_go_only_to_nodes_that_prove_their_key(
 @needs_nodes
 @pytest.mark.parametrize("surface", ["sync", "async"])
 def test_client_of_one_node_survives_its_death(surface: str) -> None:
-    with snakepit.LocalCluster(nodes=3, workers=0) as local:
+    with local_cluster(3, workers=0) as local:
         connected = contextlib.contextmanager(surfaces.connect)(surface, local.endpoints[0])
         with connected as client:
             client.ping("a")

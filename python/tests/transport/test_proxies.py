@@ -1,4 +1,4 @@
-"""Both transports and the command behind nginx and HAProxy, with the settings of docs/operations/remote.md."""
+"""Both transports and the command behind nginx and HAProxy, set up as in docs/operations/remote.md."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from snakepit._transport import _channels
 from tests.manual.examples import Block, examples_of, read
 from tests.support import debian, mcp_node, surfaces
 from tests.support.authority import LOCALHOST, Authority
-from tests.support.real_nodes import PATIENT, needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, wait_until
 from tests.transport.relay import Relay
 
@@ -173,7 +173,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     folder = tmp_path_factory.mktemp("proxies")
     mcp_node.snakepit("cluster", "keygen", str(folder / "node.key"))
     with (
-        LocalCluster(3, environment={**PATIENT, "SNAKEPIT_NODE__KEY": str(folder / "node.key")}) as cluster,
+        local_cluster(3, environment={"SNAKEPIT_NODE__KEY": str(folder / "node.key")}) as cluster,
         cluster.connect(timeout_s=WAIT_S) as client,
         snakepit.serve([pay, measure, produce], cluster.endpoints, name="shop", slots=32, timeout_s=WAIT_S),
     ):

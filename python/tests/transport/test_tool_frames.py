@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from snakepit import LocalCluster, Session, errors
+from snakepit import Session, errors
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _methods
 from snakepit._transport._endpoints import Endpoints
@@ -23,7 +23,7 @@ from snakepit._transport._http2.call import encode_message
 from snakepit._transport._http2.channel import CONNECTIONS_MAX
 from snakepit._transport._tool_frames import BODY_BYTES_MAX, HEAD_BYTES_MAX, FrameChannel
 from tests.support.fake_node import FakeNode
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S
 
 PATH = _methods.GET_VARIABLE.path.encode()
@@ -48,7 +48,7 @@ class Tools:
 @pytest.fixture(scope="module")
 def real_client() -> Iterator[Any]:
     with (
-        LocalCluster(1, adapter="tests.transport.framing_tools", workers=2) as cluster,
+        local_cluster(adapter="tests.transport.framing_tools", workers=2) as cluster,
         cluster.connect(timeout_s=WAIT_S) as client,
     ):
         yield client

@@ -26,9 +26,8 @@ from snakepit._transport import _channels, _methods
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._http2.channel import CONNECTIONS_MAX
 from tests.support import surfaces
-from tests.support.debian import nginx
 from tests.support.fake_node import FakeNode
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_MS, FOREVER_S, WAIT_S, growing_limits, is_alive, wait_until
 
 pytestmark = [needs_nodes, pytest.mark.usefixtures("transport")]
@@ -36,43 +35,19 @@ pytestmark = [needs_nodes, pytest.mark.usefixtures("transport")]
 http2 = pytest.mark.parametrize("transport", ["http2"], indirect=True)
 # More than the node's windows for a stream and for a connection.
 LARGE = "0123456789abcdefg" * 1_000_000
-NGINX = """
-daemon off; master_process off; pid {folder}/pid; error_log {folder}/log;
-events {{}}
-http {{
-    access_log off;
-    client_body_temp_path {folder}; proxy_temp_path {folder}; fastcgi_temp_path {folder};
-    uwsgi_temp_path {folder}; scgi_temp_path {folder};
-    keepalive_requests 20; http2_max_concurrent_streams 8; client_max_body_size 0;
-    server {{ listen unix:{folder}/s http2; location / {{ grpc_pass {node}; }} }}
-}}
-"""
 
 
 @pytest.fixture(scope="module")
 def real() -> Iterator[LocalCluster]:
-    with LocalCluster(adapter="snakepit.demo.showcase", workers=1) as cluster:
+    with local_cluster(adapter="snakepit.demo.showcase", workers=1) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def mortal() -> Iterator[LocalCluster]:
     """A node without workers, which starts quickly."""
-    with LocalCluster() as cluster:
+    with local_cluster() as cluster:
         yield cluster
-
-
-@pytest.fixture(scope="module")
-def proxy(real: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of nginx, which has small windows, few streams, and ends connections with GOAWAY."""
-    folder = tmp_path_factory.mktemp("nginx")
-    (folder / "conf").write_text(NGINX.format(folder=folder, node=real.endpoints[0]))
-    with subprocess.Popen([nginx(folder), "-e", folder / "log", "-c", folder / "conf"]) as process:
-        try:
-            wait_until((folder / "s").exists)
-            yield f"unix:{folder}/s"
-        finally:
-            process.kill()
 
 
 @pytest.fixture(params=["sync", "async"])
@@ -93,18 +68,16 @@ def connections_to(cluster: LocalCluster) -> int:
     return count
 
 
-def test_large_values(connect: Any, real: LocalCluster, proxy: str) -> None:
-    for endpoints, text in ((real.endpoints, LARGE), (proxy, LARGE[:1_000_000])):
-        # pytest would need very long to show a difference.
-        is_equal = connect(endpoints).ping(text) == f"pong: {text}"
-        assert is_equal
+def test_large_values(connect: Any, real: LocalCluster) -> None:
+    # pytest would need very long to show a difference.
+    is_equal = connect(real.endpoints).ping(LARGE) == f"pong: {LARGE}"
+    assert is_equal
 
 
-def test_errors_and_unusual_headers(connect: Any, real: LocalCluster, proxy: str) -> None:
-    for endpoints in (real.endpoints, proxy):
-        session = connect(endpoints, principal="Zoë " * 40 + "x").create_session(str(uuid.uuid4()))
-        with pytest.raises(errors.VariableNotFoundError, match="größe 100%"):
-            session.variable("größe 100%")
+def test_errors_and_unusual_headers(connect: Any, real: LocalCluster) -> None:
+    session = connect(real.endpoints, principal="Zoë " * 40 + "x").create_session(str(uuid.uuid4()))
+    with pytest.raises(errors.VariableNotFoundError, match="größe 100%"):
+        session.variable("größe 100%")
 
 
 def test_limit_of_messages(real: LocalCluster) -> None:
@@ -115,17 +88,6 @@ def test_limit_of_messages(real: LocalCluster) -> None:
             ) as caught:
                 endpoints.unary(_methods.PING, PingRequest(message="x" * size))
             assert caught.value.maybe_done == (subject == "response")
-
-
-def test_many_tasks_run_each_tool_once_through_a_proxy(proxy: str) -> None:
-    async def main() -> None:
-        async with snakepit.connect_async(proxy) as client:
-            session = await client.create_session(str(uuid.uuid4()))
-            await session.put("n", 0)
-            results = await asyncio.gather(*(client.call("increment", session, name="n") for _ in range(64)))
-            assert sorted(result.value for result in results) == list(range(1, 65))
-
-    asyncio.run(main())
 
 
 def test_more_tasks_than_streams(real: LocalCluster) -> None:

@@ -13,8 +13,8 @@ from typing import Any, get_args
 import pytest
 
 import snakepit
-from snakepit import CallOptions, JobOptions, LocalCluster, errors, testing, tool
-from tests.support.real_nodes import needs_nodes
+from snakepit import CallOptions, JobOptions, errors, testing, tool
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.typed import tools, uses
 from tests.typed.tools import Point
 
@@ -38,7 +38,7 @@ def test_right_uses_in_memory(client: Any) -> None:
 
 @needs_nodes
 def test_right_uses_on_a_node() -> None:
-    with LocalCluster(adapter=tools, workers=1) as cluster, cluster.connect() as client:
+    with local_cluster(adapter=tools, workers=1) as cluster, cluster.connect() as client:
         uses.right(client)
         asyncio.run(_right_async(snakepit.connect_async(cluster.endpoints)))
         once = CallOptions(idempotency_key="once").bind(tools.origin)
@@ -131,6 +131,10 @@ def test_pickles_find_the_base_of_adapters() -> None:
 
 
 def test_the_literal_has_all_types_of_the_manual() -> None:
-    table = (Path(__file__).parents[3] / "docs/reference/values.md").read_text().partition("## Types of variables")[2]
+    table = (
+        (Path(__file__).parents[3] / "docs/reference/values.md")
+        .read_text()
+        .partition("## Types of variables")[2]
+    )
     cells = " ".join(re.findall(r"(?m)^\|(.*?)\|", table))
     assert set(re.findall(r"`(\w+)`", cells)) == set(get_args(snakepit.VariableType))

@@ -12,8 +12,8 @@ from uuid import UUID, uuid4
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, JsonValue, RootModel, computed_field, create_model
 
-from snakepit import CallOptions, JobOptions, LocalCluster, errors, testing, tool
-from tests.support.real_nodes import needs_nodes
+from snakepit import CallOptions, JobOptions, errors, testing, tool
+from tests.support.real_nodes import local_cluster, needs_nodes
 
 T = TypeVar("T")
 DAY = date(2026, 1, 2)
@@ -218,7 +218,7 @@ def test_arguments_on_a_node() -> None:
     last, cats = Patch(a=1), (Cat("c"),)
     last.tags.append("changed in place")
     page, expected = Page([*[Patch()] * 3000, last]), [{"a": 1}, repr(last)]
-    with LocalCluster(adapter=sys.modules[__name__], workers=1) as cluster, cluster.connect() as client:
+    with local_cluster(adapter=sys.modules[__name__], workers=1) as cluster, cluster.connect() as client:
         assert list(client.stream(names, cats=cats)) == ["Cat(name='c')"]
         assert list(client.stream("names", cats=cats)) == ["{'name': 'c'}"]
         assert client.call(CallOptions(idempotency_key="k").bind(patch), page=page).value == expected

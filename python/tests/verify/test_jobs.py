@@ -6,17 +6,19 @@ import json
 from pathlib import Path
 
 import snakepit
-from snakepit import LocalCluster
 from snakepit._proto import events_v1_pb2 as pb
 from tests.cluster.test_exports import is_valid, snakepit_log
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S
 from tests.verify import job_tools
 
 
 @needs_nodes
 def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
-    with LocalCluster(adapter=job_tools, workers=1) as cluster, snakepit.connect(cluster.endpoints) as client:
+    with (
+        local_cluster(adapter=job_tools, workers=1) as cluster,
+        snakepit.connect(cluster.endpoints) as client,
+    ):
         session = client.create_session("s")
         later = session.submit("fail_once", delay_s=3600, data=b"")
         job = session.submit("fail_once", job_name="é", retries=1, retry_delay_s=0.05, data=b"\x00\xff")

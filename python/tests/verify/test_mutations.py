@@ -299,7 +299,9 @@ MUTATION_KINDS = (
 
 
 def test_every_mutation_is_detected() -> None:
-    seed = int(os.environ.get("SNAKEPIT_VERIFY_SEED") or secrets.randbits(32))
+    seed = int(
+        os.environ.get("SNAKEPIT_VERIFY_SEED") or os.environ.get("SNAKEPIT_SEED") or secrets.randbits(32)
+    )
     print(f"SNAKEPIT_VERIFY_SEED={seed}")
     draw = random.Random(seed)
     all_cases = list(cases())

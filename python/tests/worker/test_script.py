@@ -1,4 +1,7 @@
-"""Tests that a tool of a worker with one slot runs as in a fresh `python script.py`; see docs/guides/tools.md."""
+"""Tests that a tool of a worker with one slot runs as in a fresh `python script.py`.
+
+See docs/guides/tools.md.
+"""
 
 from __future__ import annotations
 

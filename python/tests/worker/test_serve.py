@@ -27,13 +27,15 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit._proto import worker_v1_pb2_grpc
 from tests.support import offered_tools
-from tests.support.real_nodes import bridge_stub, needs_nodes
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, growing_limits, wait_until
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
-    with LocalCluster(2, adapter="tests.bridge.adapters_013.OnlyTools", workers=1) as cluster:
+    with local_cluster(
+        2, adapter="tests.bridge.adapters_013.OnlyTools", workers=1, quick_elections=True
+    ) as cluster:
         yield cluster
 
 
@@ -330,7 +332,7 @@ def test_restarted_node_gets_the_tools_again(nodes: LocalCluster) -> None:
 
 @needs_nodes
 def test_refusals(nodes: LocalCluster) -> None:
-    with pytest.raises(errors.Refused, match="is a pool of the nodes"):
+    with pytest.raises(errors.Refused, match="the name of a worker pool"):
         snakepit.serve([offered_tools.double], nodes.endpoints, name="default")
     with pytest.raises(errors.Refused, match="is not a valid pool name"):
         snakepit.serve([offered_tools.double], nodes.endpoints, name="no name")

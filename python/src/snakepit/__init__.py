@@ -1,10 +1,12 @@
-"""Snakepit: Python tools and sessions that survive the failure of a node.
+"""Snakepit: Python tools, sessions and background jobs that survive node failures.
 
-Write tools with `tool`, or as a class with `Adapter`. A node runs them in worker processes (`python -m
-snakepit.worker`). A parameter ``session: Session`` gives a tool the caller's session. With ``session:
-Transaction``, all its changes are written together when it returns. Call tools and use sessions through any
-node of the cluster with `connect`, or with `connect_async` for asyncio. `submit` makes a call a job, which
-survives every failure. Errors are in `snakepit.errors`, telemetry events in `snakepit.telemetry`.
+Define tools with the `tool` decorator, or as methods of an `Adapter` subclass. Nodes run them in worker
+processes (`python -m snakepit.worker`). Add a ``session: Session`` parameter to receive the caller's session,
+or ``session: Transaction`` to commit all of the tool's changes atomically when it returns.
+
+To call tools and use sessions, connect to any node with `connect`, or with `connect_async` for asyncio.
+`submit` runs a tool as a durable background job. Exceptions are in `snakepit.errors`, and telemetry events in
+`snakepit.telemetry`.
 """
 
 from snakepit import _hidden_modules

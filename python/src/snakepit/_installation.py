@@ -30,8 +30,8 @@ def how_to_start_a_cluster() -> str:
     program = find_program()
     if program is None:
         return (
-            "name a cluster on other machines in SNAKEPIT_ENDPOINTS, or start one with "
-            f"`snakepit cluster up`. This program was not found: {how_to_get_the_program()}"
+            "set SNAKEPIT_ENDPOINTS to a remote cluster, or start a local one with "
+            f"`snakepit cluster up`. The snakepit binary was not found: {how_to_get_the_program()}"
         )
     command = "snakepit" if program == shutil.which("snakepit") else shlex.quote(program)
     return f"start one with `{command} cluster up`"
@@ -44,8 +44,8 @@ def how_to_get_the_program() -> str:
     commands = f"`pip uninstall {_DISTRIBUTION}` and then `pip install {shlex.quote(source or 'git+URL')}`"
     url = "" if source else " with the URL of Snakepit's repository"
     return (
-        f"run {commands}{url}, which needs Rust and compiles the program; "
-        "or install the wheels of a release; or set SNAKEPIT_BIN to the path of the program"
+        f"run {commands}{url}, which needs Rust and compiles the binary; "
+        "or install the wheels of a release; or set SNAKEPIT_BIN to the path of the binary"
     )
 
 

@@ -1,33 +1,35 @@
-"""The errors of this package, by what the caller should do.
+"""Exceptions, grouped by how you should handle them.
 
 ::
 
     SnakepitError
-    ├── Invalid (ValueError)                 correct the request
-    ├── NotFound                             decide
+    ├── Invalid (ValueError)                 fix the request
+    ├── NotFound                             check the name, or create what is missing
     │   ├── VariableNotFoundError (KeyError)
     │   ├── SessionNotFoundError (KeyError)
     │   └── ProgramNotFoundError (KeyError)
-    ├── AlreadyExists                        decide
+    ├── AlreadyExists                        use the existing object, or pick another name
     ├── Conflict                             read again and retry
-    │   └── FellBehind                       watch again, after `position`
-    ├── Refused                              wait or give up
-    │   ├── Denied (PermissionError)         ask the owner of the access rules
-    │   └── WorkerLost                       call again; state that only the worker had is lost
+    │   └── FellBehind                       resume the watch after `position`
+    ├── Refused                              wait for the state to change, or give up
+    │   ├── Denied (PermissionError)         ask the owner for access
+    │   └── WorkerLost                       call again; the worker's in-memory state is lost
     ├── Exhausted                            back off and retry
     ├── Unavailable                          retry on another node
     │   └── CircuitOpen                      retry after `retry_after_s`
     ├── Unknown                              retry with the same request id
     │   └── Lost                             check whether it took effect; a retry gets the same error
     ├── JobCancelled                         retry the job, or give up
-    ├── StillRunning (TimeoutError)          wait again; the job goes on
-    ├── WrongResult                          the tool did run; use `value`, and correct its return type
+    ├── StillRunning (TimeoutError)          wait again; the job continues
+    ├── WrongResult                          the tool ran; use `value`, and fix its return type
     ├── DataLoss                             stop, and repair the node
-    └── ToolError                            an exception in the tool, not a failure of the connection
+    └── ToolError                            the tool raised an exception; the connection is fine
 
-Every error has `maybe_done` (False: nothing was changed; True: something may have been changed) and `hint`
-(what to do next, in a few words). Python prints the hint below the message of an uncaught error. `job_id`
-names the job that an error is about, and is empty otherwise.
+Every exception has these attributes:
+
+- `maybe_done`: True if the request may have taken effect, and False if nothing changed.
+- `hint`: a short suggestion for what to do next. Tracebacks show it below the message.
+- `job_id`: the job that the error concerns, or an empty string.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from typing import Any, ClassVar
 
 
 class SnakepitError(Exception):
-    """The base of all errors. Used directly for errors of no other kind."""
+    """The base class of all Snakepit exceptions. Raised directly if no subclass applies."""
 
     default_hint: ClassVar[str] = "see the node's log"
     default_maybe_done: ClassVar[bool] = False
@@ -62,7 +64,7 @@ class SnakepitError(Exception):
 
 
 class Invalid(SnakepitError, ValueError):
-    """The request is not valid: a bad value, a violated constraint or a wrong name."""
+    """The request is invalid, for example because of a bad value, a constraint violation or a bad name."""
 
     default_hint = "correct the request"
 
@@ -92,22 +94,22 @@ class ProgramNotFoundError(NotFound, KeyError):
 
 
 class AlreadyExists(SnakepitError):
-    """The name is already used for something of a different type."""
+    """The name is already in use, for example by a variable of another type or by a different job."""
 
     default_hint = "use a different name, or delete the old one"
 
 
 class Conflict(SnakepitError):
-    """The expected version is not the current one, because another writer was faster."""
+    """Another writer changed the data first, so the expected version is no longer current."""
 
     default_hint = "read again and retry"
 
 
 class FellBehind(Conflict):
-    """The watch was ended because its reader was slower than the changes.
+    """The watch was closed because changes arrived faster than you read them.
 
-    `position` is that of the last received update. A new watch with ``after=position`` continues without gaps
-    or duplicates.
+    `position` is the position of the last update you received. Start a new watch with ``after=position`` to
+    resume without gaps or duplicates.
     """
 
     default_hint = "watch again with after=error.position, and read faster"
@@ -120,37 +122,41 @@ class FellBehind(Conflict):
 
 
 class Refused(SnakepitError):
-    """The current state does not allow the request: locked, fenced, draining, or required by others."""
+    """The request was rejected because of the current state (gRPC's FAILED_PRECONDITION).
+
+    For example, a variable is locked or required by another one, the writer is fenced, or its target is
+    draining.
+    """
 
     default_hint = "wait or give up"
 
 
 class Denied(Refused, PermissionError):
-    """The access rules of the variable exclude this caller."""
+    """Authentication failed, or the caller lacks permission, for example under a variable's access rules."""
 
     default_hint = "ask the owner of the access rules"
 
 
 class WorkerLost(Refused):
-    """The worker to which the session was bound has ended. The next call is bound to another worker."""
+    """The worker that the session was pinned to has exited. The next call is pinned to another worker."""
 
-    default_hint = "call again; state that only the worker had is lost"
+    default_hint = "call again; the worker's in-memory state is lost"
 
 
 class Exhausted(SnakepitError):
-    """A limit is reached or a queue is full."""
+    """A limit was reached or a queue is full."""
 
     default_hint = "back off and retry"
 
 
 class Unavailable(SnakepitError):
-    """No node accepted the request: no leader, draining, or not reachable."""
+    """No node accepted the request, because there is no leader or the nodes are draining or unreachable."""
 
-    default_hint = "retry, on another node too"
+    default_hint = "retry, possibly on another node"
 
 
 class CircuitOpen(Unavailable):
-    """The tool failed repeatedly and is disabled for `retry_after_s` seconds; 0 if the time is not known."""
+    """The tool failed repeatedly, so its circuit breaker is open for `retry_after_s` seconds (0: unknown)."""
 
     default_hint = "retry after error.retry_after_s"
 
@@ -167,39 +173,39 @@ class CircuitOpen(Unavailable):
 
 
 class Unknown(SnakepitError):
-    """The response was lost, or the deadline passed. The request may have taken effect."""
+    """The outcome is unknown: the response was lost or the request timed out. It may have taken effect."""
 
     default_hint = "retry with the same request id"
     default_maybe_done = True
 
 
 class Lost(Unknown):
-    """The call was started and lost, and may have taken effect.
+    """The call started, but its worker or node was lost. It may have taken effect.
 
-    A retry with the same idempotency key gets this error again.
+    Retrying with the same idempotency key raises this error again.
     """
 
     default_hint = "check whether it took effect; use a new idempotency key to run it again"
 
 
 class JobCancelled(SnakepitError):
-    """The job was cancelled. If it had started, what it has done stays."""
+    """The job was cancelled. If it had already started, its effects are not undone."""
 
     default_hint = "call retry to run it again"
     default_maybe_done = True
 
 
 class StillRunning(SnakepitError, TimeoutError):
-    """The job had not ended when the caller stopped waiting. It goes on."""
+    """Waiting for the job timed out. The job itself continues."""
 
     default_hint = "call result again, or cancel the job"
     default_maybe_done = True
 
 
 class WrongResult(SnakepitError):
-    """The tool did run, but its result does not fit its return type. `value` is the result as it arrived.
+    """The tool ran, but its result doesn't match its return type. `value` holds the unconverted result.
 
-    Only calls that get the tool as a function raise this.
+    Only typed calls, where you pass the function instead of its name, raise this.
     """
 
     default_hint = "use error.value; check the return type, and that caller and workers have the same code"
@@ -219,12 +225,13 @@ class DataLoss(SnakepitError):
 
 
 class ToolError(SnakepitError):
-    """The tool raised an exception. `type`, `tool_message` and `traceback` describe it, as text.
+    """The tool raised an exception, which the strings `type`, `tool_message` and `traceback` describe.
 
-    If a library such as numpy or torch reported a known problem, `kind` is shape_mismatch, dtype_mismatch,
-    device_mismatch or out_of_memory, and `details` has what its text says, such as `expected_shape`.
-    Otherwise both are empty. The call has ended. The tool's writes before the exception took effect, except
-    those of atomic tools.
+    The call is over. Writes made before the exception remain in effect, unless the tool is atomic.
+
+    For recognized errors from libraries such as numpy and torch, `kind` is `shape_mismatch`,
+    `dtype_mismatch`, `device_mismatch` or `out_of_memory`, and `details` holds values parsed from the
+    message, such as `expected_shape`. Otherwise both are empty.
     """
 
     default_hint = "see the tool's traceback"

@@ -1,8 +1,8 @@
-"""Telemetry events and spans of tools. Workers send them to nodes that request them.
+"""Emit telemetry events and spans from tools.
 
-They cost almost nothing outside a worker, and until a node requests them. A name is text with dots, or a
-sequence of its parts. The correlation id comes from the `correlation_id` in a call's metadata, and is sent
-with the call's events and its requests to the node.
+Workers send events to a node only when it subscribes to them. Until then, and outside a worker, they cost
+almost nothing. An event name is a dotted string or a sequence of its parts. The correlation id comes from
+`correlation_id` in the call's metadata, and is attached to the call's events and to its requests to the node.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ def emit(
     *,
     correlation_id: str = "",
 ) -> None:
-    """Send an event with numbers in `measurements` and text in `metadata`. Never blocks.
+    """Emit an event with numeric `measurements` and string `metadata`. Never blocks.
 
-    Events are dropped while 1,024 are waiting. The default correlation id is that of the call.
+    New events are dropped while 1,024 are queued. The correlation id defaults to that of the current call.
     """
     sink = _Chosen.sink
     if sink is None or not sink.on:
@@ -73,15 +73,15 @@ def emit(
 
 @contextlib.contextmanager
 def span(name: str, **metadata: Any) -> Iterator[dict[str, Any]]:
-    """Send `<name>.start` before the block, and `<name>.stop` or `<name>.exception` after it.
+    """Emit `<name>.start` before the block, and `<name>.stop` or `<name>.exception` after it.
 
-    The last event has the `duration` in ns and everything that the block adds to the returned dict.
+    The final event includes the `duration` in nanoseconds, and anything the block adds to the yielded dict.
     """
     yield from _telemetry_events.span(emit, name, metadata)
 
 
 def get_correlation_id() -> str:
-    """The correlation id set in this thread or task, or that of the running call; empty if there is none."""
+    """Return the correlation id of this thread or task, or else of the current call, or an empty string."""
     own_id = _own.get()
     if own_id:
         return own_id
@@ -95,7 +95,7 @@ def set_correlation_id(correlation_id: str) -> Token[str]:
 
 
 def reset_correlation_id(token: Token[str]) -> None:
-    """Restore the correlation id from before `set_correlation_id`."""
+    """Restore the correlation id that was in effect before `set_correlation_id`."""
     _own.reset(token)
 
 

@@ -1,7 +1,7 @@
-"""Tests of adapters without a cluster.
+"""Test your tools without a cluster.
 
-`connect` gives a client that runs the tools of an adapter in this process, as a worker does: arguments are
-converted, results are encoded, and errors arrive as `ToolError`::
+`connect` returns a client that runs an adapter's tools in the current process. As in a real worker, arguments
+are converted, results are encoded, and exceptions are raised as `ToolError`::
 
     import my_tools
     from snakepit import testing
@@ -13,9 +13,9 @@ converted, results are encoded, and errors arrive as `ToolError`::
             assert client.call("add", session, amount=2.5).value == 2.5
             assert session["total"] == 2.5
 
-Sessions are in memory, and check types and constraints as nodes do. Jobs run only while the test waits for
-one, or calls `run_jobs`. Watches, locks, pools, programs, cron and the log raise Refused; test them with
-`snakepit.LocalCluster`.
+Sessions are kept in memory, and enforce types and constraints like a real node. Jobs run only while your test
+waits for one or calls `run_jobs`. Watches, locks, pools, programs, cron and the event log are not supported
+and raise Refused; use `snakepit.LocalCluster` to test them.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ __all__ = ["AsyncMemoryClient", "MemoryClient", "connect", "connect_async"]
 
 
 def connect(adapter: Source, *, principal: str = "test") -> MemoryClient:
-    """Create a client for the tools of `adapter`: a module, a class, the path of one, or a list of functions.
+    """Create an in-memory client for `adapter`: a module, a class, an import path or a list of functions.
 
-    Raises the same errors as a worker that loads the adapter. `principal` is the author of changes.
+    Raises the same errors as a worker would when loading the adapter. Changes are attributed to `principal`.
     """
     return MemoryClient(MemoryEndpoints(Node(adapter, principal)))
 
 
 def connect_async(adapter: Source, *, principal: str = "test") -> AsyncMemoryClient:
-    """`connect` for asyncio, for example to test a web service."""
+    """The asyncio version of `connect`, for example for testing a web service."""
     return AsyncMemoryClient(AsyncMemoryEndpoints(Node(adapter, principal)))
 
 
 class MemoryClient(Client):
-    """The client that `connect` creates. Its jobs have a clock of their own, which stands still."""
+    """The in-memory client that `connect` returns. Its jobs use a fake clock that `run_jobs` advances."""
 
     def __init__(self, transport: MemoryEndpoints) -> None:
         self._endpoints = transport
@@ -55,15 +55,15 @@ class MemoryClient(Client):
         self._jobs = transport.node.jobs
 
     def run_jobs(self, *, advance_s: float = 0) -> int:
-        """Run all jobs that are due, also those that they submit. Returns the number of attempts.
+        """Run all due jobs, including any that they submit. Returns the number of attempts.
 
-        With `advance_s`, the clock moves on by this time, and each job runs when it becomes due.
+        `advance_s` advances the clock by that many seconds, running each job as it becomes due.
         """
         return self._jobs.run_due(advance_s)
 
 
 class AsyncMemoryClient(AsyncClient):
-    """The client that `connect_async` creates."""
+    """The in-memory client that `connect_async` returns."""
 
     def __init__(self, transport: AsyncMemoryEndpoints) -> None:
         self._endpoints = transport
@@ -72,8 +72,8 @@ class AsyncMemoryClient(AsyncClient):
         self._jobs = transport.node.jobs
 
     async def run_jobs(self, *, advance_s: float = 0) -> int:
-        """Run all jobs that are due, also those that they submit. Returns the number of attempts.
+        """Run all due jobs, including any that they submit. Returns the number of attempts.
 
-        With `advance_s`, the clock moves on by this time, and each job runs when it becomes due.
+        `advance_s` advances the clock by that many seconds, running each job as it becomes due.
         """
         return await asyncio.to_thread(self._jobs.run_due, advance_s)

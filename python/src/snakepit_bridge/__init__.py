@@ -1,7 +1,7 @@
-"""Compatible with Snakepit's Python package: adapters and scripts that were written for it run unchanged.
+"""A compatibility layer that runs adapters and scripts written for Snakepit for Elixir unchanged.
 
-It has the names that adapters for Snakepit 0.4 (variables) and 0.13 (telemetry, threads) import. Use the
-package `snakepit` for new code; it is simpler. docs/reference/compatibility.md lists the differences.
+It provides the names that adapters for versions 0.4 (variables) and 0.13 (telemetry, threads) import. For new
+code, use the simpler `snakepit` package. See docs/reference/compatibility.md for the differences.
 """
 
 from snakepit_bridge.heartbeat import HeartbeatClient, HeartbeatConfig

@@ -12,19 +12,24 @@ if TYPE_CHECKING:
 
 
 class Adapter:
-    """A base class for classes of tools. A plain class with `@tool` methods works too.
+    """Optional base class for an adapter, which is a module or class that defines tools.
 
-    By default each request gets its own instance. If `instance` or the environment variable
-    SNAKEPIT_WORKER_INSTANCE is `worker`, one instance serves all requests, from several threads if the pool
-    has several slots. If a subclass defines `initialize` or `cleanup`, sync or async, they are called before
-    the first and after the last use of an instance.
+    A plain class with `@tool` methods works too.
+
+    By default, the worker creates a new instance for every request. To keep one instance per worker, for
+    example to load a model only once, set ``instance = "worker"`` in the class or
+    SNAKEPIT_WORKER_INSTANCE=worker in the environment. If the pool has several slots, multiple threads can
+    use that instance concurrently.
+
+    Define `initialize` and `cleanup`, sync or async, to run code before an instance is first used and after
+    it is last used.
     """
 
     instance: ClassVar[Literal["request", "worker"]] = "request"
 
     @property
     def session(self) -> Session:
-        """The caller's session. Raises Refused outside a call."""
+        """The caller's session. Raises Refused outside a tool call."""
         call = current.get()
         if call is None:
             raise Refused(

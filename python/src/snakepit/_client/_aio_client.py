@@ -37,22 +37,27 @@ from snakepit.errors import SessionNotFoundError
 
 @short_traces
 class AsyncClient:
-    """A connection to a cluster through some of its nodes.
+    """A client that connects to a cluster through one or more of its nodes.
 
-    `endpoints` is a connection string, or a list, or a text with commas, of host:port or unix:path. A text
-    that begins with a slash is the path of a file with one of these. Defaults are the environment variable
-    SNAKEPIT_ENDPOINTS, the file that `snakepit login` writes, and the cluster on this machine. `principal` is
-    the caller's name in the audit log; it is not verified.
-    `timeout_s` limits each request, including retries on other nodes. Without it, the pool limits calls and
-    streams of tools (`call_timeout_ms`, 5 minutes by default), and all other requests have 30 s. If a node
-    dies, its pending requests are sent to another node with the same request id, except calls of tools that
-    must not run twice. With `spread`, successive calls go to successive nodes. `consistency` applies to all
-    reads: linearizable (the default), lease or stale. `allow_pickle` accepts pickled lists of numbers from
-    old clients, but no other pickled data.
+    - `endpoints`: a connection string, or `host:port` and `unix:path` addresses as a list or a
+      comma-separated string. A string that starts with a slash is the path of a file to read the value from.
+      If omitted, the client uses the SNAKEPIT_ENDPOINTS environment variable, then the file written by
+      `snakepit login`, then the cluster on this machine.
+    - `principal`: the caller name to record in the audit log. It is not authenticated.
+    - `timeout_s`: the timeout for each request, including retries on other nodes. By default, tool calls and
+      streams use their pool's `call_timeout_ms` (5 minutes unless configured), and all other requests time
+      out after 30 s.
+    - `spread`: distribute calls across the nodes round-robin.
+    - `consistency`: the consistency level of all reads: `linearizable` (the default), `lease` or `stale`.
+    - `allow_pickle`: accept pickled lists of numbers written by old clients. Any other pickle is still
+      rejected.
 
-    Without asyncio, it is safe to share between threads.
+    If a node fails, the client retries pending requests on another node with the same request id. Tool calls
+    that must not run twice are not retried.
 
-    With asyncio, it can be used in several event loops, for example in several `asyncio.run`.
+    Without asyncio, the client is thread-safe.
+
+    With asyncio, you can use one client from several event loops, for example across `asyncio.run` calls.
     """
 
     def __init__(
@@ -87,16 +92,17 @@ class AsyncClient:
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> CallResult:
-        """Run a tool and wait for its result. Raises ToolError if the tool raises an exception.
+        """Call a tool and wait for its result. Raises ToolError if the tool raises an exception.
 
-        `options` has time limit, pool, idempotency and more. Without `options`, you can also give them by
-        name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
-        option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
-        `call_with`.
+        Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
+        as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
+        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
+        separate, or to pass an argument named `session` or `options`.
 
-        `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
-        the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
+        For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
+        can then be positional, and type checkers verify them. The result is converted to the tool's return
+        type, and WrongResult is raised if it doesn't match. Set options with `CallOptions.bind`. See "Typed
+        calls" in docs/guides/tools.md.
         """
         if callable(tool):
             typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS)
@@ -119,7 +125,7 @@ class AsyncClient:
         options: CallOptions = DEFAULT_OPTIONS,
         **named: Unpack[NamedOptions],
     ) -> CallResult:
-        """Like `call`, for arguments of any name."""
+        """Like `call`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
         call = tools.call(tool, arguments, _id_of(session), options)
         response = await self._endpoints.unary(
@@ -137,12 +143,15 @@ class AsyncClient:
         options: CallOptions = DEFAULT_OPTIONS,
         **arguments: Any,
     ) -> AsyncToolStream:
-        """The values that a streaming tool yields, as they arrive. Closing the iterator cancels the call.
+        """Call a streaming tool and iterate over the values it yields.
 
-        `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
-        stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
-        after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
-        If `tool` is the function itself, the values have the type that it yields.
+        Closing the iterator cancels the call. Use `stream(...).chunks()` to get sequence numbers as well. If
+        the tool raises an exception, you receive the values it has already yielded, and then ToolError is
+        raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
+        gaps or duplicates, or raises an error that explains why it can't.
+
+        Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
+        its name, values are converted to the type it yields.
         """
         if callable(tool):
             typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS, stream=True)
@@ -163,13 +172,13 @@ class AsyncClient:
         options: CallOptions = DEFAULT_OPTIONS,
         **named: Unpack[NamedOptions],
     ) -> AsyncToolStream:
-        """Like `stream`, for arguments of any name."""
+        """Like `stream`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
         call = tools.stream(tool, arguments, _id_of(session), options)
         return AsyncToolStream(self._endpoints, call, options)
 
     async def tools(self) -> list[ToolInfo]:
-        """The tools of all pools of the cluster, sorted by name, with the JSON Schemas of their arguments."""
+        """List the tools of all pools, sorted by name, with the JSON Schemas of their arguments."""
         return await self._sender.run(catalog.list_tools())
 
     async def ping(self, message: str = "") -> str:
@@ -188,15 +197,21 @@ class AsyncClient:
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> AsyncJob:
-        """Submit a call of any tool as a job. Returns when a majority of the nodes has it on disk.
+        """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
-        The job stays until it has ended, whoever dies. The log keeps its arguments and its result for ever.
-        Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
-        x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
-        apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
-        is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
+        A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log
+        permanently.
 
-        As in `call`, `tool` can be the function itself. Then give options with `JobOptions.bind`.
+        If you omit `options`, you can pass any option except `principal` as a keyword:
+        ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
+        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
+        pass an argument named `session` or `options`.
+
+        Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
+        are skipped if you specify `pool`.
+
+        As with `call`, you can pass the function instead of its name, and set options with `JobOptions.bind`.
         """
         name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         try:
@@ -213,7 +228,7 @@ class AsyncClient:
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **named: Unpack[NamedJobOptions],
     ) -> AsyncJob:
-        """Like `submit`, for arguments of any name."""
+        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         return await self._submit_job(tool, arguments, session, submits.merge(options, named))
 
     async def _submit_job(
@@ -228,7 +243,10 @@ class AsyncClient:
         return AsyncJob(self._sender, address, convert=convert)
 
     def job(self, job_id: str) -> AsyncJob:
-        """The job with the id NAME@SESSION, or with this name if it has no session. Sends no request."""
+        """Return a handle to a job without contacting the cluster.
+
+        `job_id` is `NAME@SESSION`, or just the name for a job without a session.
+        """
         return AsyncJob(self._sender, jobs.address(CLUSTER_SCOPE, job_id))
 
     def jobs(
@@ -239,19 +257,25 @@ class AsyncClient:
         session: AsyncSession | str | None = None,
         page_size: int = jobs.PAGE,
     ) -> AsyncIterator[JobStatus]:
-        """The jobs of all sessions or of one, read in pages while you iterate. The open ones come first.
+        """Iterate over the jobs of one session or of all sessions, unfinished jobs first.
 
-        `state` is a state, "open", or several. A job that ends meanwhile can occur twice. `value` and `error`
-        are None here: `reason` says why a job has failed, and `client.job(id).status()` has both.
+        `state` filters by one or more states, where "open" means any unfinished state. Pages are fetched
+        lazily, so a job that finishes while you iterate may appear twice.
+
+        Listings leave `value` and `error` as None. Read `reason` to see why a job failed, or call
+        `client.job(id).status()` to get both fields.
         """
         return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
 
     async def pause_jobs(self, *, node: int = 0) -> None:
-        """Start no more jobs on one node, or on all. Running jobs continue, and new ones are accepted."""
+        """Stop starting jobs on one node, or by default on all nodes.
+
+        Running jobs continue, and you can still submit new ones.
+        """
         await self._sender.send(jobs.pause(node, paused=True))
 
     async def resume_jobs(self, *, node: int = 0) -> None:
-        """End the pause of one node, or all pauses."""
+        """Resume starting jobs on one node, or by default on all nodes."""
         await self._sender.send(jobs.pause(node, paused=False))
 
     # --- the log ---
@@ -275,12 +299,17 @@ class AsyncClient:
         limit: int = 0,
         follow: bool = False,
     ) -> AsyncLog:
-        """Events of the log in order, from position `start` to `end` (0: the end), at most `limit`.
+        """Iterate over the event log in order, from position `start` to `end` (0 means the latest event).
 
-        Events must match all given filters: `events` are kinds such as VariableSet, `principal` is who made
-        the change, `tool` the tool that made it, `node` the node that received the request. `since` is
-        inclusive, `until` exclusive. With `follow`, the iterator waits for new events. If its node dies, it
-        continues on another node, without gaps or duplicates.
+        Returns at most `limit` events. Each event must match all the filters you pass:
+
+        - `events`: event kinds, such as `VariableSet`.
+        - `principal`, `tool`: the caller and the tool that made the change.
+        - `node`: the node that received the request.
+        - `since`, `until`: a time range that includes `since` and excludes `until`.
+
+        With `follow`, the iterator keeps waiting for new events. If its node fails, it resumes on another
+        node without gaps or duplicates.
         """
         query = LogQuery(
             session=_id_of(session),
@@ -304,7 +333,7 @@ class AsyncClient:
     # --- pools ---
 
     async def pools(self) -> list[Pool]:
-        """The cluster's pools, and their state on the node that answers."""
+        """List the cluster's worker pools, with their state on the node that handles the request."""
         return await self._sender.send(pools.list_pools())
 
     async def put_pool(
@@ -315,28 +344,28 @@ class AsyncClient:
         expected_version: int = 0,
         create_only: bool = False,
     ) -> int:
-        """Create a pool on all nodes, or replace its definition. Returns the new version.
+        """Create a worker pool on all nodes, or replace its definition. Returns the new version.
 
-        `definition` has the settings of docs/reference/settings.md, such as `adapter` and `size`. Raises Conflict if
-        `expected_version` is not the current version, and AlreadyExists with `create_only` if the pool
-        exists.
+        `definition` holds pool settings such as `adapter` and `size`; see docs/reference/settings.md. Raises
+        Conflict if `expected_version` doesn't match the current version, and AlreadyExists if `create_only`
+        is set and the pool exists.
         """
         call = pools.put(name, definition, expected_version=expected_version, create_only=create_only)
         return await self._sender.send(call)
 
     async def remove_pool(self, name: str) -> bool:
-        """Remove a pool after its workers have finished. Returns whether the pool existed."""
+        """Remove a pool, letting its workers finish first. Returns whether the pool existed."""
         return await self._sender.send(pools.remove(name))
 
     async def workers(self) -> list[WorkerInfo]:
-        """The workers of all nodes in `endpoints`. Nodes that do not respond are left out."""
+        """List the workers on all nodes in `endpoints`, skipping nodes that don't respond."""
         call = pools.workers()
         return pools.merge_workers(call, await self._endpoints.unary_all(call.method, call.request))
 
     async def control_workers(self, action: Action, *, worker_id: str = "", pool: str = "") -> list[str]:
-        """Restart, drain or kill one worker, those of a pool, or all. Returns the ids of these workers.
+        """Restart, drain or kill one worker, a pool's workers or all workers. Returns their ids.
 
-        Reaches only the nodes in `endpoints`.
+        Only affects the nodes in `endpoints`.
         """
         call = pools.control(action, worker_id=worker_id, pool=pool)
         return pools.merge_worker_ids(call, await self._endpoints.unary_all(call.method, call.request))
@@ -354,14 +383,15 @@ class AsyncClient:
         enable_telemetry: bool = False,
         subject: str = "",
     ) -> AsyncSession:
-        """Create a session that expires `ttl_s` seconds after its last use.
+        """Create a session. If it already exists, return it unchanged.
 
-        The default is 30 days or the default of the node, whichever is longer, within the limit of the
-        cluster. 0 is the default of the node. A session that exists is returned unchanged. With
-        `enable_caching`, nodes answer reads without asking the leader, from data that is at most
-        `cache_ttl_s` seconds old (0: 5 s). With `enable_telemetry`, they log each request. With a `subject`,
-        values are encrypted with that subject's key until `erase_subject` destroys the key; the session's id
-        must then begin with `sealed:`.
+        - `ttl_s`: the session expires this many seconds after its last use. Defaults to 30 days or the node's
+          default TTL, whichever is longer, capped at the cluster's limit. Pass 0 to use the node's default.
+        - `enable_caching`: let nodes serve reads without contacting the leader, from data that is at most
+          `cache_ttl_s` seconds old (0 means 5 s).
+        - `enable_telemetry`: make nodes log every request for this session.
+        - `subject`: encrypt the session's values with this data subject's key, which `erase_subject` can
+          later destroy. The session id must then start with `sealed:`.
         """
         await self._sender.run(
             sessions.create(
@@ -377,7 +407,7 @@ class AsyncClient:
         return self.session(session_id)
 
     def session(self, session_id: str) -> AsyncSession:
-        """An existing session. Sends no request."""
+        """Return a handle to an existing session without contacting the cluster."""
         return AsyncSession(self._endpoints, session_id, codec=self._codec)
 
     def sessions(
@@ -390,10 +420,11 @@ class AsyncClient:
         idle_s: float = 0,
         page_size: int = sessions.PAGE,
     ) -> AsyncIterator[SessionInfo]:
-        """The cluster's sessions, read in pages while you iterate.
+        """Iterate over the cluster's sessions, fetching pages lazily.
 
-        Selects sessions whose whole id matches the glob `pattern`, that have all of `metadata`, were created
-        in the given period and have not been used for `idle_s` seconds.
+        Returns the sessions that match all filters: the glob `pattern` matches the entire id, the session has
+        every entry in `metadata`, it was created in the given time range, and it has been idle for at least
+        `idle_s` seconds.
         """
         period = (created_after, created_before)
         call = sessions.list_sessions(
@@ -402,31 +433,32 @@ class AsyncClient:
         return self._sender.pages(call)
 
     def subjects(self) -> AsyncIterator[Subject]:
-        """The subjects whose keys encrypt sealed sessions, by name, read in pages while you iterate."""
+        """Iterate over the data subjects of sealed sessions in name order, fetching pages lazily."""
         return self._sender.pages(subjects.list_subjects())
 
     async def erase_subject(self, subject: str) -> Erasure:
-        """Destroy the subject's key, so that nobody can read the values of its sessions any more.
+        """Destroy a data subject's encryption key, making the values in its sessions unreadable.
 
-        Raises NotFound if there is no such subject.
+        Raises NotFound if the subject doesn't exist.
         """
         return await self._sender.send(subjects.erase(subject))
 
     async def import_session(self, document: Document, session_id: str = "") -> AsyncSession:
-        """Create a session from the result of `AsyncSession.export`. Its default id is that of the export.
+        """Create a session from a document returned by `AsyncSession.export`.
 
-        Imports everything or nothing. Raises AlreadyExists if there is a session with this id.
+        The import is atomic. `session_id` defaults to the id of the exported session. Raises AlreadyExists if
+        that id is taken.
         """
         imported = await self._sender.run(exchange.import_session(document, session_id))
         return self.session(imported.session_id)
 
     @property
     def programs(self) -> AsyncPrograms:
-        """The programs of the cluster, which belong to no session."""
+        """The cluster-wide programs (named JSON documents), which don't belong to any session."""
         return AsyncPrograms(self._sender, Scope(codec=self._codec))
 
     async def close(self) -> None:
-        """Close all connections. Sessions continue to exist."""
+        """Close all connections. Sessions are not affected."""
         await self._endpoints.close()
 
     async def __aenter__(self) -> Self:
@@ -446,7 +478,7 @@ def connect_async(
     consistency: Consistency = "",
     allow_pickle: bool = False,
 ) -> AsyncClient:
-    """Create a client for asyncio for the cluster of these nodes. See `Client`."""
+    """Create a cluster client for asyncio. See `Client` for the arguments."""
     return AsyncClient(
         endpoints,
         principal=principal,

@@ -15,11 +15,11 @@ from snakepit.errors import WrongResult
 
 @short_traces
 class AsyncJob(Generic[T_co]):
-    """A tool call that is written to its session first, and that any node runs later.
+    """A handle to a background job: a tool call that is stored in its session and run later by any node.
 
-    `submit` creates a job, and `Client.job` finds it again, in any process. This object has only the job's
-    name, so after `retry` or `replace_job` it means the new job. Its methods raise NotFound if there is no
-    such job, or if it has ended too long ago.
+    `submit` returns a handle, and `Client.job` gets one by id from any process. A handle refers to the job by
+    name, so after `retry` or `replace_job` it refers to the new job. Its methods raise NotFound if the job
+    doesn't exist, or has finished and is no longer retained.
     """
 
     __slots__ = ("_address", "_check", "_convert", "_sender")
@@ -39,31 +39,35 @@ class AsyncJob(Generic[T_co]):
 
     @property
     def id(self) -> str:
-        """NAME@SESSION."""
+        """The job's id, in the form `NAME@SESSION`."""
         return self._address.id
 
     @property
     def name(self) -> str:
-        """The job's name in its session."""
+        """The job's name, which is unique within its session."""
         return self._address.name
 
     @property
     def session_id(self) -> str:
-        """The id of its session. Jobs without a session are kept in `jobs:USER` or `jobs:local`."""
+        """The id of the job's session. Jobs submitted without one go to `jobs:USER` or `jobs:local`."""
         return self._address.scope.session_id
 
     async def status(self) -> JobStatus:
-        """The job's state, with its progress and its result."""
+        """Return the job's current state, progress and result."""
         return await self._checked_sender().run(jobs.status(self._address))
 
     async def result(self, timeout_s: float | None = None) -> T_co:
-        """Wait for the end of the job, and return its value. The waiting survives the death of a node.
+        """Wait for the job to finish and return its result. If a node fails, keep waiting on another.
 
-        Raises ToolError if the tool raised an exception or reached its time limit, Lost if its worker or node
-        was lost, JobCancelled, or StillRunning after `timeout_s`. Without `timeout_s`, it waits as long as
-        the job takes, but raises Unavailable if no node answers for 30 s. A tool must not wait: it gets
-        Refused if the job has not ended. If `submit` got the tool as a function, the value has its return
-        type, or this raises WrongResult.
+        Without `timeout_s`, this waits as long as the job takes. It raises:
+
+        - ToolError if the tool raised an exception or timed out.
+        - Lost if the job's worker or node was lost.
+        - JobCancelled if the job was cancelled.
+        - StillRunning if `timeout_s` elapses first.
+        - Unavailable if you passed no `timeout_s` and no node responds for 30 s.
+        - Refused if you call it from a tool before the job has finished. Tools can't wait for jobs.
+        - WrongResult if you passed a function to `submit` and the result doesn't match its return type.
         """
         transport = self._checked_sender().transport
         waiting, ended = jobs.Waiting(self._address, timeout_s), None
@@ -79,15 +83,15 @@ class AsyncJob(Generic[T_co]):
         return value
 
     async def cancel(self) -> bool:
-        """End the job. Returns False if it has ended already.
+        """Cancel the job. Returns False if it has already finished.
 
-        When this returns, the job can no longer write. Its tool is stopped as in a cancelled call. What it
-        has done or submitted stays.
+        Once this returns, the job can no longer write. A running tool is stopped in the same way as a
+        cancelled call. Its earlier writes and the jobs it submitted are not undone.
         """
         return await self._checked_sender().send(jobs.cancel(self._address))
 
     async def retry(self) -> Self:
-        """Submit a failed or cancelled job again, with the same name. Raises Refused for other jobs."""
+        """Resubmit a failed or cancelled job under the same name. Raises Refused in any other state."""
         await self._checked_sender().send(jobs.retry(self._address))
         return self
 

@@ -17,7 +17,7 @@ from snakepit.errors import SnakepitError
 
 @short_traces
 class AsyncOptimization(OptimizationState[AsyncSender]):
-    """A lock on a variable: until the block or the lease ends, only this object can write the variable."""
+    """An exclusive write lock on a variable, held until the block exits or the lease expires."""
 
     __slots__ = ()
 
@@ -35,7 +35,7 @@ class AsyncOptimization(OptimizationState[AsyncSender]):
         return self._record(value, await self._sender.send(call))
 
     async def renew(self) -> datetime:
-        """Renew the lease. Returns its new end."""
+        """Renew the lease and return its new expiry time."""
         self._lease = await self._sender.send(self._request.start())
         return self._lease.expires_at
 

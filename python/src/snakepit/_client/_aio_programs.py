@@ -15,13 +15,14 @@ from snakepit._client._traces import short_traces
 
 @short_traces
 class AsyncPrograms(AsyncProgramsBase):
-    """Named documents, of a session or of the cluster.
+    """The programs of a session or of the cluster. A program is a named JSON document, such as a prompt.
 
-    A session's programs end with it; the cluster's programs expire `ttl_s` seconds after their last change.
+    A session's programs are deleted with the session. Cluster-wide programs expire `ttl_s` seconds after
+    their last change.
 
     Without asyncio, this is a mapping from ids to values. Use `put` and `program` for versions and metadata.
 
-    With asyncio, it has methods instead of operators.
+    With asyncio, use methods instead of the mapping operators.
     """
 
     __slots__ = ("_scope", "_sender")
@@ -31,11 +32,11 @@ class AsyncPrograms(AsyncProgramsBase):
         self._scope = scope
 
     async def get(self, program_id: str, default: Any = None) -> Any:
-        """The value, or `default` if the program does not exist."""
+        """Return a program's value, or `default` if it doesn't exist."""
         return await self._sender.run(programs.get(self._scope, program_id, default))
 
     async def program(self, program_id: str) -> Program:
-        """The program with its version, times and metadata."""
+        """Return a program with its version, timestamps and metadata."""
         return await self._sender.send(programs.program(self._scope, program_id))
 
     async def put(
@@ -49,8 +50,8 @@ class AsyncPrograms(AsyncProgramsBase):
     ) -> int:
         """Create or replace a program. Returns its version.
 
-        `ttl_s` applies to the cluster's programs (0: an hour). With `expected_version`, raises Conflict if
-        the current version is different (compare-and-set).
+        `ttl_s` applies only to cluster-wide programs, and 0 means one hour. Pass `expected_version` for a
+        compare-and-set, which raises Conflict if the current version differs.
         """
         return await self._sender.send(
             programs.put(
@@ -64,7 +65,7 @@ class AsyncPrograms(AsyncProgramsBase):
         )
 
     def list(self, pattern: str = "") -> AsyncIterator[Program]:
-        """The programs whose whole id matches the glob, by id, read in pages while you iterate."""
+        """Iterate over the programs whose entire id matches the glob, in id order, fetching pages lazily."""
         return self._sender.pages(programs.list_programs(self._scope, pattern))
 
     async def delete(self, program_id: str) -> bool:
@@ -72,7 +73,7 @@ class AsyncPrograms(AsyncProgramsBase):
         return await self._sender.send(programs.delete(self._scope, program_id))
 
     async def exists(self, program_id: str) -> bool:
-        """Whether the program exists."""
+        """Return whether the program exists."""
         return await self._sender.run(programs.exists(self._scope, program_id))
 
     async def _pairs(self) -> AsyncIterator[tuple[str, Any]]:

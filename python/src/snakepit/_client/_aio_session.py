@@ -46,23 +46,26 @@ from snakepit.errors import Exhausted
 
 @short_traces
 class AsyncSession(AsyncSessionBase):
-    """A session and its typed variables, replicated by the cluster.
+    """A session: a set of typed, versioned variables that the cluster replicates.
 
-    A tool gets the caller's session. A client creates one with `Client.create_session`, or opens an existing
-    one with `Client.session`. By default, a read sees every write that was acknowledged before it, on any
-    node. Versions begin at 1. This object caches nothing; nodes cache only for sessions that were created
-    with `enable_caching`. All methods raise the errors of `snakepit.errors`: SessionNotFoundError if the
-    session no longer exists, VariableNotFoundError for an unknown name, Invalid if a value violates its type
-    or a constraint, Denied if access rules exclude the caller.
+    Tools receive the caller's session as a parameter. Clients create one with `Client.create_session`, or
+    open an existing one with `Client.session`.
 
-    Without asyncio, a session is a mapping: `session["x"] = value` sets the variable, and registers it first
-    if it does not exist; `v` offers the same as attributes. Each read returns a new copy:
-    ``session["x"] += [1]`` writes the list, but ``session["x"].append(1)`` changes only the copy.
-    `dict(session)` sends one request per value, `dict(session.items())` reads all values together.
+    Reads are linearizable by default: on any node, they see every previously acknowledged write. This object
+    caches nothing, and nodes cache only sessions created with `enable_caching`. Variable versions start at 1.
 
-    With asyncio, histories, watches, `keys`, `values` and `items` are async iterators. Operators are left
-    out, because Python cannot await them: use `await session.get("x")` for ``session["x"]``, and `exists` for
-    ``in``. Functions given to `update` may be coroutine functions.
+    Methods raise exceptions from `snakepit.errors`: SessionNotFoundError if the session no longer exists,
+    VariableNotFoundError for an unknown variable, Invalid if a value violates its type or a constraint, and
+    Denied if the access rules exclude the caller.
+
+    Without asyncio, a session is a mapping. `session["x"] = value` sets a variable, creating it if necessary,
+    and `v` exposes variables as attributes. Reads return copies, so ``session["x"] += [1]`` updates the
+    stored list but ``session["x"].append(1)`` doesn't. To read everything, use `dict(session.items())`, which
+    fetches values in bulk; `dict(session)` sends one request per value.
+
+    With asyncio, `history`, `watch`, `keys`, `values` and `items` return async iterators. The mapping
+    operators are not available because they can't be awaited: use `await session.get("x")` instead of
+    ``session["x"]``, and `exists` instead of ``in``. `update` also accepts coroutine functions.
     """
 
     __slots__ = ("_id", "_scope", "_sender")
@@ -83,29 +86,31 @@ class AsyncSession(AsyncSessionBase):
 
     @property
     def id(self) -> str:
-        """The session's id. Raises Invalid in a tool call that has no session."""
+        """The session's id. Raises Invalid in a tool that was called without a session."""
         return self._scope.id
 
     @property
     def caller(self) -> str:
-        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        """The principal that called the current tool, as recorded in the event log. Empty outside a tool."""
         return self._scope.caller
 
     @property
     def programs(self) -> AsyncPrograms:
-        """The session's named documents."""
+        """The session's programs (named JSON documents)."""
         self._scope.id  # noqa: B018
         return AsyncPrograms(self._sender, self._scope)
 
     def with_options(
         self, *, timeout_s: float | None = None, consistency: Consistency = "", principal: str = ""
     ) -> AsyncSession:
-        """The same session with a different time limit per call, consistency of reads, or user.
+        """Return a handle to the same session with a different timeout, read consistency or principal.
 
-        `consistency` is linearizable, lease or stale. Any node answers stale reads from its current state.
-        `principal` is for whom the session acts, instead of the client's own. It is the author of changes in
-        the event log, also for tools that are called with this session. It is not verified. In a tool, it has
-        no effect: the author is who called the tool.
+        - `timeout_s`: the timeout for each request.
+        - `consistency`: `linearizable`, `lease` or `stale`. Any node serves stale reads from its local state.
+        - `principal`: the user to act on behalf of, overriding the client's principal. The event log
+          attributes changes to this name, including changes by tools that you call with this handle. It is
+          not authenticated. It has no effect inside a tool, where changes are always attributed to the tool's
+          caller.
         """
         options = (*consistency_metadata(consistency), *principal_metadata(principal))
         return AsyncSession(
@@ -120,19 +125,19 @@ class AsyncSession(AsyncSessionBase):
     # --- one variable ---
 
     async def get(self, name: str, default: Any = None) -> Any:
-        """The value, or `default` if the variable does not exist. `variable` raises an error then."""
+        """Return a variable's value, or `default` if it doesn't exist. Use `variable` to raise instead."""
         return await self._sender.run(variables.get(self._scope, name, default))
 
     async def variable(self, name: str, *, bypass_cache: bool = False) -> Variable:
-        """The variable with its version, type, metadata, access rules, dependencies and lock."""
+        """Return a variable with its version, type, metadata, access rules, dependencies and lock."""
         return await self._sender.run(variables.variable(self._scope, name, bypass_cache=bypass_cache))
 
     async def set(
         self, name: str, value: Any, *, expected_version: int = 0, metadata: Mapping[str, str] | None = None
     ) -> int:
-        """Set a registered variable; returns its new version.
+        """Set an existing variable and return its new version.
 
-        With `expected_version`, raises Conflict if the current version is different (compare-and-set).
+        Pass `expected_version` for a compare-and-set, which raises Conflict if the current version differs.
         """
         return await self._sender.send(
             variables.set_value(
@@ -141,7 +146,7 @@ class AsyncSession(AsyncSessionBase):
         )
 
     async def put(self, name: str, value: Any) -> int:
-        """Set a variable, and register it first if it does not exist. Returns its version."""
+        """Set a variable, creating it if necessary. Returns its version."""
         return await self._sender.run(variables.put(self._scope, name, value))
 
     async def register(
@@ -154,12 +159,13 @@ class AsyncSession(AsyncSessionBase):
         metadata: Mapping[str, str] | None = None,
         access: Mapping[str, Any] | None = None,
     ) -> Registered:
-        """Create a variable. Without `type`, the type is inferred from the value (a tensor for an array).
+        """Create a typed variable.
 
-        If a variable with this name and type exists, its value, constraints and metadata are replaced, and
-        its access rules if `access` is given. Raises AlreadyExists if it has a different type. `access`
-        states who may read, write and watch the variable:
-        ``{"write": {"principals": ["alice"], "tools": ["train"]}}``.
+        If you omit `type`, it is inferred from the value, and arrays become tensors. `access` controls who
+        may read, write and watch the variable: ``{"write": {"principals": ["alice"], "tools": ["train"]}}``.
+
+        If the variable already exists with the same type, this replaces its value, constraints and metadata,
+        and also its access rules if you pass `access`. Raises AlreadyExists if it has a different type.
         """
         return await self._sender.send(
             variables.register(
@@ -172,7 +178,7 @@ class AsyncSession(AsyncSessionBase):
         await self._sender.send(variables.delete(self._scope, name))
 
     async def exists(self, name: str) -> bool:
-        """Whether the variable exists and the caller may read it."""
+        """Return whether the variable exists and the caller may read it."""
         return await self._sender.run(variables.exists(self._scope, name))
 
     async def change(
@@ -184,10 +190,10 @@ class AsyncSession(AsyncSessionBase):
         attempts: int = 16,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """Read the value, apply `function` and write the result; repeat if another writer was faster.
+        """Replace a variable's value with `function(value)`, retrying on conflict. Returns the new value.
 
-        Returns the new value. Raises Conflict after `attempts` attempts. `function` may run several times.
-        With `default`, it gets this value if the variable does not exist, and the variable is created.
+        `function` may run several times. Raises Conflict once `attempts` is exhausted. If the variable
+        doesn't exist and you pass `default`, `function` receives the default and the variable is created.
         """
         return await self._sender.run(
             variables.change(
@@ -210,9 +216,10 @@ class AsyncSession(AsyncSessionBase):
     async def get_many(
         self, *names: str, include_metadata: bool = False, default: Any = variables.NO_DEFAULT
     ) -> dict[str, Any]:
-        """The values of all `names`, read at the same time; with `include_metadata`, whole variables.
+        """Read several variables from a consistent snapshot.
 
-        A missing variable gets `default`. Without it, raises VariableNotFoundError with all missing names.
+        Returns their values by name, or `Variable` objects if `include_metadata` is set. Missing variables
+        map to `default`. If you omit `default`, raises a VariableNotFoundError that lists all missing names.
         """
         steps = batches.get_many(self._scope, names, include_metadata=include_metadata, default=default)
         return await self._sender.run(steps)
@@ -250,16 +257,18 @@ class AsyncSession(AsyncSessionBase):
         attempts: int = 16,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """Set several registered variables in one request, or change one with a function.
+        """Set several existing variables in one request, or update one with a function.
 
-        ``update({"x": 1, "y": 2})`` sets all variables or none and returns their new versions. If one is
-        refused, it raises the same error as `set` of this variable. With ``atomic=False`` it sets all
-        variables that it can, and `errors` of the result contains the others. ``update("x", function)`` is
-        the same as `change`.
+        ``update({"x": 1, "y": 2})`` sets the variables atomically and returns their new versions. If any
+        write is rejected, nothing changes, and you get the error that `set` would raise for that variable.
+        With ``atomic=False``, the valid writes are applied and the rest are reported in the result's
+        `errors`.
+
+        ``update("x", function)`` is equivalent to `change`.
         """
         if isinstance(values, str):
             if function is None:
-                raise TypeError("update of one variable takes a function; use set for a value")
+                raise TypeError("updating one variable takes a function; use set to assign a value")
             return await self.change(values, function, default=default, attempts=attempts, metadata=metadata)
         return await self._sender.send(
             batches.update(
@@ -272,34 +281,37 @@ class AsyncSession(AsyncSessionBase):
         )
 
     async def list_variables(self, pattern: str = "") -> list[Variable]:
-        """All variables whose whole name matches the glob (`*` and `?`; all if empty), by name."""
+        """List the variables whose entire name matches the glob `pattern`, sorted by name.
+
+        The pattern supports `*` and `?`. An empty pattern matches every variable.
+        """
         return await self._sender.run(variables.list_all_variables(self._scope, pattern))
 
     def iter_variables(
         self, pattern: str = "", *, page_size: int = variables.PAGE
     ) -> AsyncIterator[Variable]:
-        """The same as `list_variables`, read in pages of `page_size` while you iterate."""
+        """Like `list_variables`, but fetches `page_size` variables at a time as you iterate."""
         call = variables.list_variables(self._scope, pattern, page_size=page_size)
         return self._sender.pages(call, lambda found: variables.decode(self._scope, found))
 
     async def names(self, pattern: str = "") -> list[str]:
-        """The names of all variables, or of those that match the glob."""
+        """List the names of all variables, or of those that match the glob `pattern`."""
         return await self._sender.run(variables.names(self._scope, pattern))
 
     # --- variables that several callers share ---
 
     async def setdefault(self, name: str, value: Any) -> Any:
-        """The value. If the variable does not exist, it is created with `value`."""
+        """Return a variable's value, first creating it with `value` if it doesn't exist."""
         return await self._sender.run(commits.setdefault(self._scope, name, value))
 
     async def add(self, name: str, amount: float = 1) -> Any:
-        """Add a number to a variable, and return the sum. A missing variable counts as 0."""
+        """Atomically add a number to a variable and return the sum. A missing variable counts as 0."""
         return await self._sender.run(commits.add(self._scope, name, amount))
 
     async def append(self, name: str, item: Any, *, keep_last: int | None = None) -> int:
-        """Add an item to the end of a list, and return its new length. A missing list counts as empty.
+        """Append an item to a list and return its new length. A missing list counts as empty.
 
-        With `keep_last`, the same change drops the oldest items, so that at most this many stay.
+        `keep_last` caps the list at that many items, dropping the oldest ones in the same write.
         """
         return await self.extend(name, (item,), keep_last=keep_last)
 
@@ -311,30 +323,31 @@ class AsyncSession(AsyncSessionBase):
         expected_length: int | None = None,
         keep_last: int | None = None,
     ) -> int:
-        """Add items to the end of a list, and return its new length. See `append` for `keep_last`.
+        """Append several items to a list and return its new length. See `append` for `keep_last`.
 
-        With `expected_length`, raises Conflict if the list has a different length before.
+        If you pass `expected_length`, raises Conflict unless the list has that length before the write.
         """
         steps = commits.extend(self._scope, name, items, expected_length=expected_length, keep_last=keep_last)
         return await self._sender.run(steps)
 
     async def keep_last(self, name: str, count: int) -> int:
-        """Drop all but the last `count` items of a list, without reading it. Returns its new length."""
+        """Trim a list to its last `count` items without reading it. Returns the new length."""
         return await self.extend(name, (), keep_last=count)
 
     async def last(self, name: str, count: int) -> list[Any]:
-        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        """Read only the last `count` items of a list, in order. A missing list counts as empty."""
         return await self._sender.run(commits.last(self._scope, name, count))
 
     async def pop_last(self, name: str) -> Any:
-        """Remove the last item of a list, and return it. Raises IndexError if the list is empty."""
+        """Remove and return the last item of a list. Raises IndexError if the list is empty."""
         return commits.only_item(name, await self._sender.send(commits.pop_last(self._scope, name)))
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator[AsyncTransaction]:
-        """Changes that the end of the block writes together. After an exception, nothing is written.
+        """Open a transaction that commits when the block exits. If the block raises, nothing is written.
 
-        Raises Conflict if a variable that the block has read was changed meanwhile; see `transact`.
+        Raises Conflict if another writer changed a variable that the block read. Use `transact` to retry
+        automatically.
         """
         transaction = AsyncTransaction.begin(self._sender, self._scope)
         yield transaction
@@ -351,7 +364,7 @@ class AsyncSession(AsyncSessionBase):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> AsyncJob:
-        """Submit a call of a tool as a job of this session. See `Client.submit`."""
+        """Run a tool as a background job in this session. See `Client.submit`."""
         name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         return await self._submit_job(name, arguments, options, convert)
 
@@ -363,7 +376,7 @@ class AsyncSession(AsyncSessionBase):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **named: Unpack[NamedJobOptions],
     ) -> AsyncJob:
-        """Like `submit`, for arguments of any name."""
+        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         return await self._submit_job(tool, arguments, submits.merge(options, named))
 
     async def _submit_job(
@@ -373,21 +386,21 @@ class AsyncSession(AsyncSessionBase):
         return AsyncJob(self._sender, address, convert=convert)
 
     def job(self, name: str) -> AsyncJob:
-        """The session's job with this name. Sends no request."""
+        """Return a handle to one of this session's jobs without contacting the cluster."""
         return AsyncJob(self._sender, jobs.address(jobs.of_session(self._scope), name))
 
     def jobs(
         self, *, state: str | Sequence[str] = "", tool: str = "", page_size: int = jobs.PAGE
     ) -> AsyncIterator[JobStatus]:
-        """The session's jobs, read in pages while you iterate. See `Client.jobs`."""
+        """Iterate over this session's jobs, fetching pages lazily. See `Client.jobs`."""
         return self._sender.pages(jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size))
 
     # --- history and watches ---
 
     def history(self, name: str, *, limit: int | None = None, before: int = 0) -> AsyncIterator[Version]:
-        """The versions of a variable, newest first, read in pages while you iterate.
+        """Iterate over a variable's versions, newest first, fetching pages lazily.
 
-        Returns at most `limit` versions, and only those below version `before`.
+        `limit` caps the number of versions, and `before` selects only those older than that version.
         """
         return self._sender.pages(history.history(self._scope, name, limit=limit, before=before))
 
@@ -399,29 +412,30 @@ class AsyncSession(AsyncSessionBase):
         expected_version: int = 0,
         metadata: Mapping[str, str] | None = None,
     ) -> Variable:
-        """Restore the value of an old version as a new version. Returns the variable.
+        """Restore an earlier version's value as a new version. Returns the variable.
 
-        Raises Invalid if the value violates a current constraint.
+        Raises Invalid if the old value violates a current constraint.
         """
         return await self._sender.run(
             history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
         )
 
     def watch(self, *names: str, initial: bool = True, after: int | None = None) -> AsyncWatch:
-        """The updates of these variables, or of the whole session. Survives the death of its node.
+        """Watch the named variables, or the whole session, for changes.
 
-        With `initial`, the current values come first, and then every later change. To resume a watch, pass
-        the `position` of the last update as `after`; there are no initial values then.
+        With `initial`, you receive the current values first, followed by every later change. If the node
+        fails, the watch continues on another one. To resume an earlier watch, pass the `position` of its last
+        update as `after`, which skips the initial values.
         """
         return AsyncWatch(self._sender, WatchState(self._scope, names, initial=initial, after=after))
 
     # --- dependencies and access ---
 
     async def depend(self, name: str, on: str, kind: str = "derives") -> None:
-        """Record that variable `name` depends on variable `on`.
+        """Record that the variable `name` depends on the variable `on`.
 
-        `kind` is `derives` (its value is computed from the other), `requires` (the other cannot be deleted
-        while this one exists) or `relates`. Raises Refused if this would create a cycle.
+        `kind` is `derives` (`name` is computed from `on`), `requires` (`on` can't be deleted while `name`
+        exists) or `relates`. Raises Refused if the dependency would create a cycle.
         """
         await self._sender.send(relations.depend(self._scope, name, on, kind))
 
@@ -443,9 +457,11 @@ class AsyncSession(AsyncSessionBase):
         lease_s: float = 0,
         config: Mapping[str, str] | None = None,
     ) -> AsyncOptimization:
-        """Lock a variable for the `async with` block, so that only `set` of its result can write it.
+        """Lock a variable for the duration of an `async with` block.
 
-        The lock ends with the block, or `lease_s` seconds (0: 30 s) after the last write or `renew`.
+        While the lock is held, only the returned object's `set` method can write the variable. The lock is
+        released when the block exits, or expires `lease_s` seconds after the last write or `renew` (0 means
+        30 s).
         """
         request = locks.lock_request(
             self._scope, name, optimizer_id=optimizer_id, lease_s=lease_s, config=config
@@ -460,29 +476,29 @@ class AsyncSession(AsyncSessionBase):
         lease_s: float = 0,
         config: Mapping[str, str] | None = None,
     ) -> Lease:
-        """Lock a variable, or renew this optimizer's lock. The lock stays; `optimize` is safer."""
+        """Lock a variable, or renew this optimizer's lock. Prefer `optimize`, which also unlocks it."""
         return await self._sender.send(
             locks.start(self._scope, name, optimizer_id, lease_s=lease_s, config=config)
         )
 
     async def stop_optimization(self, name: str, optimization_id: str = "", *, force: bool = False) -> Any:
-        """Unlock a variable, identified by its optimization's id, or by force. Returns its value."""
+        """Unlock a variable and return its value. Requires either `optimization_id` or `force`."""
         return await self._sender.run(locks.stop(self._scope, name, optimization_id, force=force))
 
     # --- the session itself ---
 
     async def info(self) -> SessionInfo:
-        """Information about the session, such as its metadata and expiry."""
+        """Return information about the session, such as its metadata and expiry time."""
         return await self._sender.send(sessions.info(self._scope))
 
     async def touch(self) -> bool:
-        """Extend the session's lifetime. Returns False if it no longer exists."""
+        """Reset the session's TTL. Returns False if the session no longer exists."""
         return await self._sender.send(sessions.touch(self._scope))
 
     async def export(self) -> Document:
-        """The session as plain JSON, read at one moment. See `snakepit.write_document`.
+        """Export a consistent snapshot of the session as a JSON document.
 
-        `Client.import_session` creates a new session from it.
+        Save it with `snakepit.write_document`, or create a new session from it with `Client.import_session`.
         """
         try:
             return await self._sender.send(exchange.export(self._scope))
@@ -494,8 +510,8 @@ class AsyncSession(AsyncSessionBase):
     async def close(self, *, force: bool = False) -> bool:
         """Delete the session and everything in it. Returns False if it did not exist.
 
-        Its open jobs are cancelled. Without `force`, raises Refused while another client's optimization
-        locks one of its variables.
+        Unfinished jobs are cancelled. Raises Refused if another client holds a lock on one of the session's
+        variables, unless you pass `force`.
         """
         return await self._sender.send(sessions.close(self._scope, force=force))
 

@@ -18,11 +18,11 @@ from snakepit.errors import SnakepitError
 
 @short_traces
 class AsyncToolStream(Generic[T_co]):
-    """The values that a streaming tool yields, as they arrive. `aclose` cancels the call.
+    """An iterator over the values that a streaming tool yields. `aclose` cancels the call.
 
-    If the node dies and the pool's journal is `full`, the stream continues on another node without gaps or
-    duplicates. If an idempotent tool must run again for this, and yields other values, the stream raises
-    Lost. `chunks` also gives the numbers of the values.
+    If the node fails and the pool's `journal` setting is `full`, the stream resumes on another node without
+    gaps or duplicates. This may rerun an idempotent tool; if it then yields different values, the stream
+    raises Lost. Use `chunks` to get sequence numbers as well.
     """
 
     def __init__(self, endpoints: AsyncEndpoints, call: Call[ToolChunk | None], options: CallOptions) -> None:
@@ -36,21 +36,21 @@ class AsyncToolStream(Generic[T_co]):
 
     @property
     def call_id(self) -> str:
-        """The id of the call that yielded the last value; empty before the first value."""
+        """The id of the call that yielded the latest value, or an empty string before the first value."""
         return self._state.call_id
 
     @property
     def number(self) -> int:
-        """The number of the last value in the stream, from 0; -1 before the first value."""
+        """The zero-based sequence number of the latest value, or -1 before the first value."""
         return self._state.number
 
     async def chunks(self) -> AsyncIterator[ToolChunk[T_co]]:
-        """The values with their numbers and metadata."""
+        """Iterate over the values with their sequence numbers and metadata."""
         while (chunk := await self._next()) is not None:
             yield chunk
 
     async def aclose(self) -> None:
-        """End the stream and cancel the tool."""
+        """Close the stream and cancel the tool call."""
         self._ended = True
         if self._stream is not None:
             await self._stream.aclose()

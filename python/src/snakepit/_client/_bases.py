@@ -41,9 +41,10 @@ class SessionBase(Views):
     def transact(
         self, function: Callable[Concatenate[Transaction, P], R], /, *arguments: P.args, **named: P.kwargs
     ) -> R:
-        """Call `function(transaction, …)`, write its changes together, and return its result.
+        """Run `function(transaction, …)`, commit its changes atomically, and return its result.
 
-        After a conflict with another writer, it runs again. Raises Conflict after 5 s of running time.
+        If another writer causes a conflict, the function runs again. Raises Conflict once the attempts have
+        taken 5 s in total, not counting the backoff between them.
         """
         attempts = commits.Attempts()
         while True:
@@ -61,11 +62,11 @@ class SessionBase(Views):
 
     @property
     def v(self) -> Attributes:
-        """The variables as attributes: ``session.v.x = 1``."""
+        """Attribute access to the variables: ``session.v.x = 1``."""
         return Attributes(self)
 
     def keys(self) -> KeysView[str]:
-        """All names. No values are read."""
+        """Return all variable names without reading their values."""
         return dict.fromkeys(self.names()).keys()
 
     def __getitem__(self, name: str) -> Any:
@@ -106,9 +107,10 @@ class AsyncSessionBase(AsyncViews):
         *arguments: P.args,
         **named: P.kwargs,
     ) -> Any:
-        """Call `function(transaction, …)`, write its changes together, and return its result.
+        """Run `function(transaction, …)`, commit its changes atomically, and return its result.
 
-        After a conflict with another writer, it runs again. Raises Conflict after 5 s of running time.
+        If another writer causes a conflict, the function runs again. Raises Conflict once the attempts have
+        taken 5 s in total, not counting the backoff between them.
         """
         attempts = commits.Attempts()
         while True:
@@ -127,7 +129,7 @@ class AsyncSessionBase(AsyncViews):
                 return result
 
     async def keys(self) -> AsyncIterator[str]:
-        """All names. No values are read."""
+        """Return all variable names without reading their values."""
         for name in await self.names():
             yield name
 

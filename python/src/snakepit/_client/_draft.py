@@ -242,7 +242,7 @@ class Draft:
         if written.value is not None:
             self.set(name, _as_number(name, codec.decode(*written.value)) + amount)
         elif written.items or written.keep is not None:
-            raise Invalid(f"variable {name} is a list, so no number can be added")
+            raise Invalid(f"variable {name} is a list, so you cannot add a number to it")
         else:
             before = 0 if written.amount is None else codec.decode(written.amount)
             self._write(name, Written(amount=codec.encode(before + amount, name=f"variable {name}")[0]))
@@ -259,7 +259,7 @@ class Draft:
             value = _as_list(name, self._scope.codec.decode(*written.value))
             self.set(name, self._with_items(value, Written(items=encoded, keep=keep)))
         elif written.amount is not None:
-            raise Invalid(f"variable {name} is a number, so no item can be added")
+            raise Invalid(f"variable {name} is a number, so you cannot append to it")
         elif encoded or keep is not None:
             if written.keep is not None:
                 # The earlier limit does not count the new items.
@@ -286,7 +286,7 @@ class Draft:
             raise _status.too_old(_methods.COMMIT_JOBS.feature)
         if options.principal not in ("", scope.principal):
             raise Invalid(
-                "the jobs of a transaction act for its principal, and cannot have another one",
+                "jobs submitted in a transaction use its principal and cannot override it",
                 hint="begin the transaction with session.with_options(principal=…)",
             )
         job = submits.message(scope.session_id, tool, arguments, options)

@@ -18,7 +18,7 @@ from snakepit.errors import SnakepitError
 
 @short_traces
 class Optimization(OptimizationState[Sender]):
-    """A lock on a variable: until the block or the lease ends, only this object can write the variable."""
+    """An exclusive write lock on a variable, held until the block exits or the lease expires."""
 
     __slots__ = ()
 
@@ -34,7 +34,7 @@ class Optimization(OptimizationState[Sender]):
         return self._record(value, self._sender.send(call))
 
     def renew(self) -> datetime:
-        """Renew the lease. Returns its new end."""
+        """Renew the lease and return its new expiry time."""
         self._lease = self._sender.send(self._request.start())
         return self._lease.expires_at
 

@@ -16,9 +16,10 @@ from snakepit._client._traces import short_traces
 
 @short_traces
 class Programs(ProgramsBase):
-    """Named documents, of a session or of the cluster.
+    """The programs of a session or of the cluster. A program is a named JSON document, such as a prompt.
 
-    A session's programs end with it; the cluster's programs expire `ttl_s` seconds after their last change.
+    A session's programs are deleted with the session. Cluster-wide programs expire `ttl_s` seconds after
+    their last change.
 
     This is a mapping from ids to values. Use `put` and `program` for versions and metadata.
     """
@@ -30,11 +31,11 @@ class Programs(ProgramsBase):
         self._scope = scope
 
     def get(self, program_id: str, default: Any = None) -> Any:
-        """The value, or `default` if the program does not exist."""
+        """Return a program's value, or `default` if it doesn't exist."""
         return self._sender.run(programs.get(self._scope, program_id, default))
 
     def program(self, program_id: str) -> Program:
-        """The program with its version, times and metadata."""
+        """Return a program with its version, timestamps and metadata."""
         return self._sender.send(programs.program(self._scope, program_id))
 
     def put(
@@ -48,8 +49,8 @@ class Programs(ProgramsBase):
     ) -> int:
         """Create or replace a program. Returns its version.
 
-        `ttl_s` applies to the cluster's programs (0: an hour). With `expected_version`, raises Conflict if
-        the current version is different (compare-and-set).
+        `ttl_s` applies only to cluster-wide programs, and 0 means one hour. Pass `expected_version` for a
+        compare-and-set, which raises Conflict if the current version differs.
         """
         return self._sender.send(
             programs.put(
@@ -63,7 +64,7 @@ class Programs(ProgramsBase):
         )
 
     def list(self, pattern: str = "") -> Iterator[Program]:
-        """The programs whose whole id matches the glob, by id, read in pages while you iterate."""
+        """Iterate over the programs whose entire id matches the glob, in id order, fetching pages lazily."""
         return self._sender.pages(programs.list_programs(self._scope, pattern))
 
     def delete(self, program_id: str) -> bool:
@@ -71,7 +72,7 @@ class Programs(ProgramsBase):
         return self._sender.send(programs.delete(self._scope, program_id))
 
     def exists(self, program_id: str) -> bool:
-        """Whether the program exists."""
+        """Return whether the program exists."""
         return self._sender.run(programs.exists(self._scope, program_id))
 
     def _pairs(self) -> Iterator[tuple[str, Any]]:

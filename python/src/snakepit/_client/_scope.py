@@ -122,7 +122,7 @@ CLUSTER_SCOPE: Final = Scope()
 def principal_metadata(principal: object) -> Metadata:
     """The metadata that names the user for whom a request is made; none if `principal` is empty."""
     if not isinstance(principal, str):
-        hint = "give a text, for example str(user_id)"
+        hint = "pass a string, for example str(user_id)"
         raise Invalid(f"principal is a {type(principal).__name__}; {hint}", hint=hint)
     return ((_methods.PRINCIPAL, principal),) if principal else ()
 

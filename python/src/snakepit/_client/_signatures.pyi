@@ -45,16 +45,17 @@ class ClientCall(Method):
         options: CallOptions = ...,
         **arguments: Any,
     ) -> CallResult:
-        """Run a tool and wait for its result. Raises ToolError if the tool raises an exception.
+        """Call a tool and wait for its result. Raises ToolError if the tool raises an exception.
 
-        `options` has time limit, pool, idempotency and more. Without `options`, you can also give them by
-        name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
-        option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
-        `call_with`.
+        Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
+        as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
+        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
+        separate, or to pass an argument named `session` or `options`.
 
-        `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
-        the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
+        For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
+        can then be positional, and type checkers verify them. The result is converted to the tool's return
+        type, and WrongResult is raised if it doesn't match. Set options with `CallOptions.bind`. See "Typed
+        calls" in docs/guides/tools.md.
         """
     @overload
     def __call__(
@@ -215,12 +216,15 @@ class ClientStream(Method):
         options: CallOptions = ...,
         **arguments: Any,
     ) -> ToolStream:
-        """The values that a streaming tool yields, as they arrive. Closing the iterator cancels the call.
+        """Call a streaming tool and iterate over the values it yields.
 
-        `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
-        stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
-        after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
-        If `tool` is the function itself, the values have the type that it yields.
+        Closing the iterator cancels the call. Use `stream(...).chunks()` to get sequence numbers as well. If
+        the tool raises an exception, you receive the values it has already yielded, and then ToolError is
+        raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
+        gaps or duplicates, or raises an error that explains why it can't.
+
+        Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
+        its name, values are converted to the type it yields.
         """
     @overload
     def __call__(
@@ -288,15 +292,21 @@ class ClientSubmit(Method):
         options: JobOptions = ...,
         **arguments: Any,
     ) -> Job:
-        """Submit a call of any tool as a job. Returns when a majority of the nodes has it on disk.
+        """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
-        The job stays until it has ended, whoever dies. The log keeps its arguments and its result for ever.
-        Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
-        x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
-        apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
-        is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
+        A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log
+        permanently.
 
-        As in `call`, `tool` can be the function itself. Then give options with `JobOptions.bind`.
+        If you omit `options`, you can pass any option except `principal` as a keyword:
+        ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
+        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
+        pass an argument named `session` or `options`.
+
+        Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
+        are skipped if you specify `pool`.
+
+        As with `call`, you can pass the function instead of its name, and set options with `JobOptions.bind`.
         """
     @overload
     def __call__(
@@ -449,7 +459,7 @@ class ClientSubmit(Method):
 class SessionSubmit(Method):
     @overload
     def __call__(self, tool: str, /, *, options: JobOptions = ..., **arguments: Any) -> Job:
-        """Submit a call of a tool as a job of this session. See `Client.submit`."""
+        """Run a tool as a background job in this session. See `Client.submit`."""
     @overload
     def __call__(
         self,
@@ -540,9 +550,9 @@ class SessionSubmit(Method):
 class TransactionSubmit(Method):
     @overload
     def __call__(self, tool: str, /, *, options: JobOptions = ..., **arguments: Any) -> Job:
-        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
 
-        If the job is refused, the changes are refused too. See `Client.submit`.
+        If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
     @overload
     def __call__(
@@ -642,16 +652,17 @@ class AsyncClientCall(Method):
         options: CallOptions = ...,
         **arguments: Any,
     ) -> CallResult:
-        """Run a tool and wait for its result. Raises ToolError if the tool raises an exception.
+        """Call a tool and wait for its result. Raises ToolError if the tool raises an exception.
 
-        `options` has time limit, pool, idempotency and more. Without `options`, you can also give them by
-        name: ``call("train", pool="gpu", x=1)``. A tool that has a parameter with the name of such an
-        option gets the value too. To keep them apart, and for arguments named `session` or `options`, use
-        `call_with`.
+        Use `options` to set the timeout, pool, idempotency and more. If you omit `options`, you can pass them
+        as keywords instead: ``call("train", pool="gpu", x=1)``. If the tool has a parameter with the same
+        name as such an option, it receives the value too. Use `call_with` to keep options and arguments
+        separate, or to pass an argument named `session` or `options`.
 
-        `tool` can also be the function itself: ``call(step, session, rate=0.2)``. Type checkers then check
-        the arguments, which can also be positional. The value has the tool's return type, or this raises
-        WrongResult. Give options with `CallOptions.bind`. See "Typed calls" in docs/guides/tools.md.
+        For a typed call, pass the function instead of its name: ``call(step, session, rate=0.2)``. Arguments
+        can then be positional, and type checkers verify them. The result is converted to the tool's return
+        type, and WrongResult is raised if it doesn't match. Set options with `CallOptions.bind`. See "Typed
+        calls" in docs/guides/tools.md.
         """
     @overload
     async def __call__(
@@ -822,12 +833,15 @@ class AsyncClientStream(Method):
         options: CallOptions = ...,
         **arguments: Any,
     ) -> AsyncToolStream:
-        """The values that a streaming tool yields, as they arrive. Closing the iterator cancels the call.
+        """Call a streaming tool and iterate over the values it yields.
 
-        `stream(...).chunks()` also gives their numbers. If a node dies and the pool's journal is `full`, the
-        stream continues exactly, or fails and says why. Raises ToolError if the tool raises an exception,
-        after the values that it has yielded. Options and arguments work as in `call`; see `stream_with`.
-        If `tool` is the function itself, the values have the type that it yields.
+        Closing the iterator cancels the call. Use `stream(...).chunks()` to get sequence numbers as well. If
+        the tool raises an exception, you receive the values it has already yielded, and then ToolError is
+        raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
+        gaps or duplicates, or raises an error that explains why it can't.
+
+        Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
+        its name, values are converted to the type it yields.
         """
     @overload
     def __call__(
@@ -895,15 +909,21 @@ class AsyncClientSubmit(Method):
         options: JobOptions = ...,
         **arguments: Any,
     ) -> AsyncJob:
-        """Submit a call of any tool as a job. Returns when a majority of the nodes has it on disk.
+        """Run a tool as a background job. Returns once a quorum of nodes has stored the job on disk.
 
-        The job stays until it has ended, whoever dies. The log keeps its arguments and its result for ever.
-        Without `options`, you can also give them by name, except `principal`: ``submit("train", delay_s=60,
-        x=1)``. A tool that has a parameter with the name of such an option gets the value too. To keep them
-        apart, and for arguments named `session` or `options`, use `submit_with`. Raises NotFound if there
-        is no such tool, and Invalid for unknown or missing arguments, unless `pool` is given.
+        A submitted job survives crashes of the client, the worker and the node. `JobOptions` controls whether
+        an interrupted attempt is retried. The job's arguments and result are kept in the event log
+        permanently.
 
-        As in `call`, `tool` can be the function itself. Then give options with `JobOptions.bind`.
+        If you omit `options`, you can pass any option except `principal` as a keyword:
+        ``submit("train", delay_s=60, x=1)``. If the tool has a parameter with the same name as such an
+        option, it receives the value too. Use `submit_with` to keep options and arguments separate, or to
+        pass an argument named `session` or `options`.
+
+        Raises NotFound if the tool doesn't exist, and Invalid for unknown or missing arguments. Both checks
+        are skipped if you specify `pool`.
+
+        As with `call`, you can pass the function instead of its name, and set options with `JobOptions.bind`.
         """
     @overload
     async def __call__(
@@ -1066,7 +1086,7 @@ class AsyncClientSubmit(Method):
 class AsyncSessionSubmit(Method):
     @overload
     async def __call__(self, tool: str, /, *, options: JobOptions = ..., **arguments: Any) -> AsyncJob:
-        """Submit a call of a tool as a job of this session. See `Client.submit`."""
+        """Run a tool as a background job in this session. See `Client.submit`."""
     @overload
     async def __call__(
         self,
@@ -1163,9 +1183,9 @@ class AsyncSessionSubmit(Method):
 class AsyncTransactionSubmit(Method):
     @overload
     def __call__(self, tool: str, /, *, options: JobOptions = ..., **arguments: Any) -> AsyncJob:
-        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
 
-        If the job is refused, the changes are refused too. See `Client.submit`.
+        If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
     @overload
     def __call__(

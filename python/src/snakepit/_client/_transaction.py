@@ -33,7 +33,7 @@ class _Base:
 
     @property
     def draft(self) -> Draft:
-        """What was read and changed so far."""
+        """The reads and uncommitted writes of this transaction so far."""
         return self._draft
 
     @property
@@ -43,29 +43,29 @@ class _Base:
 
     @property
     def caller(self) -> str:
-        """In a tool: the principal of its call, as the event log has it. Otherwise empty."""
+        """The principal that called the current tool, as recorded in the event log. Empty outside a tool."""
         return self._draft.scope.caller
 
     def __setitem__(self, name: str, value: Any) -> None:
         self._draft.set(name, value)
 
     def add(self, name: str, amount: float = 1) -> None:
-        """Add a number without reading the variable, so that this never conflicts. 0 if it is missing."""
+        """Add a number to a variable without reading it, so it never conflicts. A missing one counts as 0."""
         self._draft.add(name, amount)
 
     def append(self, name: str, item: Any, *, keep_last: int | None = None) -> None:
-        """Add an item to the end of a list without reading it. A missing list counts as empty.
+        """Append an item to a list without reading it. A missing list counts as empty.
 
-        With `keep_last`, the oldest items are dropped, so that at most this many stay.
+        `keep_last` caps the list at that many items, dropping the oldest ones.
         """
         self._draft.extend(name, (item,), keep_last)
 
     def extend(self, name: str, items: Iterable[Any], *, keep_last: int | None = None) -> None:
-        """Add several items to the end of a list."""
+        """Append several items to a list."""
         self._draft.extend(name, items, keep_last)
 
     def keep_last(self, name: str, count: int) -> None:
-        """Drop all but the last `count` items of a list, without reading it."""
+        """Trim a list to its last `count` items without reading it."""
         self._draft.extend(name, (), count)
 
     def __repr__(self) -> str:
@@ -74,15 +74,17 @@ class _Base:
 
 @short_traces
 class Transaction(_Base, MutableMapping[str, Any]):
-    """A session whose changes are written together, if nothing that was read has changed meanwhile.
+    """An optimistic transaction on a session: its writes commit atomically, unless its reads are outdated.
 
-    A tool with the parameter ``session: Transaction`` gets one for its call, and runs again after a conflict
-    with another caller. Functions get one from `Session.transact`, which does the same, and blocks from
-    `Session.transaction`. After an exception, nothing is written.
+    A tool with a ``session: Transaction`` parameter receives one per call, and is rerun if it conflicts with
+    another writer. `Session.transact` does the same for any function, and `Session.transaction` opens one for
+    a `with` block. If your code raises an exception, nothing is written.
 
-    It is a mapping. Reading all its items, or its length, makes every change of the session a conflict. Each
-    read returns a copy, so ``session.setdefault("todo", []).append(x)`` stores no item: use `append`. For a
-    test without a node, `Transaction({"x": 1})` has these variables.
+    A transaction is a mapping. If you read all its items or its length, it conflicts with any concurrent
+    change to the session. Reads return copies, so ``session.setdefault("todo", []).append(x)`` doesn't store
+    the item; use `append` instead.
+
+    For unit tests, `Transaction({"x": 1})` creates a transaction with those variables that needs no cluster.
     """
 
     __slots__ = ("_lock", "_sender")
@@ -94,7 +96,7 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
     @classmethod
     def begin(cls, sender: Sender, scope: Scope) -> Self:
-        """Begin one attempt. Sends no request."""
+        """Begin one attempt at the transaction, without contacting the cluster."""
         return cls._of(sender, Draft(scope))
 
     @classmethod
@@ -117,36 +119,36 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
     @property
     def v(self) -> Attributes:
-        """The variables as attributes: ``session.v.x = 1``."""
+        """Attribute access to the variables: ``session.v.x = 1``."""
         return Attributes(self)
 
     # The inherited `get` and `pop` would take a missing session, also a KeyError, for a missing variable.
 
     def get(self, key: str, default: Any = None) -> Any:
-        """The value, or `default` if the variable does not exist."""
+        """Return a variable's value, or `default` if it doesn't exist."""
         return self._get(key, default)
 
     def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
-        """Delete a variable, and return its value. Without `default`, it must exist."""
+        """Delete a variable and return its value. It must exist unless you pass `default`."""
         value = self.get(key, default)
         if key in self:
             del self[key]
         return value
 
     def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
-        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        """Read several variables in one request. They must all exist unless you pass `default`."""
         return self._read(self._draft.get_many(names, default))
 
     def last(self, name: str, count: int) -> list[Any]:
-        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        """Read only the last `count` items of a list, in order. A missing list counts as empty."""
         return self._read(self._draft.last(name, count))
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        """The value. If the variable does not exist, it is created with `default`."""
+        """Return a variable's value, first creating it with `default` if it doesn't exist."""
         return self._read(self._draft.setdefault(key, default, copy=False))
 
     def peek(self, name: str, default: Any = None) -> Any:
-        """The value, without a conflict if it changes before the end of the transaction."""
+        """Read a variable without conflict detection: the transaction commits even if it changes."""
         return self._read(self._draft.peek(name, default))
 
     @overload  # type: ignore[override]
@@ -154,9 +156,9 @@ class Transaction(_Base, MutableMapping[str, Any]):
     @overload
     def update(self, name: str, function: Callable[[Any], Any], /, *, default: Any = ...) -> Any: ...
     def update(self, values: Any, function: Any = None, /, **options: Any) -> Any:
-        """Set several variables, or change one with a function. Returns its new value.
+        """Set several variables, or update one with a function and return its new value.
 
-        With `default`, the function gets this value if the variable does not exist.
+        If the variable doesn't exist, the function receives `default`, if you pass one.
         """
         if function is None:
             super().update(values, **options)
@@ -174,9 +176,9 @@ class Transaction(_Base, MutableMapping[str, Any]):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> Job:
-        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
 
-        If the job is refused, the changes are refused too. See `Client.submit`.
+        If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
         name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         return self._job_at(self._draft.submit(name, arguments, options), convert)
@@ -189,11 +191,11 @@ class Transaction(_Base, MutableMapping[str, Any]):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **named: Unpack[NamedJobOptions],
     ) -> Job:
-        """Like `submit`, for arguments of any name."""
+        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
 
     def job(self, name: str) -> Job:
-        """The session's job with this name. Its methods act at once, and are not part of the transaction."""
+        """Return a handle to a job in this session. Its methods act immediately, outside the transaction."""
         return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
 
     def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> Job:
@@ -221,9 +223,9 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
 @short_traces
 class AsyncTransaction(_Base):
-    """A `Transaction` for asyncio. Reads must be awaited; ``session["x"] = 1`` and `submit` send nothing.
+    """A `Transaction` for asyncio. Await its reads; ``session["x"] = 1`` and `submit` are only buffered.
 
-    Reads that begin at the same time run one after the other. `get_many` is faster.
+    Concurrent reads run sequentially, so use `get_many` to read several variables faster.
     """
 
     __slots__ = ("_lock", "_sender")
@@ -235,7 +237,7 @@ class AsyncTransaction(_Base):
 
     @classmethod
     def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
-        """Begin one attempt. Sends no request."""
+        """Begin one attempt at the transaction, without contacting the cluster."""
         return cls._of(sender, Draft(scope))
 
     @classmethod
@@ -250,7 +252,7 @@ class AsyncTransaction(_Base):
             return await self._sender.run(steps)
 
     async def get(self, name: str, default: Any = None) -> Any:
-        """The value, or `default` if the variable does not exist."""
+        """Return a variable's value, or `default` if it doesn't exist."""
         draft = self._draft
         async with self._lock:
             if draft.is_at_hand(name):
@@ -258,29 +260,29 @@ class AsyncTransaction(_Base):
             return await self._sender.run(draft.get(name, default))
 
     async def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
-        """The values of all `names`, in one request. Without `default`, all variables must exist."""
+        """Read several variables in one request. They must all exist unless you pass `default`."""
         return await self._read(self._draft.get_many(names, default))
 
     async def last(self, name: str, count: int) -> list[Any]:
-        """The last `count` items of a list, in order. Only these are read. A missing list counts as empty."""
+        """Read only the last `count` items of a list, in order. A missing list counts as empty."""
         return await self._read(self._draft.last(name, count))
 
     async def peek(self, name: str, default: Any = None) -> Any:
-        """The value, without a conflict if it changes before the end of the transaction."""
+        """Read a variable without conflict detection: the transaction commits even if it changes."""
         return await self._read(self._draft.peek(name, default))
 
     async def exists(self, name: str) -> bool:
-        """Whether the variable exists."""
+        """Return whether the variable exists."""
         return await self._read(self._draft.exists(name))
 
     async def setdefault(self, name: str, default: Any = None) -> Any:
-        """The value. If the variable does not exist, it is created with `default`."""
+        """Return a variable's value, first creating it with `default` if it doesn't exist."""
         return await self._read(self._draft.setdefault(name, default, copy=True))
 
     async def update(self, name: str, function: Callable[[Any], Any], /, **options: Any) -> Any:
-        """Change one variable with a function, and return its new value.
+        """Update one variable with a function and return its new value.
 
-        With `default`, the function gets this value if the variable does not exist.
+        If the variable doesn't exist, the function receives `default`, if you pass one.
         """
         value = function(await self._read(self._draft.get(name, **options)))
         self[name] = value
@@ -299,9 +301,9 @@ class AsyncTransaction(_Base):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **arguments: Any,
     ) -> AsyncJob:
-        """Submit a job together with the changes. Sends no request: the job exists after the commit.
+        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
 
-        If the job is refused, the changes are refused too. See `Client.submit`.
+        If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
         name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
         return self._job_at(self._draft.submit(name, arguments, options), convert)
@@ -314,22 +316,22 @@ class AsyncTransaction(_Base):
         options: JobOptions = DEFAULT_JOB_OPTIONS,
         **named: Unpack[NamedJobOptions],
     ) -> AsyncJob:
-        """Like `submit`, for arguments of any name."""
+        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
 
     def job(self, name: str) -> AsyncJob:
-        """The session's job with this name. Its methods act at once, and are not part of the transaction."""
+        """Return a handle to a job in this session. Its methods act immediately, outside the transaction."""
         return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
 
     def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> AsyncJob:
         return AsyncJob(self._sender, address, self._draft.before_job_request, convert)
 
     async def names(self) -> list[str]:
-        """The names of all variables. Afterwards, every change of the session is a conflict."""
+        """Return all variable names. Any concurrent change to the session then causes a conflict."""
         return await self._read(self._draft.names())
 
     async def items(self) -> AsyncIterator[tuple[str, Any]]:
-        """All names with their values. Afterwards, every change of the session is a conflict."""
+        """Return all names and values. Any concurrent change to the session then causes a conflict."""
         for name in await self.names():
             yield name, await self.get(name)
 

@@ -17,15 +17,15 @@ class Views:
     __slots__ = ()
 
     def keys(self) -> KeysView[str]:
-        """All names."""
+        """Return all names."""
         return dict.fromkeys(name for name, _ in self._pairs()).keys()
 
     def values(self) -> ValuesView[Any]:
-        """All values, in the order of their names."""
+        """Return all values, sorted by name."""
         return dict(self._pairs()).values()
 
     def items(self) -> ItemsView[str, Any]:
-        """All names with their values."""
+        """Return all (name, value) pairs."""
         return dict(self._pairs()).items()
 
     def __iter__(self) -> Iterator[str]:
@@ -49,17 +49,17 @@ class AsyncViews:
     __slots__ = ()
 
     async def keys(self) -> AsyncIterator[str]:
-        """All names."""
+        """Return all names."""
         async for name, _ in self._pairs():
             yield name
 
     async def values(self) -> AsyncIterator[Any]:
-        """All values, in the order of their names."""
+        """Return all values, sorted by name."""
         async for _, value in self._pairs():
             yield value
 
     def items(self) -> AsyncIterator[tuple[str, Any]]:
-        """All names with their values."""
+        """Return all (name, value) pairs."""
         return self._pairs()
 
     def __aiter__(self) -> AsyncIterator[str]:

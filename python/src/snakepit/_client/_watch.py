@@ -30,7 +30,7 @@ class _Base(Generic[T]):
 
     @property
     def position(self) -> int:
-        """The log position of the last item that was read; 0 before the first item."""
+        """The log position of the last item read, or 0 before the first item."""
         position: int = self._state.position
         return position
 
@@ -74,7 +74,7 @@ class ResumableStream(_Base[T]):
         raise StopIteration
 
     def close(self) -> None:
-        """Close the stream, which ends iteration."""
+        """Close the stream and stop iteration."""
         self._closed.set()
         if self._stream is not None:
             self._stream.close()
@@ -117,17 +117,20 @@ class ResumableStream(_Base[T]):
 
 
 class Watch(ResumableStream[Update]):
-    """The updates of variables. To resume a watch, pass its position as `after` to a new one.
+    """An iterator over variable updates. To resume it later, pass its `position` as `after` to a new watch.
 
-    Raises errors of `snakepit.errors`: SessionNotFoundError if the session ended, FellBehind if changes came
-    faster than they were read.
+    Raises SessionNotFoundError if the session is deleted or expires, and FellBehind if changes arrive faster
+    than you read them. Both are in `snakepit.errors`.
     """
 
     __slots__ = ()
 
 
 class Log(ResumableStream[LogEvent]):
-    """The events of the log, in order. Notebooks show the first ones as a table, which takes none away."""
+    """An iterator over the event log, in order.
+
+    Notebooks preview the first events as a table, without consuming them.
+    """
 
     __slots__ = ()
 
@@ -174,7 +177,7 @@ class AsyncResumableStream(_Base[T]):
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
-        """Close the stream, which ends iteration."""
+        """Close the stream and stop iteration."""
         self._closed = True
         if self._stream is not None:
             await self._stream.aclose()
@@ -217,12 +220,12 @@ class AsyncResumableStream(_Base[T]):
 
 
 class AsyncWatch(AsyncResumableStream[Update]):
-    """The updates of variables; see `Watch`."""
+    """An async iterator over variable updates. See `Watch`."""
 
     __slots__ = ()
 
 
 class AsyncLog(AsyncResumableStream[LogEvent]):
-    """The events of the log, in order."""
+    """An async iterator over the event log, in order."""
 
     __slots__ = ()

@@ -25,16 +25,21 @@ _ELECTION_S: Final = 20.0
 
 @short_traces
 class LocalCluster:
-    """Nodes and workers on this machine, from `start` to `stop` or within `with`. Can be started again.
+    """Run a cluster on this machine, for tests and scripts.
 
-    To test how a program copes with failures, `kill` a node, for example the `leader`, and `start` it again.
+    Use it as a context manager, or call `start` and `stop`. You can start it again after stopping it. All its
+    processes exit when your process does, even after a crash. To test failure handling, `kill` a node, such
+    as the `leader`, and `start` it again.
 
-    All its processes end when this process ends, for any reason. The `workers` of each node serve `adapter`:
-    a path, a module or a class. Without an adapter there are no workers. Workers can import what this process
-    can import. `dir` keeps the data for the next start; the default is a temporary folder. `binary` is the
-    program `snakepit`; the default is SNAKEPIT_BIN, the program of this Python environment, or the one on the
-    path. If `base_port` is 0, free ports are chosen. `environment` is passed to the nodes and their workers,
-    and can contain settings of the nodes, such as SNAKEPIT_LIMITS__SESSIONS_MAX.
+    - `adapter`: the tools to serve, as an import path, a module or a class. Without an adapter, no workers
+      start. Workers can import anything that your process can.
+    - `workers`: the number of workers per node.
+    - `dir`: a directory that keeps the data between runs. Defaults to a temporary directory.
+    - `binary`: the `snakepit` executable. Defaults to SNAKEPIT_BIN, then the one in this Python environment,
+      then the one on the PATH.
+    - `base_port`: 0 picks free ports.
+    - `environment`: environment variables for the nodes and their workers. These can include node settings,
+      such as SNAKEPIT_LIMITS__SESSIONS_MAX.
     """
 
     def __init__(
@@ -70,9 +75,10 @@ class LocalCluster:
     def start(self, node: int | None = None) -> Self:
         """Start the cluster and wait until its nodes and workers are ready. Does nothing if it is running.
 
-        With `node`, start only this node again, after `kill`. Raises Invalid if the program is not found or
-        if a worker is importing its adapter, and Unavailable if the cluster is not ready in time or its
-        workers do not start.
+        Pass `node` to restart a single node after `kill`.
+
+        Raises Invalid if the executable isn't found, or if this is called while a worker imports its adapter.
+        Raises Unavailable if the cluster isn't ready in time or its workers fail to start.
         """
         _importing.refuse_cluster()
         if node is not None:
@@ -93,26 +99,26 @@ class LocalCluster:
         return self
 
     def stop(self) -> None:
-        """Stop the cluster. Running calls have `shutdown_timeout_s` to finish. Later calls do nothing."""
+        """Stop the cluster, giving running calls `shutdown_timeout_s` to finish. Safe to call again."""
         with self._lock:
             if self._finalizer is not None:
                 self._finalizer()
             self._launch = self._finalizer = None
 
     def kill(self, node: int) -> None:
-        """Kill a node, as in a crash. Nodes are numbered from 1. The cluster ends with its last node."""
+        """Kill a node to simulate a crash. Nodes are numbered from 1. Killing all nodes stops the cluster."""
         self._running.run("kill", str(node))
 
     def leader(self) -> int:
-        """The number of the node that leads the cluster. Waits for an election."""
+        """Return the number of the leader node, waiting for an election if necessary."""
         for nodes in self._poll_status():
             for node in nodes:
                 if node.get("role") == "leader":
                     return int(node["node"])
-        raise Unavailable("the nodes have no leader", hint="start more than half of them")
+        raise Unavailable("the nodes have no leader", hint="start a majority of the nodes to restore quorum")
 
     def status(self) -> list[dict[str, Any]]:
-        """The state of each node, as `snakepit cluster status -o json` prints it."""
+        """Return the state of each node, in the format of `snakepit cluster status -o json`."""
         nodes: list[dict[str, Any]] = self._running.run("status")
         return nodes
 
@@ -123,7 +129,7 @@ class LocalCluster:
 
     @property
     def mcp_urls(self) -> list[str]:
-        """The URL for MCP clients of each node. Raises Refused if a node has none."""
+        """The URL of each node's MCP endpoint. Raises Refused if a node has none."""
         for nodes in self._poll_status():
             if all(node.get("role") or not node.get("pid") for node in nodes):
                 break
@@ -131,26 +137,26 @@ class LocalCluster:
         if missing := [str(node) for node, address in addresses.items() if not address]:
             raise Refused(
                 f"there is no MCP endpoint on node {', '.join(missing)}",
-                hint="its port may be in use; see the log of the node, or choose another base_port",
+                hint="its port may be in use; see the node's log, or choose another base_port",
             )
         return [f"http://{address}/mcp" for address in addresses.values()]
 
     @property
     def dir(self) -> Path:
-        """The folder of its data and logs."""
+        """The directory that holds the cluster's data and logs."""
         return Path(self._running.dir)
 
     @property
     def pids(self) -> list[int]:
-        """The process ids of the nodes that run."""
+        """The process ids of the running nodes."""
         return self._running.pids
 
     def connect(self, **options: Any) -> Client:
-        """Create a client of all nodes. The options are those of `snakepit.connect`."""
+        """Create a client for this cluster. Takes the same options as `snakepit.connect`."""
         return connect(self.endpoints, **options)
 
     def connect_async(self, **options: Any) -> AsyncClient:
-        """Create a client for asyncio."""
+        """Create an asyncio client for this cluster."""
         return connect_async(self.endpoints, **options)
 
     def __enter__(self) -> Self:
@@ -178,12 +184,12 @@ class LocalCluster:
     @property
     def _running(self) -> Launch:
         if self._launch is None:
-            raise Refused("the cluster is not running", hint="start it, or use it within `with`")
+            raise Refused("the cluster is not running", hint="start it, or use it in a `with` block")
         return self._launch
 
 
 class Node(LocalCluster):
-    """A cluster of one node. See `LocalCluster`."""
+    """A single-node cluster. See `LocalCluster`."""
 
     def __init__(self, *, adapter: str | ModuleType | type = "", **options: Any) -> None:
         super().__init__(1, adapter=adapter, **options)
@@ -204,6 +210,8 @@ def path_of(adapter: str | ModuleType | type) -> str:
         spec = getattr(main, "__spec__", None)
         file = getattr(main, "__file__", None)
         if spec is None and file is None:
-            raise Refused("an adapter of an interactive session has no path", hint="put it into a module")
+            raise Refused(
+                "an adapter defined in an interactive session has no import path", hint="move it to a module"
+            )
         module = spec.name if spec is not None else Path(str(file)).stem
     return module if isinstance(adapter, ModuleType) else f"{module}.{adapter.__qualname__}"

@@ -76,7 +76,7 @@ class Launch:
             self.end()
             is_last = attempt + 1 == _ATTEMPTS or self._settings.base_port or self._has_cluster()
             if is_last or not _wording.is_port_in_use(output):
-                raise Unavailable(f"the cluster does not start: {output}", hint="see the lines above")
+                raise Unavailable(f"the cluster failed to start: {output}", hint="see the lines above")
 
     def command_output(self) -> str:
         """The last output of the command."""
@@ -187,7 +187,7 @@ class Launch:
                 raise _importing.unguarded(self._settings.adapter)
             if pool["name"] == _POOL and pool["problem"]:
                 reason, hint = _wording.split_hint(pool["problem"])
-                raise Unavailable(f"the workers do not start: {reason}\n{self.logs()}", hint=hint)
+                raise Unavailable(f"the workers failed to start: {reason}\n{self.logs()}", hint=hint)
 
     def _read_report(self, deadline: float) -> Any:
         """The command's report once all nodes are ready; None if it ends before, or after the deadline."""
@@ -215,8 +215,10 @@ def binary(given: str) -> str:
     if program := _installation.find_program(given):
         return str(Path(program).resolve())
     if name := given or os.environ.get("SNAKEPIT_BIN", ""):
-        raise Invalid(f"there is no program {name}", hint=f"correct {'binary=' if given else 'SNAKEPIT_BIN'}")
-    raise Invalid("there is no program snakepit", hint=_installation.how_to_get_the_program())
+        raise Invalid(
+            f"executable not found: {name}", hint=f"correct {'binary=' if given else 'SNAKEPIT_BIN'}"
+        )
+    raise Invalid("executable not found: snakepit", hint=_installation.how_to_get_the_program())
 
 
 def _environment(program: str, extra: Mapping[str, str]) -> dict[str, str]:

@@ -47,7 +47,7 @@ class Offers:
         if not targets:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
         if not name:
-            raise Invalid("the tools have no name", hint="pass name=, which works like the name of a pool")
+            raise Invalid("the tools have no name", hint="pass name=, which works like a pool name")
         if not 1 <= slots <= SLOTS_MAX:
             raise Invalid(f"slots is {slots}; it must be an integer from 1 to {SLOTS_MAX}")
         self._tools = ToolLoop()

@@ -261,7 +261,7 @@ class Jobs:
                 raise ops.waiting_in_tool(job.id)
             if not self._run_next() and job.is_open:
                 with self._lock:
-                    hint = "in snakepit.testing, client.run_jobs(advance_s=…) moves the clock"
+                    hint = "in snakepit.testing, client.run_jobs(advance_s=…) advances the clock"
                     raise ops.still_running(self._show(job), hint)
 
     def run_due(self, advance_s: float) -> int:
@@ -281,7 +281,7 @@ class Jobs:
 
     def _attempts(self) -> Iterator[int]:
         yield from range(_ATTEMPTS_MAX)
-        hint = "check whether jobs submit each other without an end"
+        hint = "check whether jobs submit each other in an endless loop"
         raise errors.Exhausted(f"there are still jobs to run after {_ATTEMPTS_MAX} steps", hint=hint)
 
     def _give_turns(self) -> None:

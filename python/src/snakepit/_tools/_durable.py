@@ -65,13 +65,17 @@ def durable(
     annotations: object = None,
     metadata: Mapping[str, object] | None = None,
 ) -> Any:
-    """Mark a function as a tool whose ordinary calls become jobs too. Use it in place of `tool`.
+    """Define a durable tool, whose ordinary calls also run as jobs. Use it instead of `tool`.
 
-    All `serial` tools of one session run one at a time, in order. At most `running_max` jobs of the tool run
-    in the whole cluster; 0 is no limit. `retries`, `retry_delay_s`, `timeout_s` and `idempotent` are as in
-    `JobOptions`, which override them. An exception with the attribute ``retry = False`` ends the job at once,
-    and one with `retry_after_s` chooses the pause. The other arguments are those of `tool`, but further
-    keywords belong into `metadata`.
+    - `serial`: run all serial tools in a session one at a time, in order.
+    - `running_max`: the cluster-wide concurrency limit for this tool's jobs. 0 means unlimited.
+    - `retries`, `retry_delay_s`, `timeout_s`, `idempotent`: defaults for the `JobOptions` of the same names.
+
+    To fail the job without further retries, raise an exception with the attribute ``retry = False``. To
+    override the delay before the next retry, give the exception a `retry_after_s` attribute.
+
+    The other arguments are the same as for `tool`, except that custom metadata goes in `metadata` instead of
+    extra keywords.
     """
     rules: dict[str, Any] = {
         "serial": bool(serial),
@@ -103,10 +107,10 @@ def durable(
 
 @dataclass(frozen=True, slots=True)
 class CurrentJob:
-    """The job that a tool runs in. `attempt` counts from 1, and `due_at` is when the job became due.
+    """The job that the current tool is running in. `attempt` starts at 1; `due_at` is when it became due.
 
-    Give `idempotency_key` to other systems, so that they notice a repeated effect. It stays the same in all
-    attempts and after `Job.retry`, and is new for each time of a cron job.
+    Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
+    across attempts and `Job.retry`, and each run of a cron job gets a new one.
     """
 
     id: str
@@ -120,7 +124,10 @@ def current_job() -> CurrentJob: ...
 @overload
 def current_job(default: T) -> CurrentJob | T: ...
 def current_job(default: Any = _NO_DEFAULT) -> Any:
-    """In a tool: its job. In an ordinary call, returns `default`, or raises Refused if there is none."""
+    """Return the job that the current tool is running in.
+
+    Outside a job, returns `default`, or raises Refused if you didn't pass one.
+    """
     call = current.get()
     job = None if call is None else call.job
     if job is not None:

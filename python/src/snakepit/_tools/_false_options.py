@@ -14,7 +14,7 @@ _WAYS: Final = {
     "use @durable(retries=…, retry_delay_s=…) in place of @tool": (
         "retry_delay_s retry_delay retry_delay_ms default_retry_delay retry_backoff backoff"
     ),
-    "use @durable(timeout_s=…) in place of @tool, or give timeout_s to the call": (
+    "use @durable(timeout_s=…) in place of @tool, or pass timeout_s to the call": (
         "timeout_s timeout timeout_ms timeout_seconds time_limit soft_time_limit"
     ),
     "use @durable(serial=True) in place of @tool": "serial sequential exclusive",
@@ -22,8 +22,8 @@ _WAYS: Final = {
         "running_max max_running concurrency max_concurrency concurrency_limit"
     ),
     "use @durable in place of @tool, or submit the tool": "durable background",
-    "give cron, delay_s or start_at to submit": "cron schedule delay delay_s start_at countdown eta",
-    "give pool to the call or to submit": "pool queue",
+    "pass cron, delay_s or start_at to submit": "cron schedule delay delay_s start_at countdown eta",
+    "pass pool to call or submit": "pool queue",
     "give the tool the parameter `session: Transaction`": "atomic transactional transaction",
     "write idempotent=True": "idempotent idempotency is_idempotent acks_late",
     "write supports_streaming=True": "supports_streaming streaming stream",
@@ -44,8 +44,8 @@ def warnings_for(tool: str, keywords: Iterable[str]) -> Iterator[str]:
     for keyword in keywords:
         if keyword not in _EFFECTIVE and (hint := _hint(keyword.lower())):
             yield (
-                f"the keyword {keyword} of the tool {tool} has no effect: it is no option of @tool, and only "
-                f"becomes metadata; hint: {hint}"
+                f"the keyword {keyword} of the tool {tool} has no effect: it is not an option of @tool, "
+                f"so it is stored as metadata; hint: {hint}"
             )
 
 

@@ -74,14 +74,18 @@ def tool(
     idempotent: bool = False,
     **metadata: object,
 ) -> Any:
-    """Mark a function, method or other callable as a tool. The function itself is not changed.
+    """Mark a function, method or other callable as a tool. You can still call it directly.
 
-    The default name is that of the function, or of its variable if the function has none. The default
-    description is its docstring. A section such as `Args:` there describes the parameters. Generators and
-    iterators support streaming by default. Other keywords become the tool's metadata, as text. The worker
-    warns of those that look like options, such as `retries`; see `durable`. MCP clients get `annotations`,
-    such as ``{"readOnlyHint": True}``. Raises Invalid if a parameter is positional-only, because callers pass
-    arguments by name.
+    - `name`: defaults to the function's name or, if it has none, to the variable it is assigned to.
+    - `description`: defaults to the docstring, where a section such as `Args:` describes the parameters.
+    - `supports_streaming`: defaults to True for generators and functions that return iterators.
+    - `idempotent`: allow a call to run again if its worker dies.
+    - `annotations`: hints for MCP clients, such as ``{"readOnlyHint": True}``.
+
+    Other keywords are stored as string metadata. The worker logs a warning for any that look like options,
+    such as `retries`, which belongs to `durable`.
+
+    Callers pass arguments by name, so a positional-only parameter raises Invalid.
     """
 
     def mark(function: F) -> F:
@@ -199,7 +203,7 @@ def _refuse_positional_only(function: Callable[..., Any]) -> None:
     if names:
         raise Invalid(
             f"the tool {getattr(function, '__name__', function)} takes {', '.join(names)} by position only, "
-            "but callers give arguments by name; remove the / from its parameters"
+            "but callers pass arguments by name; remove the / from its parameters"
         )
 
 

@@ -88,7 +88,9 @@ def prepare(
             given = type(function.options).__name__
             raise Invalid(f"the tool is bound to {given}", hint=f"use {kind.__name__}(...).bind here")
         if options is not default:
-            raise Invalid("the tool has options twice", hint=f"put all of them into one {kind.__name__}")
+            raise Invalid(
+                "options were passed twice for the tool", hint=f"combine them in one {kind.__name__}"
+            )
         options, function = function.options, function.function
     name = _name(function)
     # The cache must not keep objects alive, and some cannot be hashed.
@@ -106,7 +108,7 @@ def prepare(
 
 def positional_error(name: str) -> TypeError:
     """The error for arguments by position in a call by name."""
-    return TypeError(f"the arguments of {name!r} need names, because the tool is given by its name")
+    return TypeError(f"the arguments of {name!r} must be keywords, because the tool is called by name")
 
 
 def _name(function: Callable[..., Any]) -> str:
@@ -132,7 +134,7 @@ def _arguments(
         raise Invalid(f"{name} takes no argument {min(unknown)}; {hint}", hint=hint)
     if "session" in shape.names and "session" not in placed | named:
         # The client has taken `session=` for itself, so the tool would silently get its default.
-        raise Invalid(f"{name} has an argument named session", hint="give it by position, or use call_with")
+        raise Invalid(f"{name} has an argument named session", hint="pass it by position, or use call_with")
     return placed | named
 
 

@@ -36,7 +36,7 @@ _PAUSE_MIN_S: Final = 0.02
 _PAUSE_MAX_S: Final = 0.5
 
 # The hint for a call that may have run, unless its node or its error has a better one.
-_CHECK_FIRST: Final = "check whether it ran before you repeat it; with an idempotency_key, repeating is safe"
+_CHECK_FIRST: Final = "check whether it ran before you retry; an idempotency_key makes retries safe"
 
 RAW_ARRAYS: Final[Metadata] = ((_methods.ARRAYS, "raw"),)
 

@@ -221,10 +221,10 @@ def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
 
 def _untrusted(validity: str, reason: str) -> errors.Unavailable:
     problem = "the node's certificate does not match the connection string" + (reason and f"; {reason}")
-    hint = "check its addresses and its key or its authorities"
+    hint = "check its addresses, and its key or CA certificates"
     if validity:
-        problem = f"by the clock of this machine, the node's certificate {validity}"
-        hint = "set this clock, or renew the certificate"
+        problem = f"according to this machine's clock, the node's certificate {validity}"
+        hint = "correct the clock, or renew the certificate"
     error = errors.Unavailable(f"{problem}; {hint}", hint=hint, maybe_done=False)
     vars(error)["_is_untrusted"] = True
     return error

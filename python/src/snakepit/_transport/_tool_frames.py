@@ -192,7 +192,7 @@ class FrameChannel:
             try:
                 if data := link.socket.recv(_READ_BYTES):
                     return data
-                reason = "the other side has closed it"
+                reason = "closed by the peer"
             except BlockingIOError:
                 continue
             except OSError as error:

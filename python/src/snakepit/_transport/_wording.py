@@ -95,7 +95,7 @@ def too_large(text: str) -> tuple[str, str, bool] | None:
 def for_timeout(text: str) -> str:
     """The text for a time limit that has passed. Nodes say "deadline", but programs set `timeout_s`."""
     if text.lower() == "deadline exceeded":
-        return f"no answer within the time limit{HINT}set a longer timeout_s"
+        return f"the request timed out{HINT}set a longer timeout_s"
     return text.replace("set a longer deadline", "set a longer timeout_s")
 
 

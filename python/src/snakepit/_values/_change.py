@@ -16,9 +16,9 @@ from snakepit._values._variable import Dependency, Variable, decode_dependencies
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """Who changed something, and by which call. Unknown fields are empty or 0.
+    """Who made a change, and in which call. Fields that aren't known are empty or 0.
 
-    `principal` is the name that the caller gave; it is verified only if `principal_verified` is set.
+    `principal` is the name that the caller supplied. It is authenticated only if `principal_verified` is set.
     """
 
     principal: str = ""
@@ -32,13 +32,14 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """One version of a variable, from its history.
+    """An entry in a variable's history.
 
-    `kind` is value_change, rollback, registered or list_change. `rolled_back_to` is the version that a
-    rollback restored, else 0. `metadata` is the metadata that this change added.
+    `kind` is `value_change`, `rollback`, `registered` or `list_change`. `rolled_back_to` is the version that
+    a rollback restored, and otherwise 0. `metadata` is the metadata that this change added.
 
-    The `value` of a list_change has only the new items. Before they were added, `removed` items were taken
-    from the end of the list. Afterwards `dropped` items were taken from its start, and `length` were left.
+    A `list_change` is a delta, applied in this order: `removed` items were removed from the end of the list,
+    the items in `value` were appended, and `dropped` items were removed from the start. `length` is the
+    resulting length.
     """
 
     version: int
@@ -57,12 +58,14 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """One change of a watched variable.
+    """A change to a watched variable.
 
-    `kind` is initial_value, value_change, rollback, registered, constraint_change, deleted, access_change,
-    dependency_change, optimization_started or optimization_stopped. `value` is the value after the change,
-    and None for the last five kinds. After a change of the end of a list, it is the whole list as it was when
-    the update was sent. A watch with ``after=position`` continues after this update.
+    For the kinds `initial_value`, `value_change`, `rollback`, `registered` and `constraint_change`, `value`
+    is the value after the change. For `deleted`, `access_change`, `dependency_change`, `optimization_started`
+    and `optimization_stopped`, it is None. After a list operation such as `append`, `value` is the whole list
+    at the time the update was sent.
+
+    To resume after this update, start a watch with ``after=position``.
     """
 
     kind: UpdateKind

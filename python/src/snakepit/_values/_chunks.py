@@ -17,7 +17,7 @@ OCTETS: Final = "application/octet-stream"
 
 @dataclass(frozen=True, slots=True)
 class StreamChunk:
-    """One chunk of a stream. A tool can also yield plain values, which count as chunks that are not final."""
+    """A chunk of a stream. Tools can also yield plain values, which are treated as non-final chunks."""
 
     data: Any
     is_final: bool = False

@@ -34,11 +34,11 @@ _Bytes = bytes | bytearray | memoryview
 
 
 class Content:
-    """A result that consists of text, images, audio and files: ``Content("A plot", Content.image(png))``.
+    """A tool result made of text, images, audio and files: ``Content("A plot", Content.image(png))``.
 
-    Each part is a text, another `Content`, or a content block of MCP as a map. MCP clients get the `blocks`,
-    and callers in Python get a `Content`. Without a `mime_type`, the constructors recognize it by the first
-    bytes or by the name of the file.
+    Each part is a string, another `Content`, or an MCP content block as a dict. MCP clients receive the
+    `blocks`, and Python callers receive a `Content`. If you omit `mime_type`, the constructors detect it from
+    the leading bytes or the file name.
     """
 
     __slots__ = ("blocks",)
@@ -54,23 +54,23 @@ class Content:
                 self.blocks.append(dict(part))
             else:
                 raise Invalid(
-                    f"a part of a Content is a {type(part).__name__}, not a text, a Content or a block",
+                    f"a part of a Content is a {type(part).__name__}, not a string, a Content or a block",
                     hint="use Content.image, Content.audio, Content.file or Content.resource for data",
                 )
 
     @classmethod
     def image(cls, source: _Bytes | _File, mime_type: str = "") -> Content:
-        """An image from bytes or a path. Raises Invalid if its type is not known."""
+        """Create an image from bytes or a path. Raises Invalid if its MIME type can't be detected."""
         return cls._media("image", source, mime_type)
 
     @classmethod
     def audio(cls, source: _Bytes | _File, mime_type: str = "") -> Content:
-        """A recording from bytes or a path. Raises Invalid if its type is not known."""
+        """Create an audio clip from bytes or a path. Raises Invalid if its MIME type can't be detected."""
         return cls._media("audio", source, mime_type)
 
     @classmethod
     def resource(cls, uri: str, data: str | _Bytes, mime_type: str = "") -> Content:
-        """A document with its text or bytes. `uri` is its name for the client, such as ``notes://today``."""
+        """Create a document from text or bytes. `uri`, such as ``notes://today``, names it for the client."""
         if isinstance(data, str):
             fields = {"mimeType": mime_type or _guess(b"", uri) or "text/plain", "text": data}
         else:
@@ -79,7 +79,7 @@ class Content:
 
     @classmethod
     def file(cls, path: _File, mime_type: str = "") -> Content:
-        """A file as an image, a recording or a document, according to its type."""
+        """Load a file as an image, an audio clip or a document, depending on its MIME type."""
         file = Path(path)
         data = file.read_bytes()
         mime_type = mime_type or _guess(data, file.name)
@@ -90,11 +90,11 @@ class Content:
 
     @property
     def values(self) -> list[str | bytes]:
-        """The text or the bytes of each block. A link to a resource has its URI."""
+        """The text or bytes of each block, or the URI for a resource link."""
         return [_value(block.get("resource", block)) for block in self.blocks]
 
     def to_dict(self) -> dict[str, Any]:
-        """The map that is sent for this object."""
+        """Return the dict that represents this object on the wire."""
         return {TAG: self.blocks}
 
     def __eq__(self, other: object) -> bool:
@@ -118,7 +118,7 @@ class Content:
                 f"the {kind} has the type {mime_type}"
                 if mime_type
                 else f"the type of the {kind} is not known",
-                hint=f'give its type with mime_type="{kind}/…", or use Content.resource',
+                hint=f'specify its type with mime_type="{kind}/…", or use Content.resource',
             )
         return cls({"type": kind, "data": _encode(data), "mimeType": mime_type})
 

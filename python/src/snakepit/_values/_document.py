@@ -92,7 +92,7 @@ def parse(document: Document) -> pb.SessionExport:
 
 
 def write_document(document: Document, path: str | os.PathLike[str]) -> None:
-    """Write an exported session to a file, completely or not at all."""
+    """Write an exported session to a file atomically."""
     target = Path(path)
     draft = target.with_name(f"{target.name}.new")
     draft.write_text(json.dumps(document, ensure_ascii=False, indent=2) + "\n", encoding="utf-8")

@@ -17,12 +17,12 @@ _COUNT_MAX: Final = 2**32 - 1
 def to_ms(name: str, seconds: object, *, above_zero: bool = False) -> int:
     """A duration in milliseconds, rounded up, so that nothing happens early. Raises Invalid if it is none."""
     if isinstance(seconds, bool) or not isinstance(seconds, Real):
-        hint = "use its total_seconds()" if isinstance(seconds, timedelta) else "give an int or a float"
+        hint = "use its total_seconds()" if isinstance(seconds, timedelta) else "pass an int or a float"
         raise Invalid(f"{name} is a {type(seconds).__name__}, not a number of seconds; {hint}", hint=hint)
     ms = float(seconds) * 1000
     if not math.isfinite(ms) or ms < 0 or (above_zero and not ms):
         least = "above 0" if above_zero else "that is 0 or more"
-        hint = f"give a number of seconds {least}"
+        hint = f"pass a number of seconds {least}"
         raise Invalid(f"{name} is {seconds}; {hint}", hint=hint)
     # 1.1 s are a little more than 1100 ms as a float.
     return min(max(math.ceil(round(ms, 3)), int(above_zero)), _MS_MAX)
@@ -31,6 +31,6 @@ def to_ms(name: str, seconds: object, *, above_zero: bool = False) -> int:
 def to_count(name: str, count: object) -> int:
     """A number of attempts or jobs. Raises Invalid if it is none."""
     if isinstance(count, bool) or not isinstance(count, Integral) or int(count) < 0:
-        hint = "give a whole number that is 0 or more"
+        hint = "pass a non-negative integer"
         raise Invalid(f"{name} is {count!r}; {hint}", hint=hint)
     return min(int(count), _COUNT_MAX)

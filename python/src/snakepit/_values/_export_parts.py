@@ -22,7 +22,7 @@ _LIST_URL: Final = f"{_encoding.URL_PREFIX}list"
 def join(parts: Sequence[pb.SessionExport]) -> pb.SessionExport:
     """The whole export. Changes the first part."""
     if not parts or parts[-1].more:
-        raise Unavailable("the export has ended before its last part", hint="export again")
+        raise Unavailable("the export ended before its last part", hint="export again")
     export = parts[0]
     for part in parts[1:]:
         export.variables.extend(part.variables)

@@ -1,8 +1,8 @@
 """Converts objects of Python types that JSON does not have to simpler values, their forms.
 
-Used for arguments, results and chunks of tools, and for variables. docs/reference/values.md has the table for users.
-`_library_forms` knows types outside the standard library. `_annotations` converts in the other direction, if
-a tool's parameter is annotated with the type.
+Used for arguments, results and chunks of tools, and for variables. docs/reference/values.md has the table for
+users. `_library_forms` knows types outside the standard library. `_annotations` converts in the other
+direction, if a tool's parameter is annotated with the type.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Texts that have only a few values, so that type checkers find a misspelled one."""
+"""Literal string types, so that type checkers catch a misspelled value."""
 
 from typing import Literal
 
 Consistency = Literal["", "linearizable", "lease", "stale"]
-"""How current a read must be. The empty text keeps the default."""
+"""The consistency level of a read. An empty string selects the default."""
 
 VariableType = Literal[
     "float",
@@ -34,7 +34,7 @@ UpdateKind = Literal[
     "optimization_started",
     "optimization_stopped",
 ]
-"""What an `Update` reports."""
+"""The kind of change that an `Update` reports."""
 
 VersionKind = Literal["value_change", "rollback", "registered", "list_change"]
-"""What has created a `Version`."""
+"""The kind of change that created a `Version`."""

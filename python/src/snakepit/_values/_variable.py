@@ -17,7 +17,7 @@ from snakepit._values._literals import VariableType
 
 
 class Registered(NamedTuple):
-    """The result of `Session.register`: the variable's id, and its version (from 1)."""
+    """The result of `Session.register`: the variable's id and its version, which starts at 1."""
 
     id: str
     version: int
@@ -25,7 +25,7 @@ class Registered(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Dependency:
-    """A dependency: the other variable, and the kind (derives, requires or relates)."""
+    """A dependency between variables: the other variable, and the kind (derives, requires or relates)."""
 
     variable: str
     kind: str
@@ -33,7 +33,7 @@ class Dependency:
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """An optimizer's lock on a variable. It ends at `expires_at` unless the lease is renewed."""
+    """An optimizer's write lock on a variable. It expires at `expires_at` unless the lease is renewed."""
 
     optimizer_id: str
     config: Mapping[str, str]
@@ -45,8 +45,8 @@ class Lock:
 class Variable:
     """A variable's value and properties.
 
-    `access` contains its access rules, and is empty if there are no restrictions. `lock` is None if no
-    optimizer has locked the variable.
+    `access` holds its access rules, and is empty if access is unrestricted. `lock` is None unless the
+    variable is locked.
     """
 
     id: str

@@ -1,8 +1,8 @@
 """``python -m snakepit.demo``: a parameter search with the digits tools, on all nodes of a running cluster.
 
-Several sessions share the trials and run them in parallel. Standard output has one JSON line for each trial,
-with trial, session, params, score, node, worker, ms and at_ms (wall clock). The events file has one JSON line
-for each step and failure, and a summary at the end. You can kill nodes during the search.
+The trials are split across several sessions and run in parallel. Each trial prints one JSON line to stdout,
+with trial, session, params, score, node, worker, ms and at_ms (wall clock). The events file gets one JSON
+line per step and failure, followed by a summary. You can kill nodes while the search runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lets frameworks store their state in a cluster. docs/guides/frameworks.md is the manual.
+"""Storage backends that keep a framework's state in a cluster. See docs/guides/frameworks.md.
 
 The modules are `fastmcp`, `google_adk`, `langgraph` and `openai_agents`. Each imports only its own framework.
 """

@@ -70,7 +70,7 @@ class Memories:
         changes: dict[tuple[Namespace, str], dict[str, Any]] = {}
         for op in ops:
             if not isinstance(op, (GetOp, PutOp, SearchOp, ListNamespacesOp)):
-                raise Invalid(f"a {type(op).__name__} is no operation of a store, so nothing was done")
+                raise Invalid(f"a {type(op).__name__} is not a store operation, so nothing was done")
             validate_op_namespace(op)
             if isinstance(op, PutOp):
                 value = None if op.value is None else _to_json(op.value)

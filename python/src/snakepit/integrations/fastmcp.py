@@ -1,4 +1,4 @@
-"""A key-value store for FastMCP, and for other users of py-key-value-aio."""
+"""A key-value store for FastMCP and other libraries that use py-key-value-aio."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ _VALUE: Final = "value"
 
 
 class SnakepitStore(BaseContextManagerStore):
-    """Stores each entry as a program of the cluster, because only these have their own time to live.
+    """A key-value store that keeps each entry as a cluster-wide program, so each can have its own TTL.
 
-    `cluster` is an `AsyncClient`, or the endpoints for a new one. Its user must not be limited to some
-    sessions. Stores with different `prefix` share no entries. An entry that is too large for a program is
-    in a session of its own, and its program has the id of this session.
+    `cluster` is an `AsyncClient`, or the endpoints to create one from. Its user must not be restricted to
+    specific sessions. Use a different `prefix` to isolate one store from another. An entry that is too large
+    for a program is stored in a separate session, which the program points to.
     """
 
     def __init__(

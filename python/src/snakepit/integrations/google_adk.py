@@ -1,12 +1,12 @@
 """A session service for Google's Agent Development Kit (ADK).
 
-A session of ADK is a session of the cluster with these variables:
+Each ADK session is stored as a Snakepit session with these variables:
 
-- `events`: the list of its events.
-- `state`: the length of this list, and the time of the last change. Each write changes it.
-- The keys of its state, as `_adk_state` describes.
+- `events`: the list of events.
+- `state`: the number of events and the last update time. Every write updates it.
+- The session's state keys, laid out as described in `_adk_state`.
 
-The keys of a user and those of an app have sessions of their own.
+User-scoped and app-scoped state is stored in separate sessions.
 """
 
 from __future__ import annotations
@@ -65,14 +65,13 @@ _READS_MAX: Final = 32
 
 
 class SnakepitSessionService(BaseSessionService):
-    """Stores each session as `<prefix>adk/<app>/<user>/<id>`.
+    """An ADK session service that stores each session as `<prefix>adk/<app>/<user>/<id>`.
 
-    `cluster` is an `AsyncClient`, or the endpoints for a new one. A session ends `ttl_s` seconds after its
-    last use; the default is the longest time that the cluster allows. The state of users and apps always
-    lives that long.
+    `cluster` is an `AsyncClient`, or the endpoints to create one from. A session expires `ttl_s` seconds
+    after its last use. The default is the cluster's maximum TTL, which always applies to user and app state.
 
-    ADK gives `uri` and `agents_dir` to a class that `services.yaml` names. `uri` is a connection string with
-    any scheme, and can have the options `prefix` and `ttl_s`.
+    ADK passes `uri` and `agents_dir` when you register the class in `services.yaml`. `uri` is a connection
+    string with any scheme, and accepts the options `prefix` and `ttl_s`.
     """
 
     def __init__(
@@ -86,7 +85,7 @@ class SnakepitSessionService(BaseSessionService):
     ) -> None:
         if uri:
             if cluster:
-                raise errors.Invalid("both cluster and uri name a cluster; give only one of them")
+                raise errors.Invalid("cluster and uri are mutually exclusive; pass only one of them")
             cluster, prefix, ttl_s = _parse_uri(uri, prefix, ttl_s)
         self._connection = Connection(cluster)
         self._prefix = prefix
@@ -101,7 +100,7 @@ class SnakepitSessionService(BaseSessionService):
         state: dict[str, Any] | None = None,
         session_id: str | None = None,
     ) -> Session:
-        """Create a session. Raises AlreadyExistsError if the user has one with this id."""
+        """Create a session. Raises AlreadyExistsError if the user already has one with this id."""
         delta = _to_json_state(state or {})
         session_id = await self._stored_id(app_name, user_id, session_id or "")
         session = Session(
@@ -117,7 +116,7 @@ class SnakepitSessionService(BaseSessionService):
     async def get_session(
         self, *, app_name: str, user_id: str, session_id: str, config: GetSessionConfig | None = None
     ) -> Session | None:
-        """The session with its events, or None if it does not exist."""
+        """Return a session with its events, or None if it doesn't exist."""
         ids = app_name, user_id, await self._stored_id(app_name, user_id, session_id)
         session = await self._read(self._scope(*ids), ids, config or GetSessionConfig())
         if session is not None:
@@ -125,9 +124,9 @@ class SnakepitSessionService(BaseSessionService):
         return session
 
     async def list_sessions(self, *, app_name: str, user_id: str | None = None) -> ListSessionsResponse:
-        """The sessions of a user, or of all users, without events. The one that changed last is last.
+        """List the sessions of one user or all users, without events, least recently updated first.
 
-        This does not extend their lives.
+        Listing sessions doesn't reset their TTL.
         """
         users = "*" if user_id is None else name_for(user_id)
         pattern = f"{self._scope(app_name).id}/{users}/*"
@@ -145,25 +144,24 @@ class SnakepitSessionService(BaseSessionService):
         return ListSessionsResponse(sessions=found)
 
     async def delete_session(self, *, app_name: str, user_id: str, session_id: str) -> None:
-        """Delete a session, if it exists. The state of its user and its app stays."""
+        """Delete a session if it exists. User and app state is kept."""
         session_id = await self._stored_id(app_name, user_id, session_id)
         await self._connection.send(sessions.close(self._scope(app_name, user_id, session_id), force=False))
 
     async def get_user_state(self, *, app_name: str, user_id: str) -> dict[str, Any]:
-        """The state of a user. Its keys do not begin with `user:`."""
+        """Return a user's state, without the `user:` prefix on its keys."""
         state = await self._state_of(app_name, user_id)
         return {key.removeprefix(State.USER_PREFIX): value for key, value in state.items()}
 
     async def append_event(self, session: Session, event: Event) -> Event:
-        """Store an event together with its changes of the state. See `append_events`."""
+        """Store an event together with its state changes. See `append_events`."""
         return (await self.append_events(session, [event]))[0]
 
     async def append_events(self, session: Session, events: list[Event]) -> list[Event]:
-        """Store all events or none. Partial events are left out.
+        """Store several events atomically, skipping partial events.
 
-        Raises StaleSessionError if the session was changed after this object was read, and
-        SessionNotFoundError if it was deleted. The state of the user and of the app is written first, so it
-        can change although the events are not stored.
+        Raises StaleSessionError if the session has changed since you read it, and SessionNotFoundError if it
+        was deleted. User and app state is written first, so it may change even if storing the events fails.
         """
         complete = [event for event in events if not event.partial]
         # Parallel agents share one object. It must know the first write before the second one is checked.
@@ -173,7 +171,7 @@ class SnakepitSessionService(BaseSessionService):
             return [await BaseSessionService.append_event(self, session, event) for event in events]
 
     async def close(self) -> None:
-        """Close the client, if this object has created it. The sessions stay in the cluster."""
+        """Close the client if this service created it. The sessions remain in the cluster."""
         await self._connection.close()
 
     def _scope(self, *ids: str) -> Scope:
@@ -213,7 +211,7 @@ class SnakepitSessionService(BaseSessionService):
             yield from _parts.write(scope, build, lambda: create_session(scope, self._ttl_s, ids))
         except errors.Conflict:
             raise AlreadyExistsError(
-                f"session {session.id!r} exists already; read it with get_session, or use another id"
+                f"session {session.id!r} already exists; read it with get_session, or use another id"
             ) from None
         yield from self._write_shared(session, delta)
 
@@ -270,7 +268,7 @@ def _parse_uri(uri: str, prefix: str, ttl_s: int | None) -> tuple[str, str, int 
         elif text.isdecimal():
             ttl_s = int(text)
         else:
-            raise errors.Invalid("ttl_s in the uri is not a number; give whole seconds, as in ttl_s=3600")
+            raise errors.Invalid("ttl_s in the uri is not a number; use whole seconds, as in ttl_s=3600")
     if "://" in uri and address in ("", "/") and not others:
         return "", prefix, ttl_s
     return f"{_connection_string.SCHEME}{address}?{'&'.join(others)}".removesuffix("?"), prefix, ttl_s

@@ -1,4 +1,4 @@
-"""A checkpointer and a store for LangGraph. `_checkpoints` and `_memories` describe what they store."""
+"""A checkpointer and a store for LangGraph. See `_checkpoints` and `_memories` for the storage layout."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ class _Clients:
         self._run_async = self._async_client._sender.run
 
     def close(self) -> None:
-        """Close the connections of the sync methods. `aclose` closes all."""
+        """Close the connections used by the sync methods. Use `aclose` to close all connections."""
         self._client.close()
 
     async def aclose(self) -> None:
-        """Close all connections. The data stays in the cluster."""
+        """Close all connections. The data remains in the cluster."""
         self.close()
         await self._async_client.close()
 
@@ -70,11 +70,11 @@ class _Clients:
 
 
 class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
-    """Stores each thread as the session `<prefix>langgraph/<thread_id>`, for sync and async graphs.
+    """A checkpointer for sync and async graphs. Each thread is the session `<prefix>langgraph/<thread_id>`.
 
-    `endpoints`, `principal` and `timeout_s` are those of `snakepit.connect`. A thread ends `ttl_s` seconds
-    after its last use; the default is the longest time that the cluster allows. Checkpoints share the
-    values and the items of lists that have not changed, so a chat grows only by its new messages.
+    `endpoints`, `principal` and `timeout_s` work as in `snakepit.connect`. A thread expires `ttl_s` seconds
+    after its last use, which defaults to the cluster's maximum TTL. Checkpoints share unchanged values and
+    list items, so a chat's storage grows only by its new messages.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
     # --- sync ---
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
-        """The checkpoint that `config` names, or the newest one of its namespace, or None."""
+        """Return the checkpoint that `config` identifies, or else the latest in its namespace, or None."""
         return self._run(self._get(config))
 
     def list(
@@ -105,9 +105,9 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> Iterator[CheckpointTuple]:
-        """The checkpoints of a thread, or of all threads, the newest first.
+        """Iterate over the checkpoints of one thread or all threads, newest first.
 
-        A search over all threads does not extend their lives.
+        Searching all threads doesn't reset their TTL.
         """
         listing = self._listing(config, filter, before, limit)
         while listing.has_more:
@@ -116,7 +116,7 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """For each channel, its last stored value before a checkpoint, and the writes since then."""
+        """Return each channel's last stored value before a checkpoint, and the writes since then."""
         return self._run(self._delta_history(config, channels))
 
     def put(
@@ -126,13 +126,13 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
         metadata: CheckpointMetadata,
         new_versions: ChannelVersions,  # noqa: ARG002
     ) -> RunnableConfig:
-        """Store a checkpoint, and return the config that names it."""
+        """Store a checkpoint and return the config that identifies it."""
         return self._run(self._put(config, checkpoint, metadata))
 
     def put_writes(
         self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
     ) -> None:
-        """Store the writes of a task that has started from the checkpoint in `config`."""
+        """Store the writes of a task that started from the checkpoint in `config`."""
         self._run(self._put_writes(config, writes, task_id, task_path))
 
     def delete_thread(self, thread_id: str) -> None:
@@ -140,18 +140,18 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
         self._run(self._threads.delete(str(thread_id)))
 
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
-        """Delete the checkpoints whose metadata has one of these `run_id`. Reads the index of each thread."""
+        """Delete the checkpoints whose `run_id` metadata is one of these. Scans every thread's index."""
         self._run(self._delete_for_runs(run_ids))
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
-        """Add all checkpoints of a thread to another one, or none. An unknown source has no checkpoints."""
+        """Atomically copy a thread's checkpoints to another thread. A missing source counts as empty."""
         self._run(self._copy(str(source_thread_id), str(target_thread_id)))
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """Keep only the newest checkpoint of each namespace (`keep_latest`), or delete all (`delete`).
+        """Keep only the latest checkpoint in each namespace (`keep_latest`), or delete them all (`delete`).
 
-        Ancestors that a `DeltaChannel` needs are kept too. Raises Conflict if a thread is written so often
-        that no attempt succeeds within 5 s.
+        Ancestors that a `DeltaChannel` depends on are also kept. Raises Conflict if concurrent writes to a
+        thread prevent pruning for 5 s.
         """
         self._run(self._prune(thread_ids, strategy))
 
@@ -323,10 +323,10 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
 
 
 class SnakepitStore(_Clients, BaseStore):
-    """Memory across threads, for sync and async graphs. It has no search by meaning, and items do not expire.
+    """A cross-thread memory store for sync and async graphs, without semantic search or item expiry.
 
-    Each namespace is the session `<prefix>langgraph-store/<labels>`. `endpoints`, `principal` and `timeout_s`
-    are those of `snakepit.connect`. Values are JSON of any size.
+    Each namespace is stored as the session `<prefix>langgraph-store/<labels>`. Values are JSON of any size.
+    `endpoints`, `principal` and `timeout_s` work as in `snakepit.connect`.
     """
 
     def __init__(
@@ -341,7 +341,7 @@ class SnakepitStore(_Clients, BaseStore):
         self._memories = Memories(prefix)
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
-        """Run the reads, and then the writes. After an error, some of the writes can have been made."""
+        """Run the reads, then the writes. Not atomic: after an error, some writes may have been applied."""
         return self._run(self._memories.batch(ops))
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
@@ -352,5 +352,5 @@ class SnakepitStore(_Clients, BaseStore):
 def _thread_and_namespace(config: RunnableConfig) -> tuple[str, str]:
     configurable = config.get("configurable", {})
     if configurable.get("thread_id") is None:
-        raise Invalid('the config names no thread; give {"configurable": {"thread_id": …}}')
+        raise Invalid('the config has no thread_id; pass {"configurable": {"thread_id": …}}')
     return str(configurable["thread_id"]), configurable.get("checkpoint_ns") or ""

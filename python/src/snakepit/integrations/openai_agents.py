@@ -43,11 +43,11 @@ _HAS_PARTS: Final = "has_parts"
 
 
 class SnakepitSession:
-    """The history of one conversation, as the list `items` of the session `<prefix>openai-agents/<id>`.
+    """A conversation history, stored as the list `items` in the session `<prefix>openai-agents/<id>`.
 
-    `cluster` is an `AsyncClient`, or the endpoints for a new one. A service should give the same client to
-    all its sessions. The conversation ends `ttl_s` seconds after its last use; the default is the longest
-    time that the cluster allows. If the caller is cancelled during a write, the write is finished first.
+    `cluster` is an `AsyncClient`, or the endpoints to create one from. In a service, share one client between
+    all sessions. The conversation expires `ttl_s` seconds after its last use, which defaults to the cluster's
+    maximum TTL. If your task is cancelled during a write, the write completes first.
     """
 
     def __init__(
@@ -68,31 +68,32 @@ class SnakepitSession:
         self._ttl_s = ttl_s
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
-        """The last `limit` items, the oldest first. The default is the limit of the settings, or all.
+        """Return the last `limit` items, oldest first.
 
-        A negative limit means all, as in `SQLiteSession`.
+        `limit` defaults to the limit in the session settings, or else to all items. A negative limit returns
+        all items, as in `SQLiteSession`.
         """
         limit = resolve_session_limit(limit, self.session_settings)
         count = sys.maxsize if limit is None or limit < 0 else limit
         return await self._connection.run(despite_conflicts(lambda: self._last(count)))
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
-        """Add all items to the end, or none. They can have any size."""
+        """Append items of any size atomically."""
         if items:
             packed = [_parts.pack(item, f"an item of {_ITEMS}") for item in items]
             await await_session_mutation(self._connection.run(despite_conflicts(lambda: self._add(packed))))
 
     async def pop_item(self) -> TResponseInputItem | None:
-        """Remove the last item and return it. Returns None if there is none."""
+        """Remove and return the last item, or return None if there are no items."""
         item: TResponseInputItem | None = await await_session_mutation(self._connection.run(self._pop()))
         return item
 
     async def clear_session(self) -> None:
-        """Remove all items. This deletes the session, so that it no longer counts for the limit."""
+        """Remove all items. This deletes the session, so it no longer counts toward the session limit."""
         await await_session_mutation(self._connection.send(sessions.close(self._scope, force=False)))
 
     async def close(self) -> None:
-        """Close the client, if this object has created it. The items stay in the cluster."""
+        """Close the client if this object created it. The items remain in the cluster."""
         await self._connection.close()
 
     def _last(self, count: int) -> Steps[list[Any]]:

@@ -1,6 +1,6 @@
-"""An independent verifier for exports of the log, written from `docs/reference/evidence-format.md`.
+"""An independent verifier for event log exports, implemented from `docs/reference/evidence-format.md`.
 
-``python -m snakepit.verify EXPORT --checkpoint FILE --key KEY``. It shares no code with the nodes or the rest
-of this package. It needs only Python, and `cryptography` to check signatures. A copy of this directory runs
-alone: ``python path/to/snakepit/verify EXPORT …``.
+Run it with ``python -m snakepit.verify EXPORT --checkpoint FILE --key KEY``. It shares no code with the nodes
+or the rest of this package, and needs only Python, plus `cryptography` to check signatures. You can also copy
+this directory and run it standalone: ``python path/to/snakepit/verify EXPORT …``.
 """

@@ -81,9 +81,7 @@ def _verify(flags: argparse.Namespace) -> Verified:
             jobs = jobs_for(parsed.last - parsed.first + 1)
             return verify(file, parsed, key, checkpoint=checkpoint, old_checkpoint=old_checkpoint, jobs=jobs)
     except OSError as error:
-        raise Unusable(
-            f"cannot read the export: {error}", "give the path of the file with the events"
-        ) from error
+        raise Unusable(f"cannot read the export: {error}", "pass the path of the events file") from error
 
 
 def _key_text(key_or_path: str) -> str:
@@ -97,7 +95,7 @@ def _key_text(key_or_path: str) -> str:
     if "+" not in key_or_path:
         raise Unusable(
             f"{key_or_path} is neither a key nor a file",
-            "give the text of the key, or a file that contains it",
+            "pass the key itself, or a file that contains it",
         )
     return key_or_path
 
@@ -118,7 +116,7 @@ def _small(path: Path, label: str) -> bytes:
         with path.open("rb") as file:
             data = file.read(SMALL_BYTES_MAX + 1)
     except OSError as error:
-        raise Unusable(f"cannot read {label}: {error}", "give the path of a readable file") from error
+        raise Unusable(f"cannot read {label}: {error}", "pass the path of a readable file") from error
     if len(data) > SMALL_BYTES_MAX:
         raise Fault(f"{label} has more than {SMALL_BYTES_MAX} bytes", "use the original file")
     return data

@@ -31,7 +31,7 @@ class Key:
         except ImportError as error:
             raise Unusable(
                 f"signatures cannot be checked: {error}",
-                "pip install 'cryptography>=42', or leave out --key and check the file alone",
+                "pip install 'cryptography>=42', or omit --key to skip the signature check",
             ) from error
         signatures = [
             signature

@@ -176,8 +176,8 @@ def _check_transaction(marked: _Marked) -> None:
             )
     if is_atomic(function) and (marked.metadata.supports_streaming or is_stream(function)):
         raise Invalid(
-            f"the tool {name} cannot have a transaction, because it is a stream: its values leave before its "
-            "changes are written",
+            f"the tool {name} cannot have a transaction, because it is a stream: its values are sent before "
+            "its changes commit",
             hint=f"write `{own}: Session`, or return a list",
         )
 
@@ -187,7 +187,7 @@ def _warn_of_result(marked: _Marked) -> None:
     misfit = misfit_of(marked.function)
     if misfit is not None and _unserializable.DETAIL not in os.environ:
         problem = misfit.as_invalid("its result")
-        logger.warning("the tool %s may run in vain: by its annotation, %s", marked.attribute, problem)
+        logger.warning("the tool %s may fail: by its annotation, %s", marked.attribute, problem)
 
 
 def _entry(marked: _Marked) -> Entry:

@@ -39,7 +39,7 @@ def gil_warning() -> str:
     if not sysconfig.get_config_var("Py_GIL_DISABLED") or not has_gil():
         return ""
     return (
-        "this Python is free-threaded, but an extension module has turned on the global lock: slots do not "
+        "this Python is free-threaded, but an extension module has enabled the GIL: slots do not "
         "run in parallel; hint: see `snakepit doctor`, or set PYTHON_GIL=0 in the pool's env if all modules "
         "support it"
     )

@@ -224,5 +224,5 @@ class Worker:
 
 
 def _exit_overdue() -> None:
-    logger.error("calls are still running at the drain's deadline; they end with this process")
+    logger.error("calls are still running at the drain deadline; they will be killed when this process exits")
     _life.exit_now(_life.EXIT_BROKEN)

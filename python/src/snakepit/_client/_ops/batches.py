@@ -17,7 +17,7 @@ _ROUNDS_MAX: Final = 16
 
 
 class Versions(dict[str, int]):
-    """The new versions by name. `errors` has the refused writes of an update that is not atomic, by name."""
+    """Maps variable names to new versions. For a non-atomic update, `errors` holds the rejected writes."""
 
     errors: dict[str, SnakepitError]
 
@@ -59,7 +59,7 @@ def get_many(
 def not_found(names: Iterable[str]) -> VariableNotFoundError:
     """The error of `get_many` for missing variables."""
     return VariableNotFoundError(
-        f"Variable not found: {', '.join(names)}", hint="set it first, or give get_many a default"
+        f"Variable not found: {', '.join(names)}", hint="set it first, or pass a default to get_many"
     )
 
 
@@ -102,7 +102,7 @@ def read_together(
         if not changed:
             return Moment(found, response.state)
         found.update(dict.fromkeys(changed))
-    raise _too_large("the variables do not fit into one response, and change while they are read")
+    raise _too_large("the variables do not fit into one response, and changed while being read")
 
 
 def _too_large(problem: str) -> Exhausted:

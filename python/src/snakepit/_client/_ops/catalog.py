@@ -23,9 +23,10 @@ _SESSION_USES: Final[dict[int, SessionUse]] = {
 
 @dataclass(frozen=True, slots=True)
 class ToolInfo:
-    """A tool of the cluster, and the `nodes` whose workers have it.
+    """A tool that is available in the cluster.
 
-    `input_schema` is the JSON Schema of its arguments. `session` says whether a call needs a session.
+    `input_schema` is the JSON Schema of its arguments, `session` tells you whether a call needs a session,
+    and `nodes` lists the nodes whose workers provide it.
     """
 
     name: str

@@ -38,16 +38,20 @@ _POLL_S: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class JobStatus:
-    """A job at one moment.
+    """A snapshot of a job's state.
 
-    `state` is waiting (for a time, other jobs or its turn), ready, running, succeeded, failed or cancelled.
-    `reason` tells people why it does not run, or why it has not succeeded. `attempt` is the number of the
-    latest attempt; it is 0 before the first one, and between the runs of a cron job. `started_at`, `node_id`
-    and `call_id` belong to the latest attempt. `due_at` is when the job may start.
+    - `state`: `waiting` (for its start time, for other jobs, or behind earlier serial jobs), `ready`,
+      `running`, `succeeded`, `failed` or `cancelled`.
+    - `reason`: a human-readable explanation of why the job isn't running or didn't succeed.
+    - `attempt`: the number of the latest attempt. It is 0 before the first attempt and between the runs of a
+      cron job.
+    - `started_at`, `node_id`, `call_id`: details of the latest attempt.
+    - `due_at`: the earliest time at which the job can start.
+    - `progress`: the latest item yielded by a running generator tool.
+    - `value`, `error`: the result, or the exception that `Job.result` raises. While the job waits for a retry
+      or its next scheduled run, they describe the previous run.
 
-    `progress` is the last item that its running generator has yielded. `value` is its result, and `error` is
-    what `Job.result` raises instead. While a job waits for a retry or for its next time, these two are from
-    its last run. Lists of jobs have None for all three, so call `client.job(id).status()` for them.
+    Job listings leave `progress`, `value` and `error` as None. Call `client.job(id).status()` to get them.
     """
 
     id: str
@@ -72,7 +76,7 @@ class JobStatus:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the job has succeeded, has failed, or is cancelled."""
+        """Whether the job has finished: it succeeded, failed or was cancelled."""
         return self.state not in OPEN
 
 
@@ -188,8 +192,8 @@ class Waiting:
         if self._is_in_tool and remaining_s:
             raise waiting_in_tool(_id(job))
         if job.cron and math.isinf(self._deadline):
-            hint = "status() has its last run"
-            raise Refused(f"the cron job {_id(job)} ends only if it is cancelled; {hint}", hint=hint)
+            hint = "call status() to see its last run"
+            raise Refused(f"the cron job {_id(job)} runs until it is cancelled; {hint}", hint=hint)
         if not self._remaining_s():
             raise still_running(job)
         if self._clock() - began < min(wait_s, _POLL_S):
@@ -257,7 +261,7 @@ def error_of(job: pb.Job) -> SnakepitError | None:
     elif job.state == "succeeded" or (is_open and job.outcome == "ok"):
         return None
     elif job.outcome == "lost":
-        error = Lost(f"{subject} was lost{why}", hint=hint or "check what it has done, and then call retry")
+        error = Lost(f"{subject} was lost{why}", hint=hint or "check what it already did, then call retry")
     elif job.outcome == "deadline":
         # `Unknown` would look like a request that has failed, after which the caller may ask again.
         message = reason or "it has reached its time limit"
@@ -269,7 +273,7 @@ def error_of(job: pb.Job) -> SnakepitError | None:
         cause = raised.tool_message if raised.type == ToolError.__name__ else raised.message
         _reword(error, f"{subject} has failed: {cause}")
     else:
-        hint = hint or "remove the cause, and then call retry"
+        hint = hint or "fix the cause, then call retry"
         error = Refused(f"{subject} has failed{why}", maybe_done=job.attempt > 0, hint=hint)
     error.job_id = _id(job)
     return error

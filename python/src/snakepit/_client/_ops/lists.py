@@ -97,7 +97,7 @@ def _read_on(
         if part.version != version:
             raise _changed(name)
         if not part.items and part.next_page_token in ("", request.page_token):
-            raise Refused(f"a node has sent only {len(newest)} of {count} items of the list {name}")
+            raise Refused(f"a node sent only {len(newest)} of {count} items of the list {name}")
         newest.extend(part.items)
         request.page_token = part.next_page_token
     return newest[:count][::-1]

@@ -20,7 +20,7 @@ S = TypeVar("S")
 
 
 class Lease(NamedTuple):
-    """The optimization's id, which is sent with the owner's writes, and the end of the lease."""
+    """A lease on a variable's lock: the id that accompanies the holder's writes, and the expiry time."""
 
     id: str
     expires_at: datetime
@@ -78,7 +78,7 @@ def stop(scope: Scope, name: str, optimization_id: str, *, force: bool = False) 
     )
     response = yield scope.call(_methods.STOP_OPTIMIZATION, request, lambda response: response)
     if not response.success:
-        raise Refused(f"the optimization of {name} could not be stopped", hint="give its id, or force")
+        raise Refused(f"the optimization of {name} could not be stopped", hint="pass its id, or force=True")
     if response.HasField("final_value"):
         return scope.decode(response.final_value, response.final_binary_value)
     try:
@@ -102,27 +102,27 @@ class OptimizationState(Generic[S]):
 
     @property
     def name(self) -> str:
-        """The variable's name."""
+        """The name of the locked variable."""
         return self._request.name
 
     @property
     def id(self) -> str:
-        """The optimization's id, sent with the owner's writes. Raises Refused outside of the `with` block."""
+        """The id that accompanies the lock holder's writes. Raises Refused outside the `with` block."""
         return self._active_lease().id
 
     @property
     def optimizer_id(self) -> str:
-        """Who optimizes. A new optimization with the same optimizer id takes over the lock."""
+        """Identifies the lock holder. A new optimization with the same optimizer id takes over the lock."""
         return self._request.optimizer_id
 
     @property
     def expires_at(self) -> datetime:
-        """When the lock ends, according to the last start or renewal. Writes extend the lock too."""
+        """When the lock expires, as of its acquisition or last `renew`. Writes also extend the lock."""
         return self._active_lease().expires_at
 
     @property
     def value(self) -> Any:
-        """The value when the variable was locked, or the last value set; after the block, the final value."""
+        """The value last set, or else the value at locking time. After the block, the final value."""
         return self._value
 
     @property
@@ -132,7 +132,9 @@ class OptimizationState(Generic[S]):
 
     def _active_lease(self) -> Lease:
         if self._lease is None:
-            raise Refused(f"{self._request.name} is not locked by this object", hint="enter it with `with`")
+            raise Refused(
+                f"{self._request.name} is not locked by this object", hint="use it in a `with` block"
+            )
         return self._lease
 
     def _record(self, value: Any, version: int) -> int:

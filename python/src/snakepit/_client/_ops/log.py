@@ -28,12 +28,14 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class LogEvent:
-    """One event of the log.
+    """An event in the cluster's event log.
 
-    `kind` is its name, for example VariableSet. `fields` has its content: `event.fields["value"]`. `change`
-    has the same as JSON of its protobuf message (proto/snakepit/events/v1/events.proto), where large numbers
-    are text. `hash` is the event's hash in the chain. `data` contains the stored bytes, which the chain and
-    the Merkle tree cover.
+    - `kind`: the event type, such as `VariableSet`.
+    - `fields`: the payload as Python values, such as `event.fields["value"]`.
+    - `change`: the same payload in protobuf's JSON form, where large numbers are strings. The schema is
+      proto/snakepit/events/v1/events.proto.
+    - `hash`: the event's hash in the hash chain.
+    - `data`: the stored bytes, which the hash chain and the Merkle tree cover.
     """
 
     position: int
@@ -50,7 +52,7 @@ class LogEvent:
 
     @property
     def fields(self) -> dict[str, Any]:
-        """The fields of the event, with Python values. Values of sealed sessions are encrypted."""
+        """The event's fields as Python values. Values from sealed sessions are encrypted."""
         event = events.Event.FromString(self.data)
         payload = event.WhichOneof("payload")
         return fields_of(getattr(event, payload)) if payload else {}
@@ -119,7 +121,9 @@ class LogState:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         if isinstance(query.events, str):
-            raise Invalid("events is a string", hint="give a list of kinds, for example ['VariableSet']")
+            raise Invalid(
+                "events is a string", hint="pass a list of event kinds, for example ['VariableSet']"
+            )
         self._query = query
         self._next = max(1, query.start)
         self._count = 0
@@ -197,7 +201,7 @@ class LogState:
         if self._failing_since is None:
             self._failing_since = now
         elif now - self._failing_since >= self._budget_s:
-            raise error or Unavailable("the nodes end the stream repeatedly")
+            raise error or Unavailable("the nodes keep closing the stream")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
 
@@ -206,7 +210,7 @@ def _ms(moment: datetime | None) -> int:
     if moment is None:
         return 0
     if moment.tzinfo is None:
-        raise Invalid("a time has no time zone", hint="give one, for example datetime.now(UTC)")
+        raise Invalid("a time has no time zone", hint="use an aware datetime, for example datetime.now(UTC)")
     return max(1, round(moment.timestamp() * 1000))
 
 

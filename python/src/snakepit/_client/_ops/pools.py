@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Circuit:
-    """The circuit breaker of a tool that failed repeatedly. Times are in seconds."""
+    """The state of the circuit breaker for a tool that failed repeatedly. Times are in seconds."""
 
     tool: str
     state: str
@@ -31,13 +31,18 @@ class Circuit:
 
 @dataclass(frozen=True, slots=True)
 class Pool:
-    """A pool and its state on the node `node_id`, which answered the request. `definition` has its settings.
+    """A worker pool and its state on `node_id`, the node that handled the request.
 
-    `starting` counts processes that have not connected yet, `waiting` workers that may not start yet,
-    `backing_off` workers that wait after a crash. `origin` is cluster, file or offer. `version` counts the
-    changes of a cluster's pool. All counters begin at 0 when the node starts. `problem` states in one line
-    why workers are missing. `problem_log` is the last output of the worker that failed last, with its
-    traceback.
+    - `definition`: the pool's settings.
+    - `origin`: where the pool is defined: `cluster`, `file`, or `offer` for external workers (see `serve`).
+    - `version`: for a `cluster` pool, incremented each time its definition changes.
+    - `starting`: the number of worker processes that haven't connected yet.
+    - `waiting`: the number of workers that aren't allowed to start yet.
+    - `backing_off`: the number of workers waiting to restart after a crash.
+    - `problem`: a one-line explanation of why workers are missing.
+    - `problem_log`: the final output of the most recently failed worker, including its traceback.
+
+    All counters reset to 0 when the node starts.
     """
 
     name: str
@@ -69,10 +74,11 @@ class Pool:
 
 @dataclass(frozen=True, slots=True)
 class WorkerInfo:
-    """A worker. `problem` states why its predecessor ended, unless it was stopped on request.
+    """The state of a worker.
 
-    That was `problem_age_s` seconds ago. `principal` is who offers the tools; it is empty for workers that
-    the node started.
+    `problem` explains why the worker's predecessor exited, unless it was stopped on request, and
+    `problem_age_s` is how many seconds ago that happened. `principal` is the user running an external worker
+    (see `serve`), and is empty for workers that the node started.
     """
 
     id: str

@@ -20,7 +20,10 @@ PAGE: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A program, read at one moment. `expires_at` is None for a session's programs, which end with it."""
+    """A snapshot of a program (a named JSON document).
+
+    `expires_at` is None for a session's programs, which are deleted with the session.
+    """
 
     id: str
     value: Any

@@ -23,11 +23,11 @@ TTL_S: Final = 30 * 24 * 3600
 
 @dataclass(frozen=True, slots=True)
 class SessionInfo:
-    """Information about a session. Times are wall-clock times.
+    """Information about a session. Timestamps are wall-clock times.
 
-    `variables`, `tools`, `programs` and `locks` are numbers of objects. `updates` counts the writes to its
-    variables, `revision` its events. `subject` is the subject whose key encrypts its values, empty if they
-    are not encrypted.
+    `variables`, `tools`, `programs` and `locks` are counts. `updates` counts writes to the session's
+    variables, and `revision` counts its events. `subject` is the data subject whose key encrypts its values,
+    or empty if they aren't encrypted.
     """
 
     id: str

@@ -17,7 +17,10 @@ PAGE: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A subject of sealed sessions. `erased_at` is None until the subject's key is destroyed."""
+    """A data subject, such as a customer, whose key encrypts their sealed sessions.
+
+    `erased_at` is None until the key is destroyed.
+    """
 
     name: str
     key_id: str
@@ -27,10 +30,10 @@ class Subject:
 
 @dataclass(frozen=True, slots=True)
 class Erasure:
-    """The result of an erasure. `erased` is False if the key was destroyed before.
+    """The result of `Client.erase_subject`. `erased` is False if the key had already been destroyed.
 
-    `pending_nodes` have not confirmed the deletion of the key. Nodes that are down delete it when they
-    return.
+    `pending_nodes` lists the nodes that haven't confirmed deleting the key. A node that is down deletes it
+    when it comes back.
     """
 
     erased: bool

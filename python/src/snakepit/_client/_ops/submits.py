@@ -32,23 +32,36 @@ class Identified(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobOptions:
-    """Options of a job. One object can be used for many jobs.
+    """Options for a job. You can reuse one instance for many jobs.
 
-    The default of `job_name` is random. If the session has a job with this name, also an ended one, `submit`
-    returns that job, or raises AlreadyExists if it has other arguments or options. With `replace_job`, that
-    job is cancelled instead, and the new one takes its name. An equal cron job that is open is left alone.
+    Naming and deduplication:
 
-    The job starts after `delay_s`, or at `start_at`, which needs a time zone. It also waits until the jobs
-    in `when_ended` have ended, in any way. These are jobs of the same session, or their names. With `cron`,
-    such as ``"30 2 * * * Europe/Berlin"``, it runs again and again until it is cancelled. This needs a
-    `job_name`, and is in UTC without a zone.
+    - `job_name`: the job's name within its session, random by default. If a job with this name exists, even a
+      finished one, `submit` returns it, or raises AlreadyExists if its arguments or options differ.
+    - `replace_job`: cancel the existing job instead, and give its name to the new one. An identical cron job
+      that is still active is left untouched.
 
-    An `idempotent` job starts again if its worker or node is lost, as do atomic tools and jobs with
-    `retries`. Other jobs fail then. `retries` are further attempts after an exception or a time limit. The
-    pause before them begins at `retry_delay_s` (1 s), and doubles up to 10 minutes. `timeout_s` limits one
-    attempt (24 hours). If these four are None, the tool's decorator decides.
+    Scheduling:
 
-    Only `pool` may run the tool. `principal` is for whom the job acts, instead of the client's own.
+    - `delay_s`, `start_at`: start after a delay, or at a timezone-aware datetime.
+    - `when_ended`: the job's dependencies, as jobs or job names from the same session. The job waits until
+      all of them have finished, whatever their outcome.
+    - `cron`: run on a schedule until cancelled, for example ``"30 2 * * * Europe/Berlin"``. The time zone
+      defaults to UTC. Requires `job_name`.
+
+    Retries and timeouts (None uses the value from the tool's decorator):
+
+    - `idempotent`: restart the job if its worker or node is lost. Jobs with an atomic tool or with `retries`
+      restart too; any other job fails.
+    - `retries`: the number of extra attempts after an exception or timeout.
+    - `retry_delay_s`: the initial delay for exponential backoff, 1 s by default. It doubles with each retry,
+      up to 10 minutes.
+    - `timeout_s`: the timeout for each attempt, 24 hours by default.
+
+    Routing and identity:
+
+    - `pool`: run the job only in this pool.
+    - `principal`: the user the job acts on behalf of, overriding the client's principal.
     """
 
     job_name: str = ""
@@ -65,7 +78,7 @@ class JobOptions:
     principal: str = ""
 
     def bind(self, tool: F) -> F:
-        """The tool with these options, for a typed call: ``client.submit(options.bind(step), session)``."""
+        """Attach these options to a tool for a typed call: ``client.submit(options.bind(step), session)``."""
         return cast(F, _typed_calls.Bound(tool, self))
 
 
@@ -133,14 +146,14 @@ def _refuse_empty(named: Mapping[str, object]) -> None:
     """A missing setting must not start a job at once, or twice. In `JobOptions`, empty is the default."""
     for name in ("job_name", "cron"):
         if isinstance(named.get(name), str) and not named[name]:
-            raise Invalid(f"{name} is empty; give a value, or leave this option out", hint=_OR_ARGUMENT)
+            raise Invalid(f"{name} is empty; pass a value or omit the option", hint=_OR_ARGUMENT)
 
 
 def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> Submit:
     """The message for a job. It has a name, so that a repeated request cannot submit a second job."""
     _require("session", session_id, str)
     if not isinstance(tool, str):
-        raise wrong_type("the tool", tool, "str", f'give its name, as in submit("{_name_of(tool)}")')
+        raise wrong_type("the tool", tool, "str", f'pass its name, as in submit("{_name_of(tool)}")')
     submit = Submit(tool=tool)
     if options is not DEFAULT_JOB_OPTIONS:
         _add_options(submit, options, session_id)
@@ -160,7 +173,7 @@ def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
     if not options.job_name and (options.cron or options.replace_job):
         raise Invalid(
             f"{'cron' if options.cron else 'replace_job'} needs a job_name",
-            hint="give one, so that a later submit finds this job",
+            hint="pass one, so that a later submit can find this job",
         )
     if (options.delay_s is not None) + (options.start_at is not None) + bool(options.cron) > 1:
         raise Invalid("only one of delay_s, start_at and cron can say when a job starts")
@@ -172,7 +185,7 @@ def _add_options(submit: Submit, options: JobOptions, session_id: str) -> None:
     if options.start_at is not None:
         _require("start_at", options.start_at, datetime)
         if options.start_at.utcoffset() is None:
-            hint = "give one, for example datetime.now(UTC)"
+            hint = "use an aware datetime, for example datetime.now(UTC)"
             raise Invalid(f"start_at has no time zone; {hint}", hint=hint)
         submit.start_at_ms = max(1, to_ms("start_at", max(0.0, options.start_at.timestamp())))
     if options.idempotent is not None:
@@ -193,11 +206,11 @@ def _names(jobs: object, session_id: str) -> list[str]:
     for job in jobs if isinstance(jobs, Iterable) and not is_one else (jobs,):
         job_id = getattr(job, "id", job)
         if not isinstance(job_id, str):
-            raise wrong_type("an item of when_ended", job, "Job or str", "give jobs or their names")
+            raise wrong_type("an item of when_ended", job, "Job or str", "pass jobs or their names")
         name, _, other = job_id.partition("@")
         if other and not (other == session_id if session_id else other.startswith(OWN_SESSIONS)):
             raise Invalid(
-                f"when_ended has the job {job_id}, which belongs to another session",
+                f"when_ended contains the job {job_id}, which belongs to another session",
                 hint="submit both jobs to the same session",
             )
         names[name] = None

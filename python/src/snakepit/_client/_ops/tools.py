@@ -29,10 +29,10 @@ JOB_ID: Final = "job_id"
 
 @dataclass(frozen=True, slots=True)
 class CallResult(Generic[T_co]):
-    """The result of a call: its value, where it ran, and its output (the last 16 KiB of each stream).
+    """The result of a tool call: its value, where it ran, and the last 16 KiB each of stdout and stderr.
 
-    `recorded`: the answer of an earlier call with the same idempotency key. `attempts`: how many times the
-    call was started.
+    `recorded` is True if this is the stored response of an earlier call with the same idempotency key.
+    `attempts` is the number of times the call was started.
     """
 
     value: T_co
@@ -49,17 +49,22 @@ class CallResult(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallOptions:
-    """Options of a call. One object can be used for many calls.
+    """Options for a tool call. You can reuse one instance for many calls.
 
-    `timeout_s` limits the call with all its retries; the default is that of the client, or else of the pool.
-    Only `pool` may run the tool. With `idempotent=True`, the call may run again if its worker or node dies,
-    also if the tool is not marked so. A repeated call with the same `idempotency_key` does not run again, but
-    returns the answer of the first call; streams do not support this. `request_id` names the request in logs,
-    and does not make a repetition safe. `correlation_id` is attached to all events and requests of the call.
-    `metadata` is sent with the call; docs/reference/bridge.md lists the keys that nodes know. `principal` is for whom
-    this call is made, instead of the client's own principal. It is not verified. With `wait=False`, the
-    client does not repeat a call that is refused because no worker is free, but raises Exhausted. The call
-    still waits in the queue of its pool, if the pool has one.
+    - `timeout_s`: the timeout for the call, including all retries. Defaults to the client's timeout, or else
+      the pool's.
+    - `pool`: run the call only in this pool.
+    - `idempotent`: allow the call to run again if its worker or node fails, even if the tool isn't marked as
+      idempotent.
+    - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
+      instead of running again. Not supported for streams.
+    - `request_id`: identifies the request in logs. It does not make retries safe.
+    - `correlation_id`: attached to all of the call's events and requests.
+    - `metadata`: sent with the call. See docs/reference/bridge.md for the keys that nodes recognize.
+    - `principal`: the user the call is made on behalf of, overriding the client's principal. It is not
+      authenticated.
+    - `wait`: if False, raise Exhausted instead of retrying when the call is rejected because no worker is
+      free. The call still waits in the pool's queue, if the pool has one.
     """
 
     timeout_s: float | None = None
@@ -73,11 +78,11 @@ class CallOptions:
     wait: bool = True
 
     def bind(self, tool: F) -> F:
-        """The tool with these options, for a typed call: ``client.call(options.bind(step), session)``."""
+        """Attach these options to a tool for a typed call: ``client.call(options.bind(step), session)``."""
         return cast(F, _typed_calls.Bound(tool, self))
 
     def as_metadata(self) -> dict[str, str]:
-        """The metadata of a request with these options. They take precedence over `metadata`."""
+        """Return these options as request metadata. They override entries in `metadata`."""
         named_options = {
             "pool": self.pool,
             "idempotent": "" if self.idempotent is None else str(self.idempotent).lower(),
@@ -103,7 +108,7 @@ class NamedOptions(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class ToolChunk(Generic[T_co]):
-    """A value that a streaming tool yielded, its number in the stream (from 0), and the stream's call id."""
+    """A value yielded by a streaming tool, with its zero-based sequence number and the call id."""
 
     value: T_co
     number: int
@@ -195,7 +200,7 @@ def stream(
     """Run a streaming tool. `read` returns None for a chunk that no tool yielded."""
     request = _request(tool, arguments, session_id, options)
     if options.idempotency_key:
-        raise Invalid("a stream cannot have an idempotency key", hint="use `call`, which can")
+        raise Invalid("a stream cannot have an idempotency key", hint="use `call` instead")
     request.stream = True
     return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
 
@@ -241,7 +246,7 @@ def _scope(options: CallOptions) -> Scope:
 def _request(
     tool: str, arguments: Mapping[str, Any], session_id: str, options: CallOptions
 ) -> pb.ExecuteToolRequest:
-    _require_type("session", session_id, str, "give a session or its id")
+    _require_type("session", session_id, str, "pass a session or its id")
     _require_type("options", options, CallOptions, "create it with CallOptions(...)")
     request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool)
     if options is not DEFAULT_OPTIONS:

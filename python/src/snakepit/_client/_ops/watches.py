@@ -127,7 +127,7 @@ class WatchState:
         if self._failing_since is None:
             self._failing_since = now
         elif now - self._failing_since >= self._budget_s:
-            raise error or Unavailable("the nodes end the watch repeatedly")
+            raise error or Unavailable("the nodes keep closing the watch")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)
 

@@ -127,7 +127,7 @@ class Connection:
                 self._answer_by = now + self._ping_timeout_ms() / 1000
                 self._control.append(frames.encode(frames.PING, 0, 0, bytes(8)))
             else:
-                self.fail("the node does not answer pings")
+                self.fail("the node is not responding to pings")
         check_at = self.keepalive_at()
         for call in (*self._waiting, *self._streams.values()):
             if call.is_late(now):
@@ -267,9 +267,7 @@ class Connection:
             self._finish(call, self._not_begun())
         else:
             status = _RESETS.get(code, StatusCode.INTERNAL)
-            self._finish(
-                call, Failure(status, f"{self._target} has ended the request with HTTP/2 error {code}")
-            )
+            self._finish(call, Failure(status, f"{self._target} reset the request with HTTP/2 error {code}"))
 
     def _refuse_above(self, last_stream: int) -> None:
         """Take no further calls, and end those that the peer will not see or will ignore."""
@@ -293,4 +291,4 @@ class Connection:
             self.on_done(call)
 
     def _not_begun(self) -> NotBegun:
-        return NotBegun(f"{self._target} has not accepted the request{self._farewell}")
+        return NotBegun(f"{self._target} did not accept the request{self._farewell}")

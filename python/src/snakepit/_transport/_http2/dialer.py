@@ -97,7 +97,7 @@ class Dialer:
             self._retry_at = now + _channels.CONNECT_TIMEOUT_S
             dial = Dial(now + _PATIENCE_S, problem)
         else:
-            dial = Dial(now + _channels.CONNECT_TIMEOUT_S, self._describe("no answer in time"))
+            dial = Dial(now + _channels.CONNECT_TIMEOUT_S, self._describe("timed out"))
         # Looking up a name blocks, and has no time limit.
         connect = functools.partial(self._run, dial)
         if not start_thread(connect, "snakepit-connect"):
@@ -108,7 +108,7 @@ class Dialer:
         try:
             link = self._connect()
         except Exception as error:
-            reason = "no answer in time" if isinstance(error, TimeoutError) else str(error)
+            reason = "timed out" if isinstance(error, TimeoutError) else str(error)
             problem = self._describe(getattr(error, "strerror", None) or reason)
             self._problem, self._retry_at = problem, time.monotonic() + _PAUSE_S
             dial.result.set_result(problem)

@@ -67,7 +67,7 @@ class Link:
             if data := self._socket.recv(_READ_BYTES):
                 self.connection.receive(data, time.monotonic())
                 return True
-            self.fail("the other side has closed it")
+            self.fail("closed by the peer")
         except _NOT_NOW:
             pass
         except (OSError, ProtocolError) as error:

@@ -95,7 +95,7 @@ class Lists:
             if len(items) < end - start:
                 raise Conflict(
                     f"list {self.variable(name)} of session {self.scope.id} lacks items",
-                    hint="change the sessions of threads only through the checkpointer",
+                    hint="modify a thread's session only through the checkpointer",
                 )
             found.update(enumerate(items, start))
         return found

@@ -1,6 +1,6 @@
 # The manual as a site. scripts/site builds or serves it.
 site_name: Snakepit
-site_description: Durable sessions for Python workers
+site_description: Run Python functions with state that survives crashes
 site_dir: target/site
 # The site has the folders of the repository, so that the same links work in both. The hook adds the pages outside docs/.
 hooks: [scripts/lib/site_pages.py]
@@ -13,12 +13,15 @@ validation:
   absolute_links: warn
   unrecognized_links: warn
   anchors: warn
+# Released programs print these paths, so each has a short page that points to the new location.
+not_in_nav: |
+  /docs/*.md
 
 theme:
   name: material
   # Readers' browsers must send no request to another host.
   font: false
-  features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight]
+  features: [navigation.tabs, navigation.sections, navigation.footer, content.code.copy, search.highlight]
   palette:
     - { media: "(prefers-color-scheme: light)", scheme: default, primary: teal }
     - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: teal }
@@ -33,7 +36,9 @@ plugins:
 
 markdown_extensions:
   - pymdownx.highlight
-  - pymdownx.superfences
+  - pymdownx.superfences:
+      custom_fences:
+        - { name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format "" }
   - toc:
       permalink: true
       toc_depth: 3
@@ -46,47 +51,61 @@ nav:
       - Installation: docs/start/install.md
       - Tutorial: docs/start/tutorial.md
       - Concepts: docs/start/concepts.md
-      - When to choose Snakepit: docs/start/choosing.md
-  - Build:
-      - The Python package: python/README.md
+      - When to use Snakepit: docs/start/choosing.md
+  - Guides:
+      - Python package: python/README.md
       - Sessions: docs/guides/sessions.md
-      - Tools and retries: docs/guides/tools.md
+      - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md
       - Testing: docs/guides/testing.md
-      - A web service: docs/guides/web-service.md
-      - Frameworks for agents: docs/guides/frameworks.md
+      - Build a web service: docs/guides/web-service.md
+      - Agent frameworks: docs/guides/frameworks.md
       - HTTP API: docs/guides/http.md
       - MCP: docs/guides/mcp.md
-      - An example agent: python/examples/agent/README.md
-      - Tools of other processes: docs/guides/offers.md
-      - The console: docs/guides/console.md
-  - Operate:
-      - Servers, containers and proxies: docs/operations/remote.md
-      - Nodes and members: docs/operations/cluster.md
-      - Pools of workers: docs/operations/pools.md
-      - Security and users: docs/operations/security.md
+      - Example agent: python/examples/agent/README.md
+      - External workers: docs/guides/offers.md
+      - Web console: docs/guides/console.md
+  - Operations:
+      - Deployment: docs/operations/remote.md
+      - Membership and failover: docs/operations/cluster.md
+      - Worker pools: docs/operations/pools.md
+      - Security: docs/operations/security.md
       - Backup and restore: docs/operations/backup.md
       - Upgrades: docs/operations/upgrade.md
-      - What to do in each situation: docs/operations/operating.md
-      - Auditing the log: docs/operations/evidence.md
-      - Data that can be erased: docs/operations/sealed.md
+      - Runbooks: docs/operations/operating.md
+      - Auditing: docs/operations/evidence.md
+      - Erasing personal data: docs/operations/sealed.md
   - Reference:
-      - Commands: docs/reference/cli.md
-      - Conventions of commands: docs/reference/commands.md
-      - Python API: docs/reference/python-api.md
-      - Settings and limits: docs/reference/settings.md
-      - Errors: docs/reference/errors.md
-      - gRPC API: docs/reference/bridge.md
-      - Worker protocol: docs/reference/worker-protocol.md
-      - Values and types: docs/reference/values.md
-      - Metrics and health checks: docs/reference/metrics.md
-      - Telemetry: docs/reference/telemetry.md
-      - Format of the log: docs/reference/evidence-format.md
-      - Snakepit for Elixir: docs/reference/compatibility.md
-      - Benchmarks: docs/reference/benchmarks.md
+      - CLI and configuration:
+          - Commands: docs/reference/cli.md
+          - CLI conventions: docs/reference/commands.md
+          - Node settings: docs/reference/settings.md
+      - APIs:
+          - Python API: docs/reference/python-api.md
+          - HTTP reference: docs/reference/http-api.md
+          - MCP reference: docs/reference/mcp-server.md
+          - gRPC API: docs/reference/bridge.md
+          - Errors: docs/reference/errors.md
+          - Framework integrations: docs/reference/integrations.md
+          - Snakepit for Elixir: docs/reference/compatibility.md
+      - Behaviour:
+          - Sessions in detail: docs/reference/session-details.md
+          - Tools in detail: docs/reference/tool-details.md
+          - Jobs in detail: docs/reference/job-details.md
+          - Workers and scheduling: docs/reference/workers.md
+          - Failure handling: docs/reference/failures.md
+          - Backup reference: docs/reference/backups.md
+      - Formats:
+          - Values and types: docs/reference/values.md
+          - Worker protocol: docs/reference/worker-protocol.md
+          - Event log format: docs/reference/evidence-format.md
+      - Monitoring and performance:
+          - Metrics and health checks: docs/reference/metrics.md
+          - Telemetry and tracing: docs/reference/telemetry.md
+          - Benchmarks: docs/reference/benchmarks.md
   - Project:
-      - Design: docs/project/design.md
       - Architecture: ARCHITECTURE.md
+      - Design decisions: docs/project/design.md
       - Contributing: CONTRIBUTING.md
       - Recordings of earlier releases: cluster-tests/earlier/README.md
       - Changelog: CHANGELOG.md

@@ -6,18 +6,22 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.exceptions import PluginError
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
+from mkdocs.utils import get_relative_url
 
 ROOT = Path(__file__).resolve().parents[2]
 _LINK = re.compile(r"\]\(([^):#]+)[^):]*\)")
 _ITEM = re.compile(r"(?:[-*]|\d+\.) +")
 _FENCE = ("```", "~~~")
+_MERMAID = "assets/javascripts/mermaid.min.js"
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Lay the site out like the repository: docs/, the pages in the root, and all that they link to."""
     site = [file for file in files if file.src_dir != config.docs_dir]
+    site.append(File.generated(config, _MERMAID, abs_src_path=_mermaid_path()))
     waiting = [*ROOT.glob("*.md"), *Path(config.docs_dir).rglob("*")]
     seen = set()
     while waiting:
@@ -41,9 +45,24 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Translate the Markdown of GitHub to that of MkDocs."""
     # A list of test data names almost every feature, and would push the manual down in the results.
-    if page.file.src_uri.startswith("cluster-tests/"):
+    # Pages outside the navigation only point to a page that has moved.
+    if page.file.src_uri.startswith("cluster-tests/") or page.file.inclusion.is_not_in_nav():
         page.meta["search"] = {"exclude": True}
     return "\n".join(_translated(markdown.splitlines()))
+
+
+def on_page_content(html: str, page: Page, **_: object) -> str:
+    """Load our copy of Mermaid on pages with a diagram, before the theme would fetch one from a CDN."""
+    if '<pre class="mermaid">' not in html:
+        return html
+    return f'{html}\n<script src="{get_relative_url(_MERMAID, page.url)}"></script>'
+
+
+def _mermaid_path() -> str:
+    if path := os.environ.get("SNAKEPIT_MERMAID"):
+        return path
+    message = "SNAKEPIT_MERMAID is not set; hint: build the site with scripts/site, which downloads Mermaid"
+    raise PluginError(message)
 
 
 def _translated(lines: list[str]) -> Iterator[str]:

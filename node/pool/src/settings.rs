@@ -196,9 +196,9 @@ pool_settings! {
         /// Range: a path.
         cwd: String = String::new();
         /// Extra environment variables. Workers also inherit the node's environment, except for `SNAKEPIT_*` variables. See
-        /// docs/operations/pools.md#environment.
+        /// docs/operations/pools.md#environment-variables.
         env: BTreeMap<String, String> = BTreeMap::new();
-        /// Concurrency model of each worker. See docs/operations/pools.md#several-calls-at-the-same-time.
+        /// Concurrency model of each worker. See docs/operations/pools.md#concurrency.
         concurrency: Concurrency = Concurrency::default();
         /// How often the adapter class is instantiated.
         instance: Instance = Instance::default();
@@ -227,9 +227,9 @@ pool_settings! {
         /// Labels that a node must have to run this pool. Each is an exact value, `*` for any value, or `>=N`. Range: 64
         /// strings.
         placement: BTreeMap<String, String> = BTreeMap::new();
-        /// Which worker runs a session's calls. See docs/operations/pools.md#affinity.
+        /// Which worker runs a session's calls. See docs/operations/pools.md#session-affinity.
         affinity: Affinity = Affinity::default();
-        /// What the event log records about each call. See docs/operations/pools.md#journal.
+        /// What the event log records about each call. See docs/operations/pools.md#call-journal.
         journal: Journal = Journal::default();
         /// Maximum number of retries for an idempotent call that was lost, for example in a worker crash.
         retries_max: u32 = 2, 0..=100;
@@ -246,7 +246,7 @@ pool_settings! {
         /// Number of trial calls allowed while the circuit breaker is half-open.
         breaker_trials: u32 = 1, 1..=1_000;
         /// Number of crashes within `taint_ms` that mark a worker's place (its index in the pool) as tainted; 0 disables
-        /// tainting. See docs/operations/pools.md#taint.
+        /// tainting. See docs/operations/pools.md#tainted-workers.
         taint_crashes: u32 = 3, 0..=1_000;
         /// How long a place stays tainted after its last crash.
         taint_ms: u64 = 60_000, 1..=DAY_MS;

@@ -11,7 +11,10 @@ use snakepit_pool::PoolSettings;
 
 use crate::config::{Member, Settings};
 
-pub(crate) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md");
+pub(crate) const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/settings.md"
+);
 const SOURCES: &str = concat!(
     include_str!("sections.rs"),
     include_str!("members.rs"),

@@ -35,14 +35,14 @@ settings_struct! {
         /// Directory for the log, state and snapshots. Created if it does not exist. Default: required.
         data_dir: PathBuf = PathBuf::new();
         /// File with the node key, a secret that all nodes share. It enables TLS and authentication on all connections
-        /// between machines. If empty, traffic is unencrypted. See docs/operations/security.md#on-several-machines.
+        /// between machines. If empty, traffic is unencrypted. See docs/operations/security.md#the-node-key.
         key: PathBuf = PathBuf::new();
         /// Accept any caller without authentication, even over unencrypted connections from other machines. Use this only on
         /// a private network.
         insecure: bool = false;
         /// Accept only clients and nodes that run as the same Unix user as this node. `snakepit cluster up` turns this on.
         same_user_only: bool = false;
-        /// Detect the machine's CPU, memory and accelerators, and add them as labels. See docs/operations/pools.md#labels.
+        /// Detect the machine's CPU, memory and accelerators, and add them as labels. See docs/operations/pools.md#node-labels-and-placement.
         detect_hardware: bool = true;
         /// Node labels, used for pool placement. They override detected labels. Range: 64 strings.
         labels: BTreeMap<String, String> = BTreeMap::new();
@@ -60,7 +60,7 @@ settings_struct! {
         http: SocketAddr = local(7201);
         /// Address for the HTTP API, MCP and the console; empty disables them. Range: IP:port.
         web: String = String::new();
-        /// Origins that may call the HTTP API from a browser (CORS). See docs/guides/http.md#web-pages. Range: origins,
+        /// Origins that may call the HTTP API from a browser (CORS). See docs/guides/http.md#browsers-and-cors. Range: origins,
         /// separated by commas.
         web_origins: String = String::new();
         /// File with your own TLS certificate, for clients that do not know the node key. See
@@ -128,7 +128,7 @@ settings_struct! {
         /// leader a round trip to the other nodes.
         reads_with_votes: bool = true;
         /// Index of a log entry to apply as a no-op; 0 for none. Use this only for an entry that no node can apply. See
-        /// docs/operations/cluster.md#an-entry-that-cannot-be-applied.
+        /// docs/reference/failures.md#an-entry-that-cannot-be-applied.
         skip_entry: u64 = 0, 0..=i64::MAX as u64;
         /// Highest state machine version that this node supports. See docs/operations/upgrade.md.
         machine_version_max: u64 = *VERSIONS.end() as u64, *VERSIONS.start() as u64..=*VERSIONS.end() as u64;
@@ -142,7 +142,7 @@ settings_struct! {
         /// unsigned. See docs/operations/evidence.md#signing-keys.
         signing_key: PathBuf = PathBuf::new();
         /// How often the node compares its event log with those of the other nodes. Each comparison also re-reads some
-        /// stored events. See docs/operations/cluster.md#how-nodes-check-their-own-logs.
+        /// stored events. See docs/operations/cluster.md#corruption-detection-and-repair.
         compare_interval_ms: u64 = 5_000, 50..=60 * MINUTE_MS;
         /// Directory for archived events. If empty, `archive` in the data directory is used.
         archive_dir: PathBuf = PathBuf::new();

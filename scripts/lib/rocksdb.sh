@@ -5,7 +5,6 @@
 # The crate librocksdb-sys would compile each source file by itself, which takes five times the processor time of compiling
 # a few files that include all others. The flags are those of the crate's build script.
 
-rocksdb_sources_per_file=50
 # Parts that no node can reach. If the storage begins to use one, the linker names the missing symbols.
 rocksdb_omitted='^(tools/|test_util/transaction|table/sst_file_dumper|db/repair|utilities/(agg_merge|backup|blob_db|cache_dump|'
 rocksdb_omitted+='env_mirror|fault_injection|leveldb|option_change|persistent_cache|secondary_index|simulator|sorted_run|'
@@ -54,8 +53,14 @@ use_rocksdb() {
 # build_rocksdb DIR. The caller holds the lock, so nothing else uses the build folder.
 build_rocksdb() {
     if [ -f "$1/librocksdb.a" ]; then return; fi # another run built it while this one waited
-    say 'compiling RocksDB: about three minutes on two cores, once per machine'
+    say 'compiling RocksDB: a few minutes on two cores, once per machine'
     cargo fetch --locked --quiet
+    local compiler=("${compiler[@]}") per_file=50
+    # Clang needs a quarter less time than GCC, and half the memory. That allows larger files, which repeat fewer headers.
+    if [ -z "${CXX:-}" ] && clang++ -std=c++20 -fsyntax-only -x c++ - <<<'#include <chrono>' 2>/dev/null; then
+        compiler=(clang++)
+        [ "$(rocksdb_jobs)" -gt 2 ] || per_file=105
+    fi
     local crate lz4 zstd flags sources work=$cache/rocksdb.building
     # One by one: of several assignments in one command, only the last decides whether it failed.
     crate=$(crate_dir librocksdb-sys)
@@ -65,8 +70,8 @@ build_rocksdb() {
     sources=$(grep -vE "$rocksdb_omitted" "$crate/rocksdb_lib_sources.txt")
     # The crate has its own build_version.cc.
     sources=${sources/util\/build_version.cc/build_version.cc}
-    grep -vE "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/a"
-    grep -E "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/b"
+    grep -vE "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/a" "$per_file"
+    grep -E "$rocksdb_unoptimised" <<<"$sources" | include_in_files "$work/b" "$per_file"
     read -ra flags <<<"-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint $(rocksdb_target_flags) ${CXXFLAGS:-}"
     flags+=(
         -DNDEBUG -DLZ4 -DZSTD -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
@@ -84,8 +89,8 @@ build_rocksdb() {
     sync "$work"/out/* && mv -T "$work/out" "$1" && rm -rf "$work"
 }
 
-# include_in_files PREFIX: write source files that together include those named on standard input.
-include_in_files() { sed 's|.*|#include "&"|' | split -l "$rocksdb_sources_per_file" -d -a 2 --additional-suffix=.cc - "$1"; }
+# include_in_files PREFIX COUNT: write source files that each include COUNT of those named on standard input.
+include_in_files() { sed 's|.*|#include "&"|' | split -l "$2" -d -a 2 --additional-suffix=.cc - "$1"; }
 
 # As many compilers as there are processors and memory for.
 rocksdb_jobs() {

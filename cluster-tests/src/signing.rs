@@ -13,6 +13,8 @@ pub async fn signing_cluster() -> (Cluster, TempDir, String) {
     let mut keygen = snakepit(&["log", "keygen", text(&key), "-o", "json"]);
     let (output, _) = succeed(keygen.args(["--name", "snakepit/tested"]));
     let public = output["key"].as_str().expect("it prints the key");
-    let spec = Spec::nodes(3).set("audit.signing_key", json!(text(&key)));
+    let spec = Spec::nodes(3)
+        .quick_elections()
+        .set("audit.signing_key", json!(text(&key)));
     (Cluster::start(spec).await, dir, public.to_owned())
 }

@@ -26,18 +26,22 @@ _SETUP = {
     "release": ["--extended", "npm", "chromium", "debhelper", "lintian"],
     SOAK: ["--extended", "--previous"],
 }
-# Tests of other suites that `soak` runs for longer: a name, and its SNAKEPIT_ROUNDS.
+# Tests of other suites that `soak` makes longer: a name, and the variable that sets its size.
 _LONGER = {
-    "faults::crashes": 20,
-    "members::changes": 20,
-    "life::": 200,
-    "tools::storms::changes": 20,
-    "sessions::long_lists": 400,
-    "test_session_model.py": 60,
-    "test_histories.py": 10,
-    "test_beside.py": 600,
-    "test_complaints.py": 500,
-    "test_lost_nodes.py": 10,
+    "faults::crashes": ("SNAKEPIT_ROUNDS", 20),
+    "members::changes": ("SNAKEPIT_ROUNDS", 20),
+    "life::": ("SNAKEPIT_ROUNDS", 200),
+    "tools::storms::changes": ("SNAKEPIT_ROUNDS", 20),
+    "each_call_counts_once": ("SNAKEPIT_ROUNDS", 10),
+    "sessions::long_lists": ("SNAKEPIT_ROUNDS", 400),
+    "access::encryption": ("SNAKEPIT_CONNECTIONS", 5000),
+    "many_workers_start": ("SNAKEPIT_POOL_SIZE", 100),
+    "log::evidence::past_states": ("SNAKEPIT_EVENTS", 10_000),
+    "test_session_model.py": ("SNAKEPIT_ROUNDS", 60),
+    "test_histories.py": ("SNAKEPIT_ROUNDS", 10),
+    "test_beside.py": ("SNAKEPIT_ROUNDS", 600),
+    "test_complaints.py": ("SNAKEPIT_ROUNDS", 500),
+    "test_lost_nodes.py": ("SNAKEPIT_ROUNDS", 10),
 }
 _SOAK_TIMEOUT_S = 3600
 # The programs that tests start.
@@ -130,9 +134,9 @@ def _soak(seed: int) -> list[Stage]:
     stages = [_nextest("previous release", selected, seed, "soak")]
     stages += _suites([CORE, "faults"], ["rust", "python"], seed)
     stages[1:] = [replace(stage, name=f"reseeded {stage.name}") for stage in stages[1:]]
-    for name, rounds in _LONGER.items():
+    for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
-        stages += _named(label, [name], seed, is_long=True, variables={"SNAKEPIT_ROUNDS": str(rounds)})
+        stages += _named(label, [name], seed, is_long=True, variables={variable: str(size)})
     return [*stages, Stage("long simulation", [_SIMULATION, "--seeds", "1000", "--from", str(seed)])]
 
 

@@ -45,7 +45,7 @@ async fn repeated_requests_get_their_first_answer(caller: &Caller) {
     assert_refused(
         caller.retry("once", "a").await,
         Code::FailedPrecondition,
-        "has not ended",
+        "has not finished",
     );
 
     assert_refused(

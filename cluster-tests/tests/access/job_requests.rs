@@ -61,10 +61,10 @@ async fn wrong_submits_change_nothing(cluster: &Cluster, caller: &Caller) {
         (changed(|job| job.pool.clear()), Code::NotFound, "t"),
         (changed(|job| (job.delay_ms, job.start_at_ms) = (1, 1)), invalid, "give only one"),
         (changed(|job| job.delay_ms = u64::MAX), invalid, "ttl_max_ms"),
-        (changed(|job| job.timeout_ms = Some(0)), invalid, "time limit"),
+        (changed(|job| job.timeout_ms = Some(0)), invalid, "timeout is 0"),
         (changed(|job| job.timeout_ms = Some(u64::MAX)), invalid, "ttl_max_ms"),
         (changed(|job| job.retries = Some(1_001)), invalid, "retries"),
-        (changed(|job| job.cron = "30 2 * * * Berlin".into()), invalid, "no time zone"),
+        (changed(|job| job.cron = "30 2 * * * Berlin".into()), invalid, "not a known time zone"),
         (changed(|job| job.when_ended = vec!["b".into()]), Code::NotFound, "b@checks"),
         (Submit { pool: "absent".into(), ..job("a", "t", &"x".repeat(100_000)) }, invalid, "value_bytes_max"),
     ];

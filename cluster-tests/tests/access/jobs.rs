@@ -313,7 +313,7 @@ async fn only_the_user_and_auditors_see_values(ann: &Caller, bob: &Caller, audit
     assert_refused(
         other.retry("a/1", "failed").await,
         Code::PermissionDenied,
-        "only for the user",
+        "only to the user",
     );
 
     let running = ListJobsRequest {
@@ -357,7 +357,7 @@ async fn tools_have_the_rights_of_their_caller(ann: &Caller, bob: &Caller) {
         .unwrap()
         .error_message;
     assert!(
-        error.contains("only for the user") && !error.contains(SECRET),
+        error.contains("only to the user") && !error.contains(SECRET),
         "{error}"
     );
 

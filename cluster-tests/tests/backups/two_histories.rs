@@ -116,10 +116,10 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
     assert_eq!(cluster.succeed(&["backup", text(&folder)]).1, "");
     let (_, warnings) = cluster.succeed(&["backup", text(&unmounted)]);
     assert!(
-        warnings.contains("does not exist, and is created"),
+        warnings.contains("does not exist and will be created"),
         "{warnings}"
     );
-    assert!(warnings.contains("was backed up before"), "{warnings}");
+    assert!(warnings.contains("been backed up before"), "{warnings}");
     cluster.succeed(&["backup", text(&folder)]);
     let (listed, _) = cluster.succeed(&["backup", text(&folder), "--list"]);
     let states: Vec<_> = listed
@@ -142,7 +142,7 @@ async fn backups_and_restores_warn_about_what_looks_like_a_mistake() {
         "--config",
         text(&settings),
     ]);
-    assert!(warnings.contains("before the time of --at"), "{warnings}");
+    assert!(warnings.contains("time given with --at"), "{warnings}");
     assert!(
         warnings.contains("so the restored one does not replace it"),
         "{warnings}"
@@ -185,12 +185,12 @@ async fn keys_in_the_backup_get_a_warning_and_a_rehearsal_needs_the_signing_key(
     };
     let (output, warnings) = with_keys(&["--config", text(&settings)]);
     assert!(output.status.success(), "{warnings}");
-    assert!(warnings.contains("is a part of the backup"), "{warnings}");
+    assert!(warnings.contains("is inside the backup"), "{warnings}");
     assert!(with_keys(&["--rehearse"]).0.status.success());
     fs::remove_file(keys.join("signing.key")).unwrap();
     let (output, error) = with_keys(&["--rehearse"]);
     assert!(
-        !output.status.success() && error.contains("has not signed this backup"),
+        !output.status.success() && error.contains("did not sign this backup"),
         "{error}"
     );
 }
@@ -239,7 +239,7 @@ async fn a_copy_for_tests_writes_to_no_folder_of_its_source() {
     for folder in [&folder, &other] {
         let (output, error) = back_up(&copy, folder);
         assert!(
-            !output.status.success() && error.contains("a copy for tests"),
+            !output.status.success() && error.contains("a test copy"),
             "{error}"
         );
     }

@@ -192,7 +192,7 @@ fn waiting_jobs_are_replaced_and_cancelled(node: &Node) {
     assert_eq!(node.column("job ls --state open", "name"), waiting);
     let (table, note) = node.say("job ls --state waiting --limit 3");
     assert_eq!(table.lines().count(), 4, "{table}");
-    assert_has(&note, &["there are more"]);
+    assert_has(&note, &["showing "]);
     assert_has(&table, &[":00Z"]);
 
     assert_has(
@@ -221,7 +221,7 @@ fn a_failed_job_is_retried(node: &Node) {
     assert_has(&node.fail(submit), &["load@jobs:local", "ValueError: no "]);
     assert_has(
         &node.fail(submit),
-        &["exists already in the state failed", "--replace"],
+        &["already exists in the state failed", "--replace"],
     );
     assert_has(
         &node.fail("job submit needs name=a max_retries=1"),
@@ -256,7 +256,7 @@ fn a_pause_waits_for_running_jobs(node: &Node) {
     node.until("job show slow", "/progress", "half");
     assert_eq!(node.column("job ls --node 1", "name"), json!(["slow"]));
     let error = node.fail("job pause --node 1 --wait 1ms");
-    assert_has(&error, &["job slow@jobs:local still runs on node 1"]);
+    assert_has(&error, &["job slow@jobs:local is still running on node 1"]);
     node.json("job submit count -s demo --name held");
     node.open("go");
     let pauses = node.json("job pause --node 1 --wait");
@@ -277,7 +277,7 @@ fn a_pause_waits_for_running_jobs(node: &Node) {
 
     node.json("job pause");
     assert_has(&node.fail("job resume --node 1"), &["paused on all nodes"]);
-    assert_eq!(node.say("job resume").0, "all nodes start jobs\n");
+    assert_eq!(node.say("job resume").0, "no nodes are paused\n");
     assert_eq!(node.json("job wait held@demo"), 3);
     assert_eq!(node.column("cluster status", "jobs_paused"), json!([false]));
 }
@@ -331,7 +331,7 @@ fn calls_are_listed(node: &Node) {
     assert_eq!(outcomes, json!(["raised", "ok", "raised", "raised"]));
     let (table, note) = node.say("calls --outcome raised --limit 2");
     assert_eq!(table.matches("ValueError").count(), 2, "{table}");
-    assert_has(&note, &["there are more"]);
+    assert_has(&note, &["showing "]);
     assert_eq!(node.say("calls --outcome raised --limit 3").1, "");
     assert_eq!(node.json("calls --tool needs -s demo"), json!([]));
     assert_eq!(node.json("calls --since 2999-01-01"), json!([]));

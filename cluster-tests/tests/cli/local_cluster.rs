@@ -98,7 +98,7 @@ fn a_cluster_is_started_used_and_stopped() {
     assert_eq!(sandbox.fail(&["session", "shew"]).0, Some(2));
     let (code, error) = sandbox.fail(&["cluster", "start", "2"]);
     assert_eq!(code, Some(1), "{error}");
-    assert!(error.contains("running already"), "{error}");
+    assert!(error.contains("is already running"), "{error}");
     let (code, error) = sandbox.fail(&["cluster", "kill", "9"]);
     assert_eq!(
         (code, error.contains("nodes 1, 2, 3")),
@@ -255,7 +255,7 @@ fn a_lost_node_is_replaced() {
     assert!(!output.stdout.is_empty(), "{output:?}");
     let output = sandbox.run(&["doctor"]).stdout;
     let output = String::from_utf8_lossy(&output);
-    assert!(output.contains("without data and vote: node 3"), "{output}");
+    assert!(output.contains("empty and not a voter: node 3"), "{output}");
     sandbox.succeed(&["cluster", "replace", "3"]);
 
     let ids = || {

@@ -113,7 +113,7 @@ fn scripts_get_whole_lists_values_from_files_and_an_end() {
     assert_eq!(listed.as_array().unwrap().len(), names.len());
     let limited = sandbox.run(&["session", "ls", "--limit", "7"]);
     let message = String::from_utf8(limited.stderr).unwrap();
-    assert!(message.contains("there are more"), "{message}");
+    assert!(message.contains("showing only"), "{message}");
     let (_, message) = sandbox.fail(&["session", "rm", "job-*"]);
     assert!(message.contains("--matching"), "{message}");
     let deleted = succeed(&["session", "rm", "copy", "--matching", "job-*"]);
@@ -141,7 +141,7 @@ fn scripts_get_whole_lists_values_from_files_and_an_end() {
     };
     lock("config", "1h");
     let (_, error) = sandbox.fail(&["var", "set", "config", "1", "-s", "s"]);
-    assert!(error.contains("the lock ends at 2"), "{error}");
+    assert!(error.contains("the lock expires at 2"), "{error}");
     succeed(&["var", "unlock", "config", "--force", "-s", "s"]);
     lock("dash", "1s");
     while !succeed(&["var", "show", "dash", "-s", "s"])["lock"].is_null() {}

@@ -100,16 +100,13 @@ fn the_first_tools_of_a_newcomer_work() {
 
     let peers = format!("127.0.0.1:{}", sandbox.base_port + 100);
     let wrong_port = say(&sandbox, &["session", "ls", "--endpoints", &peers]);
-    assert!(
-        wrong_port.contains("this is the port for other nodes"),
-        "{wrong_port}"
-    );
+    assert!(wrong_port.contains("this is the peer port"), "{wrong_port}");
     assert!(
         wrong_port.contains(&format!("clients use 127.0.0.1:{port}")),
         "{wrong_port}"
     );
     let typo = say(&sandbox, &["log", "replay", "--session", "typo"]);
-    assert!(typo.contains("there never was a session typo"), "{typo}");
+    assert!(typo.contains("session typo never existed"), "{typo}");
 
     long_values_show_their_changes(&sandbox);
     other_pools_with_the_same_tools_are_reported(&sandbox, &python);
@@ -193,7 +190,7 @@ fn restarts_report_whether_the_new_code_works(sandbox: &Sandbox) {
     write(sandbox, "mine.py", "def broken(:\n");
     let warning = say(sandbox, &restart);
     assert!(
-        warning.contains("warning: a new worker does not start: SyntaxError"),
+        warning.contains("warning: a new worker failed to start: SyntaxError"),
         "{warning}"
     );
     assert!(sandbox.run(&restart).status.success());

@@ -132,7 +132,7 @@ async fn a_lost_majority_is_reported_and_the_rest_can_be_saved() {
     };
     let (code, text) = run(&["cluster", "status"]);
     assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("do not serve reads and writes"), "{text}");
+    assert!(text.contains("not serving reads and writes"), "{text}");
     assert!(text.contains("--heartbeat-ms"), "{text}");
     let (code, text) = run(&["session", "export", "precious", "--timeout", "3s"]);
     assert_eq!(code, Some(3), "{text}");

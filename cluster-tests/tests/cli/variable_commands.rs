@@ -82,8 +82,7 @@ async fn small_changes_need_no_read() {
     let set = ["set", "mode", "fast", "--new"];
     assert_eq!(var(&set), "mode is at version 1\n");
     let error = shell.fail(&["var", "set", "mode", "slow", "--new", "-s", "s"]);
-    let expected =
-        "error: variable mode exists\nhint: without --new, the command replaces its value\n";
+    let expected = "error: variable mode already exists\nhint: omit --new to overwrite its value\n";
     assert_eq!(error, (Some(1), expected.to_owned()));
     assert_eq!(shell.value("mode"), json!("fast"));
     cluster.verify().await;

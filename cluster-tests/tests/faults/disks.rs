@@ -108,7 +108,7 @@ async fn with_little_free_space_only_deletions_are_accepted() {
     client.get_session("old").await.unwrap();
     client.delete_session("old").await.unwrap();
     let (nodes, warnings) = cluster.succeed(&["cluster", "status"]);
-    assert!(warnings.contains("refuses writes"), "{warnings}");
+    assert!(warnings.contains("rejecting writes"), "{warnings}");
     let mut rows = nodes.as_array().unwrap().iter();
     assert!(rows.any(|row| row["refuses_writes"] == true), "{nodes}");
     // An invitation adds a user. Without it, no machine with a larger disk could join.
@@ -133,7 +133,7 @@ async fn with_little_free_space_only_deletions_are_accepted() {
     // A node stops before its disk is full, and says so. The others continue.
     cluster.node(2).faults().free_bytes(reserve / 8);
     assert!(!cluster.node(2).join().success());
-    assert!(cluster.node(2).log().contains("too few to go on"));
+    assert!(cluster.node(2).log().contains("too little to continue"));
     create("newest").await.unwrap();
 }
 

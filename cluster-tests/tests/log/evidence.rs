@@ -151,7 +151,7 @@ async fn nodes_sign_the_same_tree_and_give_valid_proofs() {
     let error = client.prove_inclusion(size + 1, 0).await.unwrap_err();
     assert!(error.to_string().contains("hint: "), "{error}");
     let error = client.checkpoint(size + 1).await.unwrap_err();
-    assert!(error.to_string().contains("hint: ask for sizes"), "{error}");
+    assert!(error.to_string().contains("hint: request sizes"), "{error}");
     output_of(cluster.command(&["log", "prove", "3"]));
     output_of(cluster.command(&["log", "prove", "--old", "5"]));
 

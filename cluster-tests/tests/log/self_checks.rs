@@ -77,7 +77,7 @@ async fn wait_until_healed(cluster: &Cluster, id: u64, reason: &str) {
                 .then_some(())
                 .ok_or_else(|| format!("the log does not contain {text:?}"))
         };
-        logged("this node takes itself out of service")?;
+        logged("this node is taking itself out of service")?;
         logged(reason)?;
         logged("replaced the state of this node")
     })
@@ -240,7 +240,7 @@ async fn a_changed_segment_is_replaced() {
     .await;
     let log = cluster.node_ref(id).log();
     assert!(log.contains("a segment is damaged"));
-    assert!(!log.contains("takes itself out of service"));
+    assert!(!log.contains("is taking itself out of service"));
     cluster.verify().await;
 }
 
@@ -262,7 +262,7 @@ async fn damaged_nodes_serve_reads_until_another_node_has_an_intact_copy() {
         eventually("writes are refused", || async {
             let written = client.set_variable("s", "x", &json!(-1), None).await;
             match written {
-                Err(error) if error.to_string().contains("takes no writes") => Ok(()),
+                Err(error) if error.to_string().contains("not accepting writes") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
@@ -326,7 +326,7 @@ async fn a_damaged_cluster_of_one_serves_only_reads() {
         eventually("writes are refused", || async {
             let written = client.set_variable("s", "x", &json!(-1), None).await;
             match written {
-                Err(error) if error.to_string().contains("takes no writes") => Ok(()),
+                Err(error) if error.to_string().contains("not accepting writes") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })

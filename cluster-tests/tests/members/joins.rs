@@ -228,7 +228,7 @@ async fn no_removal_takes_the_vote_of_a_node_that_shall_replace_another_one() {
         .unwrap();
     let (output, error) = cluster.run(&["cluster", "remove", "2"]);
     assert!(
-        !output.status.success() && error.contains("node 4 shall replace node 3"),
+        !output.status.success() && error.contains("node 4 is due to replace node 3"),
         "{error}"
     );
     cluster.node(new).start();

@@ -1,4 +1,4 @@
-//! Examples give right results to many callers at once: the tool in README.md, and those that `snakepit gen adapter`
+//! Examples give right results to many callers at once: the tutorial's tool, and those that `snakepit gen adapter`
 //! writes.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,8 @@ const CALLERS: u32 = 20;
 
 /// Write both adapters, without any change.
 fn write_adapters(folder: &Path) {
-    let page = std::fs::read_to_string(programs::crate_dir().join("../README.md")).unwrap();
+    let tutorial = programs::crate_dir().join("../docs/start/tutorial.md");
+    let page = std::fs::read_to_string(tutorial).unwrap();
     let (_, rest) = page.split_once("```python\n# my_tools.py\n").unwrap();
     let (tool, _) = rest.split_once("```").unwrap();
     std::fs::write(folder.join("my_tools.py"), tool).unwrap();

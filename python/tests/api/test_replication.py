@@ -31,7 +31,7 @@ def test_a_commit_is_whole_and_takes_effect_once(api, session, elsewhere):
     assert api("GET job", id=first["jobs"][0], wait_ms=30_000)["result"] == 7
     assert session.problem(409, "POST commit", commit)["kind"] == "conflict"
     reused = elsewhere.having(idempotency_key="k")
-    assert "another request" in reused.problem(400, "PUT variable", {"value": 9}, name="n")["detail"]
+    assert "different request" in reused.problem(400, "PUT variable", {"value": 9}, name="n")["detail"]
     session.problem(400, "POST commit", {"changes": [changes[0], {"name": "x", "set": 1, "add": 1}]})
     pop = {"changes": [{"name": "list", "remove_last": 1, "return_removed": True}]}
     assert reused.having(x_snakepit_principal="bob")("POST commit", pop)["changed"]["list"]["removed"] == [2]

@@ -25,7 +25,7 @@ PACKAGES = (
 
 
 @needs_nodes
-@examples_of(PAGE, "With TypeScript")
+@examples_of(PAGE, "TypeScript client")
 def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
     commands, *programs = examples
     install, *steps = commands.text.splitlines()

@@ -371,8 +371,8 @@ def test_paused_jobs_do_not_start(client: Any, session: Any) -> None:
         ({"delay_s": timedelta(seconds=5)}, "not a number of seconds; use its total_seconds"),
         ({"delay_s": -1}, "delay_s is -1"),
         ({"delay_s": float("nan")}, "delay_s is nan"),
-        ({"timeout_s": 0}, "timeout_s is 0; give a number of seconds above 0"),
-        ({"retries": 1.5}, "retries is 1.5; give a whole number"),
+        ({"timeout_s": 0}, "timeout_s is 0; pass a number of seconds above 0"),
+        ({"retries": 1.5}, "retries is 1.5; pass a non-negative integer"),
         ({"start_at": datetime(2030, 1, 1)}, "no time zone"),
         ({"delay_s": 1, "start_at": datetime(2030, 1, 1, tzinfo=UTC)}, "only one of"),
         ({"cron": "* * * * *"}, "cron needs a job_name"),
@@ -392,7 +392,7 @@ def test_wrong_options_are_refused_before_a_request(options: dict[str, Any], mes
 
 
 def test_wrong_tools_ids_and_states_say_what_is_allowed(memory: Any) -> None:
-    with pytest.raises(errors.Invalid, match=r'not function; give its name, as in submit\("echo"\)'):
+    with pytest.raises(errors.Invalid, match=r'not function; pass its name, as in submit\("echo"\)'):
         memory.submit_with(job_tools.echo, {})
     with pytest.raises(errors.Invalid, match=r"must be a str, not Job; give job\.id"):
         memory.job(memory.submit("echo"))
@@ -488,7 +488,7 @@ def test_a_cron_job_waits_for_its_next_time(session: Any) -> None:
     assert submit(first.cron) == first
     with pytest.raises(errors.Invalid, match="Europe/Atlantis is not a known time zone"):
         submit("30 2 * * * Europe/Atlantis")
-    with pytest.raises(errors.Refused, match="ends only if it is cancelled"):
+    with pytest.raises(errors.Refused, match="runs until it is cancelled"):
         session.job("yearly").result()
     assert session.job("yearly").cancel()
 

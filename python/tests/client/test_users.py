@@ -67,7 +67,7 @@ def test_principal_can_be_an_argument_of_a_tool(service: Any) -> None:
 
 
 def test_principal_must_be_text(service: Any) -> None:
-    with pytest.raises(errors.Invalid, match=r"principal is a int; give a text, for example str\(user_id\)"):
+    with pytest.raises(errors.Invalid, match=r"principal is a int; pass a string"):
         service.session("s").with_options(principal=7)
     with pytest.raises(errors.Invalid, match="principal is a int"):
         service.call("greet", options=CallOptions(principal=7))  # type: ignore[arg-type]

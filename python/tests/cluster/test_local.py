@@ -145,9 +145,9 @@ def test_start_failures_are_explained(tmp_path: Path) -> None:
     with pytest.raises(errors.Unavailable, match="no model"):
         cluster.start()
     assert _keepers(os.getpid(), others) == []
-    with pytest.raises(errors.Unavailable, match="does not start"):
+    with pytest.raises(errors.Unavailable, match="cluster failed to start"):
         LocalCluster(adapter="x", python="/nothing/python").start()
-    with pytest.raises(errors.Invalid, match="there is no program /nothing"):
+    with pytest.raises(errors.Invalid, match="executable not found: /nothing"):
         LocalCluster(binary="/nothing").start()
 
 

@@ -69,7 +69,7 @@ def test_a_token_in_a_wrong_form_is_refused(mcp_cluster: LocalCluster, send: Sen
     ]
     for name, value in [("x-api-key", token), *(("authorization", value) for value in values)]:
         reason = send(mcp_cluster, name, value)
-        assert f"the header {name} has a token of Snakepit in a wrong form" in reason
+        assert f"the header {name} contains a Snakepit token in the wrong format" in reason
         assert token not in reason
     for value in ["Basic YTpi", "Bearer eyJhbGci.eyJzsp_ab_cd.c2ln"]:
         assert send(mcp_cluster, "authorization", value) == ""

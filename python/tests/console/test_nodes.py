@@ -67,5 +67,5 @@ def test_a_page_of_a_dead_node_links_to_the_others(browser):
         expect(cell(page, "x", "Value")).to_have_text("1")
         cluster.kill(2)
         page.get_by_role("link", name="Cluster").first.click()
-        expect(column(page, "Role")).to_contain_text(["no answer", "no answer"])
-        expect(page.locator("#facts")).to_contain_text("no leader with a majority")
+        expect(column(page, "Role")).to_contain_text(["not responding"] * 2)
+        expect(page.locator("#facts")).to_contain_text("a leader that has a quorum")

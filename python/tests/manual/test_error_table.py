@@ -76,7 +76,7 @@ def test_each_kind_has_the_statuses_that_nodes_give_it(daemon: str, kinds: dict[
 
 def test_the_table_has_all_classes() -> None:
     # Some errors of jobs come from the job's state, and not from the status of a request.
-    of_jobs = {python_class for python_class, _, _ in table("Errors of jobs")}
+    of_jobs = {python_class for python_class, _, _ in table("Job errors")}
     assert {row.python_class for row in ROWS} | of_jobs == set(CLASSES)
 
 
@@ -97,7 +97,7 @@ def test_python_raises_the_class_of_the_row(row: Row) -> None:
 def test_the_page_has_all_base_classes() -> None:
     documented = {
         (base, name)
-        for bases, names in table("Classes in Python")
+        for bases, names in table("Python exception hierarchy")
         for base in bases.split(", ")
         for name in names.split(", ")
     }

@@ -12,10 +12,8 @@ from tests.manual.examples import Block
 SHOWN = ("output", "mermaid")
 # The blocks that no test runs: the page, the beginning of the block, and the reason.
 NOT_RUN = [
-    ("ARCHITECTURE.md", "", "it has only a diagram"),
     ("CONTRIBUTING.md", "", "these commands build the project and run these tests"),
     ("cluster-tests/earlier/README.md", "", "it builds an earlier release"),
-    ("docs/start/concepts.md", "client ──► node", "it is a diagram"),
     (
         "docs/reference/evidence-format.md",
         "snakepit/<cluster id>",

@@ -58,7 +58,7 @@ def run(platform: Platform, block: Block, node_id: int = 0) -> None:
 
 
 @needs_nodes
-@examples_of("docs/operations/remote.md", "A container platform")
+@examples_of("docs/operations/remote.md", "Kubernetes")
 @examples_of("docs/operations/operating.md", "A pod has lost its volume", name="runbook")
 def test_life_of_a_cluster(platform: Platform, examples: list[Block], runbook: list[Block]) -> None:
     [image, create, pool, user, settings, grow, shrink, wait, restore] = examples

@@ -110,7 +110,7 @@ def test_files_and_pipes(laptop: Machine, examples: list[Block]) -> None:
         assert "depth" in laptop.run(export)
 
 
-@examples_of("docs/reference/commands.md", "Values that others change too")
+@examples_of("docs/reference/commands.md", "Concurrent updates")
 def test_shared_values(laptop: Machine, examples: list[Block]) -> None:
     laptop.run("snakepit session create demo || true; snakepit var set earlier 1 -s demo")
     # The session is younger than the ten minutes of the page.
@@ -127,7 +127,7 @@ def test_shared_values(laptop: Machine, examples: list[Block]) -> None:
     assert not re.search("visits|chat|mode", names)
 
 
-@examples_of("docs/reference/commands.md", "Many objects")
+@examples_of("docs/reference/commands.md", "Bulk deletion")
 def test_many_objects(laptop: Machine, examples: list[Block]) -> None:
     laptop.run("for name in job-1 job-2 jobs; do snakepit session create $name; done")
     [block] = examples
@@ -142,7 +142,7 @@ def test_access_rules(laptop: Machine, examples: list[Block]) -> None:
     assert laptop.run(f"python -c {shlex.quote(ACCESS)}", rules.text) == "denied\n"
 
 
-@examples_of("docs/operations/pools.md", "Pools without workers")
+@examples_of("docs/operations/pools.md", "Workers that fail to start")
 def test_error_of_a_pool(laptop: Machine, examples: list[Block]) -> None:
     [error] = examples
     (laptop.home / "broken.py").write_text("import no_such_library\n")

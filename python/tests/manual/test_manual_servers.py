@@ -104,9 +104,9 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
     assert members() == [1, 2, 4, 5, 6]
 
 
-@examples_of("docs/operations/security.md", "Users")
+@examples_of("docs/operations/security.md", "Users and access tokens")
 @examples_of("docs/reference/commands.md", "Connections", name="connections")
-@examples_of("docs/guides/mcp.md", "Access", name="mcp")
+@examples_of("docs/guides/mcp.md", "Authentication", name="mcp")
 @examples_of("docs/guides/sessions.md", language="text", name="sessions")
 def test_user(
     servers: list[Machine],
@@ -150,7 +150,7 @@ def test_user(
 
 
 @examples_of("docs/reference/metrics.md")
-@examples_of("docs/operations/remote.md", "Certificates", name="certificates")
+@examples_of("docs/operations/remote.md", "TLS certificates", name="certificates")
 def test_metrics_from_other_machines(
     servers: list[Machine], examples: list[Block], certificates: list[Block]
 ) -> None:

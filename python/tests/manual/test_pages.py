@@ -114,7 +114,7 @@ def test_readme(user: User, tmp_path: Path) -> None:
     write_script(tmp_path / "scripts/test")
     output = user.follow(README, Path(sys.executable))
     assert "all checks passed" in output
-    assert re.search(r'"best": 0.3,\s+"rate": 0.2', output)
+    assert "Your order: pizza, salad, tea" in output
     assert len(re.findall(r" ok$", output.rpartition("VERDICT")[2], re.MULTILINE)) == 3
 
 

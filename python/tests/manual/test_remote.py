@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 pytestmark = needs_nodes
 
 PAGE = "docs/operations/remote.md"
-THREE_SERVERS = "Three servers, a laptop and a colleague"
+THREE_SERVERS = "Production setup with systemd"
 SERVERS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 # Writes and calls until its input ends. Each request must succeed.
 LOAD = """
@@ -78,7 +78,7 @@ def write_settings(servers: Sequence[Machine], settings: str) -> None:
         (server.folder / path).write_text(text)
 
 
-@examples_of(PAGE, "Two machines and a laptop")
+@examples_of(PAGE, "Quick setup on two machines")
 def test_two_machines_and_a_laptop(network: Network, examples: list[Block]) -> None:
     machines = [network.add(name, f"10.0.0.{number}") for number, name in enumerate(("a", "b", "laptop"), 1)]
     [block] = [example.text for example in examples]
@@ -117,7 +117,7 @@ def end_load(load: subprocess.Popen[str]) -> None:
     assert int(output) > 10
 
 
-@examples_of(PAGE, "From `insecure` to encryption")
+@examples_of(PAGE, "Enable encryption on a running cluster")
 def test_from_insecure_to_encryption(network: Network, examples: list[Block]) -> None:
     servers = [network.add(name, address) for name, address in SERVERS.items()]
     clients = [network.add("plain", "10.0.0.11"), network.add("encrypted", "10.0.0.12")]
@@ -161,8 +161,8 @@ def start_encrypted(network: Network) -> Reader:
     return reader
 
 
-@examples_of(PAGE, "A proxy in front")
-@examples_of(PAGE, "Certificates", name="certificates")
+@examples_of(PAGE, "Load balancers and proxies")
+@examples_of(PAGE, "TLS certificates", name="certificates")
 def test_proxies(network: Network, examples: list[Block], certificates: list[Block]) -> None:
     reader = start_encrypted(network)
     laptop = reader.machines["laptop"]

@@ -82,7 +82,7 @@ def test_wrong_params_get_an_error_with_the_id(mcp: Mcp) -> None:
         ("POST", "/mcp/", 200, '"result"'),
         ("POST", "/", 405, "use /mcp"),
         ("GET", "/sse", 404, "use /mcp"),
-        ("POST", "/register", 400, '"error_description":"the token is missing or wrong'),
+        ("POST", "/register", 400, '"error_description":"the token is missing or invalid'),
     ],
 )
 def test_addresses_that_clients_try(mcp: Mcp, method: str, path: str, status: int, text: str) -> None:

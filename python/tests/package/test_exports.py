@@ -17,7 +17,7 @@ from tests.support import methods
 
 def test_exports_are_documented() -> None:
     readme = (Path(__file__).parents[2] / "README.md").read_text()
-    section = readme.partition("\n## What the package offers\n")[2].partition("\n#")[0]
+    section = readme.partition("\n## API overview\n")[2].partition("\n#")[0]
     rows = [line for line in section.splitlines() if line.startswith("| ")]
     documented = {name for row in rows for name in row.split("`")[1::2] if not name.startswith(".")}
     # One sentence below the table explains the variants for asyncio.

@@ -49,7 +49,7 @@ def put_program(folder: Path) -> str:
 
 
 def hint_of_local_cluster() -> str:
-    with pytest.raises(errors.Invalid, match="there is no program snakepit") as caught:
+    with pytest.raises(errors.Invalid, match="executable not found: snakepit") as caught:
         LocalCluster().start()
     return caught.value.hint
 

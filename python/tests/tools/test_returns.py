@@ -115,5 +115,5 @@ def test_wrong_annotation_is_only_a_warning(caplog: pytest.LogCaptureFixture) ->
 
     with testing.connect(Tools) as client:
         [warning] = caplog.messages
-        assert warning.startswith("the tool load may run in vain: by its annotation, its result is of type ")
+        assert warning.startswith("the tool load may fail: by its annotation, its result is of type ")
         assert client.call("load").value == {"weights": 3}

@@ -115,7 +115,7 @@ def test_a_response_has_time_while_it_grows() -> None:
         peer.write(frames.DATA, 0, slow.stream, b"x")
         peer.connection.check_time(now)
         assert [call for call in calls if not call.is_done] == running
-    assert "no answer within the time limit" in error_of(silent).message
+    assert "the request timed out" in error_of(silent).message
 
 
 @pytest.mark.parametrize(

@@ -203,7 +203,7 @@ def caller(stack: contextlib.ExitStack, monkeypatch: pytest.MonkeyPatch) -> Call
 
 def both(haproxy: list[Block]) -> list[Block]:
     [example] = haproxy
-    return [*read(PAGE, "A proxy in front", "nginx"), example]
+    return [*read(PAGE, "Load balancers and proxies", "nginx"), example]
 
 
 def assert_success(futures: dict[str, Any]) -> None:

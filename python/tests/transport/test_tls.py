@@ -93,7 +93,7 @@ def test_a_wrong_time_is_not_taken_for_a_wrong_key(year: int, problem: str) -> N
     try:
         with (
             snakepit.connect(f"snakepit://127.0.0.1:{node.port}/?key={authority.key}") as client,
-            pytest.raises(errors.Unavailable, match=f"^by the clock of this machine, .* {problem};"),
+            pytest.raises(errors.Unavailable, match=f"^according to this machine's clock, .* {problem};"),
         ):
             client.ping()
     finally:

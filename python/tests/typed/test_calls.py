@@ -96,7 +96,7 @@ def _lecture(session: str = "morning") -> None: ...
         (tools.step, (1,), {"rate": 1}, "got the argument rate twice"),
         (tools.step, (1,), {"timeout_s": 1}, "takes no argument timeout_s"),
         (JobOptions().bind(tools.origin), (), {}, "is bound to JobOptions"),
-        (CallOptions().bind(tools.origin), (), {"options": CallOptions()}, "has options twice"),
+        (CallOptions().bind(tools.origin), (), {"options": CallOptions()}, "were passed twice"),
     ],
 )
 def test_refusals_before_the_call(
@@ -108,7 +108,7 @@ def test_refusals_before_the_call(
 
 def test_calls_by_name_take_no_arguments_by_position(client: Any) -> None:
     for method in (client.call, client.stream, client.submit):
-        with pytest.raises(TypeError, match="need names"):
+        with pytest.raises(TypeError, match="must be keywords"):
             method("walk", None, 1)
 
 
@@ -132,9 +132,7 @@ def test_pickles_find_the_base_of_adapters() -> None:
 
 def test_the_literal_has_all_types_of_the_manual() -> None:
     table = (
-        (Path(__file__).parents[3] / "docs/reference/values.md")
-        .read_text()
-        .partition("## Types of variables")[2]
+        (Path(__file__).parents[3] / "docs/reference/values.md").read_text().partition("## Variable types")[2]
     )
     cells = " ".join(re.findall(r"(?m)^\|(.*?)\|", table))
     assert set(re.findall(r"`(\w+)`", cells)) == set(get_args(snakepit.VariableType))

@@ -146,7 +146,9 @@ def test_table_is_verified_after_its_conversion(
 
 
 @pytest.mark.parametrize(
-    "folder", sorted(EARLIER.glob("format-*/expected/*")), ids=lambda path: str(path)[-17:]
+    "folder",
+    sorted(file.parent for file in EARLIER.glob("format-*/expected/*/events.jsonl.gz")),
+    ids=lambda path: str(path)[-17:],
 )
 def test_recorded_exports_verify(folder: Path) -> None:
     data = gzip.decompress((folder / "events.jsonl.gz").read_bytes())

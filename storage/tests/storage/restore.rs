@@ -255,7 +255,7 @@ fn a_restore_to_an_earlier_moment_undoes_no_removal() {
     for (until, expected) in [
         (
             Moment::TimeMs(999),
-            "there are no events before this moment",
+            "there are no events before this point in time",
         ),
         (
             Moment::Position(10),

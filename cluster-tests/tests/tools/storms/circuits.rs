@@ -215,7 +215,7 @@ async fn a_call_that_waited_too_long_never_runs() {
                 assert!(
                     error.contains("deadline")
                         || error.contains("no answer")
-                        || error.contains("given up"),
+                        || error.contains("gave up"),
                     "{error}"
                 );
             }

@@ -12,28 +12,28 @@ pub(crate) struct Args {
     /// Settings file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Directory for the log, the state and the snapshots (node.data_dir)
+    /// Directory for the log, state and snapshots (node.data_dir)
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Address for clients (listen.client)
+    /// Address to listen on for clients (listen.client)
     #[arg(long, value_name = "IP:PORT")]
     listen_client: Option<SocketAddr>,
-    /// Address for other nodes (listen.peer)
+    /// Address to listen on for other nodes (listen.peer)
     #[arg(long, value_name = "IP:PORT")]
     listen_peer: Option<SocketAddr>,
-    /// Address for health checks and metrics (listen.http)
+    /// Address to listen on for health checks and metrics (listen.http)
     #[arg(long, value_name = "IP:PORT")]
     listen_http: Option<SocketAddr>,
-    /// Set one setting, for example raft.snapshot_entries=50000; may be repeated
+    /// Override a setting, for example raft.snapshot_entries=50000; may be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Serve everybody who can connect, also in plain text from other machines (node.insecure)
+    /// Serve anyone who can connect, even over unencrypted connections from other machines (node.insecure)
     #[arg(long)]
     insecure: bool,
-    /// Number of threads that serve requests; the default is one for each processor
+    /// Number of threads that serve requests; defaults to one per CPU
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_024))]
     pub(crate) threads: Option<u16>,
-    /// Print all settings with their sources, and exit; the output may contain secrets of pools
+    /// Print every setting and where it comes from, then exit; the output may contain pool secrets
     #[arg(long)]
     print_config: bool,
 }

@@ -199,7 +199,7 @@ fn all_metrics_of_the_interface_have_a_help_text() {
     for name in names {
         assert!(page.contains(&format!("# HELP {name} ")), "{name}");
     }
-    let help = "When the last backup was complete, in seconds since 1970; 0 if there is none\n";
+    let help = "When the last backup completed, as a Unix timestamp; 0 if there is none\n";
     assert!(page.contains(help), "{page}");
 }
 

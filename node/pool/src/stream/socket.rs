@@ -51,7 +51,7 @@ pub fn socket_path(data_dir: &Path) -> io::Result<PathBuf> {
     Err(io::Error::new(
         last_error.kind(),
         format!(
-            "cannot create the workers' socket: {last_error}; hint: use a data folder with a shorter path"
+            "cannot create the workers' socket: {last_error}; hint: use a data directory with a shorter path"
         ),
     ))
 }

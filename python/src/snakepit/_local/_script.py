@@ -29,16 +29,17 @@ def run_as_script(
     shutdown_timeout_s: float = SHUTDOWN_TIMEOUT_S,
     **options: Any,
 ) -> Any:
-    """Start a cluster of one node, run `main(client)`, and stop the cluster, also after an error.
+    """Start a single-node cluster, run `main(client)`, and stop the cluster, even if `main` raises.
 
-    An async `main` gets an `AsyncClient`. The options are those of `LocalCluster`. `exit_mode` is one of
+    An async `main` receives an `AsyncClient`. Other options are passed to `LocalCluster`. `exit_mode` is one
+    of:
 
-    - `auto`: returns the result of `main` or raises its exception. In the main thread, SIGTERM becomes
-      SystemExit(143), so that the cluster is stopped properly.
-    - `none`: the same, but signal handlers are not changed. After a signal, the end of the process stops the
-      cluster.
-    - `exit`: ends the process with 0, the code of a SystemExit, 1 if `main` raised an exception, or 128 plus
-      the number of the signal.
+    - `auto`: return the result of `main`, or propagate its exception. On the main thread, SIGTERM raises
+      SystemExit(143), so that the cluster shuts down cleanly.
+    - `none`: the same, but without installing signal handlers. After a signal, the cluster stops when the
+      process exits.
+    - `exit`: exit the process. The status is 0 on success, the code of a SystemExit, 1 after any other
+      exception, or 128 plus the signal number.
     """
     if exit_mode not in ("auto", "none", "exit"):
         raise Invalid(f"exit_mode is {exit_mode!r}; it must be 'auto', 'none' or 'exit'")

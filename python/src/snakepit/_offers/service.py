@@ -26,7 +26,7 @@ STOP_TIMEOUT_S: Final = 10.0
 
 
 class Service:
-    """Tools that this process offers, from a separate thread, until `stop` or the end of the `with` block."""
+    """An external worker that serves tools from a background thread until `stop` or the block exits."""
 
     def __init__(self, offers: Offers, name: str, timeout_s: float) -> None:
         self.name = name
@@ -48,11 +48,11 @@ class Service:
 
     @property
     def nodes(self) -> list[int]:
-        """The ids of the nodes that can call the tools now."""
+        """The ids of the nodes that can currently call the tools."""
         return self._offers.nodes
 
     def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Withdraw the tools. Running calls have `timeout_s` seconds to finish. Later calls do nothing."""
+        """Stop serving, giving running calls `timeout_s` seconds to finish. Safe to call again."""
         with self._stopping:
             if self._stopped.is_set():
                 return
@@ -66,7 +66,7 @@ class Service:
         return self._stopped.wait(timeout_s)
 
     def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Serve until SIGINT or SIGTERM, then stop. Call it in the main thread."""
+        """Serve until SIGINT or SIGTERM, then stop. Must be called from the main thread."""
         with stop_signals() as signals:
             serve_until(self, signals, stop_timeout_s)
 
@@ -94,7 +94,7 @@ class Service:
 
 
 class AsyncService:
-    """`Service` for the running event loop: from `start` to `stop`, or within `async with`."""
+    """A `Service` that runs on the current event loop. Use `async with`, or call `start` and `stop`."""
 
     def __init__(self, offers: Offers, name: str, timeout_s: float) -> None:
         self.name = name
@@ -106,13 +106,13 @@ class AsyncService:
 
     @property
     def nodes(self) -> list[int]:
-        """The ids of the nodes that can call the tools now."""
+        """The ids of the nodes that can currently call the tools."""
         return self._offers.nodes
 
     async def start(self) -> None:
-        """Offer the tools. Raises Refused if a node refuses them, Unavailable if no node answers."""
+        """Start serving. Raises Refused if a node rejects the tools, Unavailable if no node responds."""
         if self._started:
-            raise Refused("this service was started before", hint="create a new service")
+            raise Refused("this service has already been started", hint="create a new service")
         self._started = True
         self._offers.when_replaced(self._stop_later)
         try:
@@ -125,7 +125,7 @@ class AsyncService:
         self._stop_task = asyncio.create_task(self.stop())
 
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Withdraw the tools. Running calls have `timeout_s` seconds to finish. Later calls do nothing."""
+        """Stop serving, giving running calls `timeout_s` seconds to finish. Safe to call again."""
         if self._started and not self._stopped.is_set():
             self._stopped.set()
             await self._offers.stop(timeout_s)
@@ -138,7 +138,7 @@ class AsyncService:
             return False
 
     async def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Serve until SIGINT or SIGTERM, then stop. Call it in the loop of the main thread."""
+        """Serve until SIGINT or SIGTERM, then stop. Must run on the main thread's event loop."""
         loop = asyncio.get_running_loop()
         stop_requested = asyncio.Event()
         numbers = (signal.SIGINT, signal.SIGTERM)
@@ -173,21 +173,24 @@ def serve(
     principal: str = "",
     timeout_s: float = START_TIMEOUT_S,
 ) -> Service:
-    """Offer tools of this process to the cluster. `name` works like the name of a pool.
+    """Serve tools from this process as an external worker, which the cluster calls an offer.
 
-    `tools` is a path such as `pkg.mod` or `pkg.mod.Class`, a module, a class, or a list of functions, with or
-    without the decorator `tool`. The service opens a stream to each of the `endpoints`, which have the
-    same forms and defaults as those of `connect`. These nodes call the tools directly; the other nodes of the
-    cluster send their calls through them. If a stream breaks, its calls are cancelled and it is opened again,
-    with increasing delays, while the other streams continue. At most `slots` calls run at the same time, over
-    all streams.
+    - `tools`: an import path such as `pkg.mod` or `pkg.mod.Class`, a module, a class, or a list of functions,
+      with or without the `tool` decorator.
+    - `endpoints`: the nodes to connect to, with the same forms and defaults as in `connect`.
+    - `name`: works like a pool name.
+    - `slots`: the maximum number of concurrent calls, across all nodes.
 
-    If this process has a service with the same `name` at one of the `endpoints`, the new service replaces it.
-    So a notebook cell can be run again. Calls that are running continue.
+    The service opens a stream to each endpoint. Those nodes call the tools directly, and other nodes forward
+    their calls through them. If a stream breaks, its calls are cancelled and it reconnects with backoff,
+    without affecting the other streams.
 
-    Returns after each node was tried and at least one accepted the tools. Raises Invalid if there are no
-    tools, Refused if a node refuses them, and Unavailable if no node answers within `timeout_s` or if one
-    has another key than the connection string.
+    A new service replaces any service in this process that has the same `name` and shares an endpoint, so you
+    can rerun a notebook cell. Running calls continue.
+
+    Returns once every node has been tried and at least one has accepted the tools. Raises Invalid if there
+    are no tools, and Refused if a node rejects them. Raises Unavailable if no node responds within
+    `timeout_s`, or if a node's key doesn't match the connection string.
     """
     return Service(_offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s)
 
@@ -202,7 +205,7 @@ def serve_async(
     principal: str = "",
     timeout_s: float = START_TIMEOUT_S,
 ) -> AsyncService:
-    """`serve` for the running event loop. The tools are offered within `async with`."""
+    """The asyncio version of `serve`. The tools are served inside an `async with` block."""
     return AsyncService(
         _offers(tools, endpoints, name=name, slots=slots, principal=principal), name, timeout_s
     )

@@ -154,7 +154,7 @@ async fn only_a_trusted_state_with_the_same_history_is_copied() {
     let group = cluster.group(leader);
     let committed = cluster.store(leader).head().applied.unwrap();
     group.set_trust(Trust::InDoubt).await;
-    assert!(error_of(committed).await.contains("wrong or in doubt"));
+    assert!(error_of(committed).await.contains("may be damaged"));
     group.set_trust(Trust::Right).await;
     client
         .pull_snapshot(&store, 0, Some(committed))
@@ -164,7 +164,7 @@ async fn only_a_trusted_state_with_the_same_history_is_copied() {
     // `Wrong` is final, and the node no longer leads.
     group.set_trust(Trust::Wrong).await;
     group.set_trust(Trust::Right).await;
-    assert!(error_of(committed).await.contains("wrong or in doubt"));
+    assert!(error_of(committed).await.contains("may be damaged"));
     assert_ne!(cluster.leader().await, leader);
 }
 

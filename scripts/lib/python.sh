@@ -51,7 +51,9 @@ need_venv() {
         "$key dev "* | "$key test test" | "$key "*" demo") return ;;
     esac
     say 'installing the Python package into .venv'
-    [ "$(.venv/bin/python --version 2>/dev/null)" = "$("$1" --version)" ] && [ -x .venv/bin/pip ] || "$1" -m venv --clear .venv
+    if [ "$(.venv/bin/python --version 2>/dev/null)" != "$("$1" --version)" ] || [ ! -x .venv/bin/pip ]; then
+        "$1" -m venv --clear .venv
+    fi
     .venv/bin/python -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
     use_pip_settings .venv/bin/python
     local packages=(--group python/pyproject.toml:test)

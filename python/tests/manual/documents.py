@@ -120,7 +120,8 @@ class Page:
         process.stdin.flush()
         printed: list[str] = []
         for line_of_output in process.stdout:
-            if line_of_output == f"{_END}\n":
-                return "".join(printed)
+            # The output of a block may lack its final newline.
+            if line_of_output.endswith(f"{_END}\n"):
+                return "".join(printed) + line_of_output.removesuffix(f"{_END}\n")
             printed.append(line_of_output)
         raise AssertionError(f"{self._path.name}:{line}: the block fails:\n{''.join(printed)}")

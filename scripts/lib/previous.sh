@@ -1,9 +1,11 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=0e69e7b8
-previous_dir=$cache/release-$previous_commit
+previous_commit=0e69e7b816cb02c49885d9d121279be6ea93c003
+previous_dir=$cache/release-${previous_commit:0:8}
 
-need_previous() { [ -x "${SNAKEPIT_PREVIOUS_BIN:-$previous_dir/snakepit}" ] || locked previous build_previous; }
+need_previous() {
+    [ "${SNAKEPIT_PREVIOUS_BIN:-$previous_dir/snakepit}" != "$previous_dir/snakepit" ] || locked previous build_previous
+}
 
 # use_previous: set the binary and the Python of that release, unless the caller has chosen another build.
 use_previous() {
@@ -12,7 +14,7 @@ use_previous() {
 }
 
 build_previous() {
-    if [ -x "$previous_dir/snakepit" ]; then return; fi # another run built it while this one waited
+    if [ -x "$previous_dir/snakepit" ]; then return; fi
     git cat-file -e "$previous_commit" 2>/dev/null ||
         fail "this clone lacks the previous release, commit $previous_commit" 'git fetch --unshallow'
     say 'building the previous release, once per machine'

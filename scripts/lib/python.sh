@@ -34,12 +34,22 @@ venv_key() {
     } | digest
 }
 
-# use_pip_settings PYTHON: uv reads none of pip's settings. Give it the mirror and the certificates of this machine.
+# uv reads none of pip's settings, so this gives it the mirrors and certificates of this machine.
 use_pip_settings() {
-    local index
-    index=${PIP_INDEX_URL:-$("$1" -m pip config get global.index-url 2>/dev/null || true)}
-    if [ -n "$index" ]; then export UV_DEFAULT_INDEX=${UV_DEFAULT_INDEX:-$index}; fi
+    local line value
     export UV_SYSTEM_CERTS=true
+    # The environment comes first in this list, and wins.
+    while read -r line; do
+        value=${line#*=\'} && value=${value%\'} && value=${value//\\n/ }
+        case ${line%%=*} in
+            *.index-url) export UV_DEFAULT_INDEX=${UV_DEFAULT_INDEX:-$value} ;;
+            *.extra-index-url) export UV_INDEX=${UV_INDEX:-$value} UV_INDEX_STRATEGY=unsafe-best-match ;;
+            *.trusted-host) export UV_INSECURE_HOST=${UV_INSECURE_HOST:-$value} ;;
+            *.cert) export SSL_CERT_FILE=${SSL_CERT_FILE:-$value} ;;
+            *.find-links) if [ -e "$value" ] || [[ $value == *://* ]]; then export UV_FIND_LINKS=${UV_FIND_LINKS:-$value}; fi ;;
+            *.no-index) export UV_OFFLINE=true ;;
+        esac
+    done < <(.venv/bin/python -m pip config list)
 }
 
 # need_venv PYTHON [demo|test|dev]: create or update the environment if necessary. Each level includes the previous one:
@@ -55,7 +65,7 @@ need_venv() {
         "$1" -m venv --clear .venv
     fi
     .venv/bin/python -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
-    use_pip_settings .venv/bin/python
+    use_pip_settings
     local packages=(--group python/pyproject.toml:test)
     case $level in
         demo) packages=(-e './python[demo]') ;;
@@ -75,7 +85,7 @@ need_venv() {
 lock_packages() {
     local name project=python/pyproject.toml
     local compile=(.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command scripts/fix)
-    use_pip_settings .venv/bin/python
+    use_pip_settings
     "${compile[@]}" "$project" --all-extras --group "$project:test" --group "$project:tools" -o "$1/dev.txt"
     for name in mcp-1 fastmcp-tasks schemathesis; do "${compile[@]}" --group "$project:$name" -o "$1/$name.txt"; done
 }

@@ -20,7 +20,7 @@ PYTEST = ["env", "--chdir=python", "../.venv/bin/python", "-m", "pytest"]
 _SETUP = {
     CORE: ["--test"],
     "lint": ["--dev"],
-    "faults": ["--test", "iproute2"],
+    "faults": ["--test"],
     "compat": ["--extended"],
     "interop": ["--extended", "npm", "chromium"],
     "release": ["--extended", "npm", "chromium", "debhelper", "lintian"],
@@ -43,7 +43,8 @@ _LONGER = {
     "test_complaints.py": ("SNAKEPIT_ROUNDS", 500),
     "test_lost_nodes.py": ("SNAKEPIT_ROUNDS", 10),
 }
-_SOAK_TIMEOUT_S = 3600
+# The same as in the profile `long` of .config/nextest.toml.
+_LONG_TIMEOUT_S = 3600
 # The programs that tests start.
 _PROGRAMS = ["--bin=snakepit", "--example=tamper"]
 # Stages that only compute get the CPU time in which tests wait.
@@ -55,7 +56,7 @@ def plan(
     selected: Collection[str], languages: Collection[str], names: Sequence[str], seed: int
 ) -> list[Stage]:
     """The stages for the tests of these suites in these languages, and for the tests with these names."""
-    named = {suites.suite_of(test.id) for name in names for test in selection.find(ROOT, name)}
+    named = {suites.suite_of(test.id) for name in names for test in _find(name)}
     needed = {*selected, *named}
     options = sorted({option for suite in needed for option in _SETUP[suite]})
     stages = [Stage("setup", ["scripts/setup", *options], is_alone=True), _build(selected, languages)]
@@ -65,7 +66,7 @@ def plan(
     ready = stages[-1].name
     tests = _suites(set(selected) - {"lint", SOAK}, languages, seed)
     if names:
-        tests += _named("named", names, seed, is_long=SOAK in named)
+        tests += _named("named", names, seed, has_soak=SOAK in named)
     if SOAK in selected:
         tests += _soak(seed)
     # Each of these stages uses all cores, so they run one at a time.
@@ -80,7 +81,9 @@ def plan(
         spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs"]
     # Clippy holds Cargo's lock for minutes, and nextest needs it to start, so the lints come last.
     for name, command in reversed(spare.items()):
-        stages.append(Stage(name, [*_IN_SPARE_TIME, *command], ["build"], [ready]))
+        stages.append(
+            Stage(name, [*_IN_SPARE_TIME, *command], ["setup" if name == "lints" else "build"], [ready])
+        )
         ready = name
     return stages
 
@@ -92,7 +95,8 @@ def pytest_suites(names: Collection[str]) -> list[str]:
 
 
 def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
-    targets = [*_PROGRAMS, *(["--tests"] if selected and "rust" in languages else [])]
+    has_rust = "rust" in languages and {"lint", *suites.with_tests("rust")} & set(selected)
+    targets = [*_PROGRAMS, *(["--tests"] if has_rust else [])]
     if {"faults", SOAK} & set(selected) and "rust" in languages:
         targets.append("--bins")
     else:
@@ -102,52 +106,65 @@ def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
 
 def _suites(selected: Collection[str], languages: Collection[str], seed: int) -> list[Stage]:
     stages = []
-    if selected and "rust" in languages:
+    if "rust" in languages and suites.with_tests("rust") & set(selected):
         # The simulation compiles the Raft crate once more.
         crates = ["--workspace", *([] if "faults" in selected else ["--exclude=snakepit-simulation"])]
         stages.append(_nextest("rust", [*crates, "--tests", "-E", suites.filterset(selected)], seed))
-    if selected and "python" in languages:
+    if "python" in languages and suites.with_tests("python") & set(selected):
         # The tests of one file share clusters, so they stay in one process.
         processes = [f"--numprocesses={len(os.sched_getaffinity(0))}", "--dist=loadfile"]
         stages.append(_pytest("python", [*pytest_suites(selected), *processes], seed))
     return stages
 
 
+def _find(name: str) -> list[selection.Test]:
+    """The tests with this name. Those of `soak` need a long build, so they only match on their own."""
+    found = selection.find(ROOT, name)
+    return [test for test in found if suites.suite_of(test.id) != SOAK] or found
+
+
 def _named(
-    label: str, names: Sequence[str], seed: int, *, is_long: bool, variables: Mapping[str, str] = {}
+    label: str, names: Sequence[str], seed: int, *, has_soak: bool = False, sizes: Mapping[str, str] = {}
 ) -> list[Stage]:
     """The stages for the tests with these names. They build and import only what these tests need."""
-    places = {test.place for name in names for test in selection.find(ROOT, name)}
+    places = {test.place for name in names for test in _find(name)}
     stages = []
     if programs := sorted(place for place in places if isinstance(place, selection.Program)):
-        options = [*selection.cargo_options(programs), "--no-tests=warn", "--run-ignored=all", *names]
-        stages.append(_nextest(f"{label} rust", options, seed, "soak" if is_long else "default"))
+        options = [*selection.cargo_options(programs), "--no-tests=warn", *names]
+        stages.append(_nextest(f"{label} rust", [*options, *(["--run-ignored=all"] * has_soak)], seed, sizes))
     if files := sorted(str(place) for place in places if isinstance(place, Path)):
-        options = [*files, "-k", " or ".join(names), *([f"--timeout={_SOAK_TIMEOUT_S}"] if is_long else [])]
-        stages.append(_pytest(f"{label} python", options, seed))
-    return [replace(stage, variables={**stage.variables, **variables}) for stage in stages]
+        stages.append(_pytest(f"{label} python", [*files, "-k", " or ".join(names)], seed, sizes))
+    return stages
 
 
 def _soak(seed: int) -> list[Stage]:
     """The previous release, and variants of CI's tests with a fresh seed or more rounds."""
     selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
-    stages = [_nextest("previous release", selected, seed, "soak")]
+    stages = [_nextest("previous release", selected, seed)]
     stages += _suites([CORE, "faults"], ["rust", "python"], seed)
     stages[1:] = [replace(stage, name=f"reseeded {stage.name}") for stage in stages[1:]]
     for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
-        stages += _named(label, [name], seed, is_long=True, variables={variable: str(size)})
+        stages += _named(label, [name], seed, sizes={variable: str(size)})
     return [*stages, Stage("long simulation", [_SIMULATION, "--seeds", "1000", "--from", str(seed)])]
 
 
-def _nextest(name: str, options: Sequence[str], seed: int, profile: str = "default") -> Stage:
+def _is_long(sizes: Mapping[str, str]) -> bool:
+    """Whether `soak` or the user has made tests longer, so that they need a longer timeout."""
+    return any(variable in sizes or variable in os.environ for variable, _ in _LONGER.values())
+
+
+def _nextest(name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}) -> Stage:
+    profile = "long" if _is_long(sizes) else "default"
     command = ["cargo", "nextest", "run", "--locked", "--status-level=slow", f"--profile={profile}", *options]
     # With the last variable, a test that cannot run prints the reason for `report` instead of failing.
     variables = {"SNAKEPIT_SEED": str(seed), "PROPTEST_RNG_SEED": str(seed), "SNAKEPIT_REPORT_SKIPS": "1"}
-    return Stage(name, command, variables=variables, report=ROOT / f"target/nextest/{profile}/junit.xml")
+    report = ROOT / f"target/nextest/{profile}/junit.xml"
+    return Stage(name, command, variables={**variables, **sizes}, report=report)
 
 
-def _pytest(name: str, options: Sequence[str], seed: int) -> Stage:
+def _pytest(name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}) -> Stage:
     report = LOGS / "junit.xml"
-    command = [*PYTEST, f"--junitxml={report}", f"--hypothesis-seed={seed}", *options]
-    return Stage(name, command, variables={"SNAKEPIT_SEED": str(seed)}, report=report)
+    timeout = [f"--timeout={_LONG_TIMEOUT_S}"] if _is_long(sizes) else []
+    command = [*PYTEST, f"--junitxml={report}", f"--hypothesis-seed={seed}", *timeout, *options]
+    return Stage(name, command, variables={"SNAKEPIT_SEED": str(seed), **sizes}, report=report)

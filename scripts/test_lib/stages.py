@@ -26,7 +26,7 @@ class Stage:
     # The output of a stage that runs beside others is printed when it ends.
     is_alone: bool = False
     variables: Mapping[str, str] = field(default_factory=dict)
-    # The JUnit file that the command writes.
+    # The JUnit file that the command must write.
     report: Path | None = None
 
 
@@ -77,15 +77,14 @@ def _run(stage: Stage, log: Path, origin: float) -> Result:
             )
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
-    outcome, duration_s = "FAILED" if process.returncode else "passed", time.monotonic() - began
+    report = None
+    if stage.report and stage.report.exists():
+        # The next stage may write the same file.
+        report = Path(shutil.move(stage.report, log.with_suffix(".xml")))
+    has_failed = process.returncode != 0 or (stage.report and not report)
+    outcome, duration_s = "FAILED" if has_failed else "passed", time.monotonic() - began
     output = "" if stage.is_alone else f"==== output of {stage.name}\n{log.read_text(errors='replace')}"
     _print(f"{output}==== {stage.name} {outcome} after {duration_s:.0f} s")
-    # The next stage may write the same file.
-    report = (
-        Path(shutil.move(stage.report, log.with_suffix(".xml")))
-        if stage.report and stage.report.exists()
-        else None
-    )
     return Result(stage.name, outcome, began - origin, duration_s, usage.ru_utime + usage.ru_stime, report)
 
 

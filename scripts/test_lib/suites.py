@@ -36,6 +36,12 @@ def suites_below(start: str) -> set[str]:
     return {suite_of(start), *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(start))}
 
 
+def with_tests(language: str) -> set[str]:
+    """The suites that have tests in `rust` or in `python`."""
+    is_python = language == "python"
+    return {CORE, *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(PYTHON) == is_python)}
+
+
 def filterset(suites: Collection[str]) -> str:
     """The expression with which nextest selects the Rust tests of these suites."""
     # A prefix sorts after those that it overrides.

@@ -9,7 +9,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use futures_util::future::select_all;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, setpgid, wait};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use snakepit_evidence::terminal::{Keep, Stream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -63,13 +64,21 @@ async fn supervise() -> io::Result<u8> {
     }
 }
 
-/// Start the child in its own process group. In ours, it would get Ctrl-C twice, and a node would skip its shutdown.
+/// Start the child, and make sure that it doesn't share our process group. It would get Ctrl-C both from the terminal
+/// and from us, and a node skips its shutdown after a second signal.
 fn spawn() -> io::Result<Pid> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1)).process_group(0);
-    let child = Pid::from_child(&command.spawn()?);
+    command.args(std::env::args_os().skip(1));
     let terminal = io::stdin();
-    if tcgetpgrp(&terminal) == Ok(Pid::INIT) {
+    let foreground = tcgetpgrp(&terminal);
+    // A group outside of the namespace has the terminal, as under `unshare`. The child needs it, so we are the one to leave.
+    if foreground == Err(Errno::OPNOTSUPP) {
+        let child = command.spawn()?;
+        let _ = setpgid(None, None);
+        return Ok(Pid::from_child(&child));
+    }
+    let child = Pid::from_child(&command.process_group(0).spawn()?);
+    if foreground == Ok(Pid::INIT) {
         tcsetpgrp(&terminal, child)?;
         // It has been stopped if it used the terminal before it owned it.
         let _ = kill_process(child, Signal::CONT);

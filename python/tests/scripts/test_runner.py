@@ -24,9 +24,10 @@ def test_a_failure_stops_only_the_stages_that_need_it(runner, tmp_path):
         stages.Stage("a", ["false"]),
         stages.Stage("b", ["true"], needs=["a"]),
         stages.Stage("c", ["true"], after=["a"]),
+        stages.Stage("d", ["true"], report=tmp_path / "never-written.xml"),
     ]
     results = stages.run(plan, tmp_path)
-    assert [result.outcome for result in results] == ["FAILED", "not run", "passed"]
+    assert [result.outcome for result in results] == ["FAILED", "not run", "passed", "FAILED"]
     assert not runner("report").summarise(results, [])
 
 
@@ -72,7 +73,13 @@ def test_a_name_gets_the_setup_of_its_suite(runner):
 
     assert setup("test_runner.py") == ["--test"]
     assert "--previous" in setup("mixed_releases")
+    assert "--previous" not in setup("promises::")
     assert "chromium" in setup("test_screens.py")
+
+
+def test_a_suite_gets_no_stage_for_a_language_without_tests(runner):
+    stages = runner("plans").plan(["interop"], ["rust", "python"], [], 1)
+    assert [stage.name for stage in stages] == ["setup", "build", "python"]
 
 
 def test_soak_names_tests_that_exist(runner):

@@ -66,7 +66,10 @@ class Service:
         return self._stopped.wait(timeout_s)
 
     def serve_forever(self, stop_timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Serve until SIGINT or SIGTERM, then stop. Must be called from the main thread."""
+        """Serve until SIGINT or SIGTERM, then stop. Must be called from the main thread.
+
+        This call installs the signal handlers. An earlier signal has its usual effect.
+        """
         with stop_signals() as signals:
             serve_until(self, signals, stop_timeout_s)
 

@@ -125,7 +125,7 @@ fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
     let problem = |problem: String| ConfigError(vec![problem]);
     let text = fs::read_to_string(path).map_err(|error| {
         problem(format!(
-            "cannot read the settings file {name}: {error}; hint: check the path given to --config"
+            "cannot read the settings {name}: {error}; hint: check the path given to --config"
         ))
     })?;
     let settings = toml::from_str(&text).map_err(|error| {

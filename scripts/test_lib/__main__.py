@@ -30,7 +30,7 @@ _SUITES = {
     **{suite: {suite} for suite in (CORE, *EXTENDED, SOAK)},
     "extended": {*EXTENDED},
     "all": {CORE, *EXTENDED},
-    **{language: {CORE, *EXTENDED} - {"lint"} for language in _LANGUAGES},
+    **{language: {CORE, *EXTENDED} for language in _LANGUAGES},
 }
 _FIXED_SEED = 1
 

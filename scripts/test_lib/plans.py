@@ -64,7 +64,7 @@ def plan(
         stages.append(Stage("demo", ["scripts/test_lib/same_build"], ["build"], is_alone=True))
         stages.append(Stage("packages", ["scripts/package", "--fast"], ["build"], ["demo"], is_alone=True))
     ready = stages[-1].name
-    tests = _suites(set(selected) - {"lint", SOAK}, languages, seed)
+    tests = _suites(set(selected) - {SOAK}, languages, seed)
     if names:
         tests += _named("named", names, seed, has_soak=SOAK in named)
     if SOAK in selected:
@@ -73,7 +73,7 @@ def plan(
     for stage in tests:
         stages.append(replace(stage, needs=["build"], after=[stages[-1].name], is_alone=True))
     spare = {}
-    if "lint" in selected:
+    if "lint" in selected and len(languages) > 1:
         spare["lints"] = ["scripts/verify"]
         spare["coverage"] = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
     if "faults" in selected and "rust" in languages:

@@ -275,8 +275,8 @@ def test_run_as_script_with_async_main() -> None:
 
 
 @needs_nodes
-def test_nodes_share_the_processors(cluster: LocalCluster) -> None:
-    flags = [_command(pid).split(b"\0")[-2] for pid in cluster.pids]
+def test_nodes_share_the_processors(three_nodes: LocalCluster) -> None:
+    flags = [_command(pid).split(b"\0")[-2] for pid in three_nodes.pids]
     # A container may get fewer processors than it sees.
     shares = range(1, math.ceil(len(os.sched_getaffinity(0)) / 3) + 1)
     assert len(flags) == 3

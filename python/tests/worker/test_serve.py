@@ -278,7 +278,7 @@ def test_async(nodes: LocalCluster) -> None:
             async with again:
                 assert await service.wait(WAIT_S)
         assert await service.wait()
-        with pytest.raises(errors.Refused, match="before"):
+        with pytest.raises(errors.Refused, match="already been started"):
             await service.start()
 
     asyncio.run(run())

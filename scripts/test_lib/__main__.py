@@ -58,7 +58,7 @@ def main() -> int:
     is_ci = bool(os.environ.get("CI"))
     if is_ci:
         # Nothing is compiled a second time there.
-        os.environ["CARGO_INCREMENTAL"] = "0"
+        os.environ.setdefault("CARGO_INCREMENTAL", "0")
     LOGS.mkdir(parents=True, exist_ok=True)
     results = run(plan(selected, languages or _LANGUAGES, names, seed), LOGS)
     return 0 if report.summarise(results, names, is_ci=is_ci) else 1

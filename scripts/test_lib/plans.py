@@ -79,8 +79,8 @@ def plan(
     if "faults" in selected and "rust" in languages:
         spare["simulation"] = [_SIMULATION, "--seeds", "100"]
         spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs"]
-    # Clippy holds Cargo's lock for minutes, and nextest needs it to start, so the lints come last.
-    for name, command in reversed(spare.items()):
+    # These also run one at a time. The simulation is last, because it can use all cores after the tests.
+    for name, command in spare.items():
         stages.append(
             Stage(name, [*_IN_SPARE_TIME, *command], ["setup" if name == "lints" else "build"], [ready])
         )

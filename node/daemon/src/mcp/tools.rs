@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn the_session_follows_the_parameters_of_a_tool() {
-        let session = r#""session_id":{"description":"The id returned by create_session.","type":"string"}"#;
+        let session =
+            r#""session_id":{"description":"The id returned by create_session.","type":"string"}"#;
         let two = r#","properties":{"b":{},"a":{} },"required":["b"],"anyOf":[]"#;
         for (schema, session_use, properties, required) in [
             (

@@ -22,8 +22,13 @@ from tests.support.real_nodes import local_cluster
 from tests.support.waiting import Gate
 
 # Tests must not fail on a slow machine, and a failure must print how to repeat it.
+# With the variable CI, Hypothesis would derandomize by itself, and reject the seed of scripts/test.
 settings.register_profile(
-    "snakepit", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+    "snakepit",
+    deadline=None,
+    derandomize=False,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("snakepit")
 

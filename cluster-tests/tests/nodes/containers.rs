@@ -48,6 +48,8 @@ async fn process_1_runs_tools_rejects_outsiders_and_stops_cleanly() {
     }
     let (mut cluster, first) = start().await;
     let node = only_child(first);
+    // Ctrl-Z must not freeze the node.
+    processes::signal(node, Signal::TSTP);
     let answer = run_tool(&cluster.client(), call("echo", json!({"value": 7}))).await;
     assert_eq!(answer.outcome.unwrap(), json!(7));
     run_tool(&cluster.client(), call("orphan", json!({}))).await;

@@ -38,6 +38,16 @@ async fn sighup_does_no_harm() {
 }
 
 #[tokio::test]
+async fn a_node_that_cannot_write_its_log_serves_and_stops_cleanly() {
+    let mut cluster = Cluster::prepare(Spec::nodes(1));
+    cluster.node(1).launcher = ["sh", "-c", r#"exec "$0" "$@" 2>/dev/full"#]
+        .map(str::to_owned)
+        .into();
+    cluster.restart(&[1]).await;
+    assert!(cluster.node(1).stop().success());
+}
+
+#[tokio::test]
 async fn a_flag_sets_the_number_of_threads() {
     let mut cluster = Cluster::prepare(Spec::nodes(1));
     cluster.node(1).launcher = ["sh", "-c", r#"exec "$0" "$@" --threads 200"#]

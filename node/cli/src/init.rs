@@ -54,8 +54,11 @@ async fn supervise() -> io::Result<u8> {
         if SIGNALS[index] != Signal::CHILD {
             let _ = kill_process(child, SIGNALS[index]);
         }
-        while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
-            if pid == child {
+        while let Some((pid, status)) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED)? {
+            // A container has no shell that could undo Ctrl-Z.
+            if status.stopping_signal() == Some(Signal::TSTP.as_raw()) {
+                let _ = kill_process(pid, Signal::CONT);
+            } else if pid == child && !status.stopped() {
                 let killed = status.terminating_signal().map(|number| 128 + number);
                 let code = status.exit_status().or(killed);
                 return Ok(code.and_then(|code| code.try_into().ok()).unwrap_or(1));

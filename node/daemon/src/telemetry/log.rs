@@ -45,6 +45,8 @@ where
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(&settings.level)?)
         .with_writer(writer)
+        // It would report a failed write with `eprintln!`, which panics if the terminal is gone or the disk is full.
+        .log_internal_errors(false)
         .with_ansi(colours);
     Ok(match settings.format {
         LogFormat::Text => {

@@ -129,8 +129,8 @@ impl Client {
         join_all(calls).await
     }
 
-    /// Start a cluster of all nodes that this client knows, as soon as all of them respond. A repeated call succeeds, and
-    /// tells nodes that have all moved where the others are.
+    /// Start a cluster of all nodes that this client knows, as soon as all of them respond, and wait until they have joined.
+    /// A repeated call succeeds, and tells nodes that have all moved where the others are.
     ///
     /// # Errors
     ///
@@ -168,7 +168,19 @@ impl Client {
         for result in join_all(calls).await {
             result?;
         }
+        // The cluster uses new features, such as membership changes, only after every node has reported its release.
+        while Instant::now() < deadline && !client.has_reached_all().await {
+            sleep(MEMBERS_RETRY_AFTER).await;
+        }
         Ok(members)
+    }
+
+    /// Whether every member has responded to the leader.
+    async fn has_reached_all(&self) -> bool {
+        self.leader_status().await.is_ok_and(|status| {
+            let mut members = status.members.iter();
+            members.all(|member| member.matched_index.is_some())
+        })
     }
 
     /// Add, change and remove nodes. Nodes to add must be running with empty data directories. Returns their ids in the

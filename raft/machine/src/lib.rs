@@ -77,4 +77,6 @@ pub use row::{
 pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
-pub use version::{CHAINS_SINCE, COMMITS_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE, VERSIONS};
+pub use version::{
+    CHAINS_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE, VERSIONS,
+};

@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=9;
+pub const VERSIONS: RangeInclusive<u32> = 1..=10;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -32,6 +32,9 @@ pub const CHAINS_SINCE: u32 = 8;
 
 /// The first version with jobs.
 pub const JOBS_SINCE: u32 = 9;
+
+/// The first version in which lost jobs back off, and jobs of different users are kept apart.
+pub const ISOLATION_SINCE: u32 = 10;
 
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;

@@ -30,6 +30,7 @@ _SETUP = {
 _LONGER = {
     "faults::crashes": ("SNAKEPIT_ROUNDS", 20),
     "members::changes": ("SNAKEPIT_ROUNDS", 20),
+    "one_users_faults": ("SNAKEPIT_ROUNDS", 2000),
     "life::": ("SNAKEPIT_ROUNDS", 200),
     "tools::storms::changes": ("SNAKEPIT_ROUNDS", 20),
     "each_call_counts_once": ("SNAKEPIT_ROUNDS", 10),

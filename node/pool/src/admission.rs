@@ -6,22 +6,14 @@ use std::time::{Duration, Instant};
 use crate::call::ToolCall;
 use crate::error::CallError;
 use crate::events;
-use crate::job::JobAttempt;
 use crate::pool::{Admitted, Pool};
-use crate::state::{CallKey, CancelResult, ResultSender, Ticket};
-
-/// Time between two checks whether an attempt of a job waits in a pool that has no worker for it.
-const STRANDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An attempt that its worker has not begun within this part of its time limit is recalled, and gets its whole time again.
-const RECALL_DIVISOR: u32 = 10;
+use crate::state::{CallKey, CancelResult, ResultSender, Ticket, Timer};
 
 impl Pool {
-    /// Admit a call. The pool answers it exactly once through `reply`, unless the call is cancelled.
+    /// Admit a call. The pool answers it exactly once through `reply`.
     pub(crate) fn admit(&self, call: ToolCall, reply: ResultSender) -> Result<Admitted, CallError> {
         let (now, settings) = (Instant::now(), self.settings());
-        let timeout = Duration::from_millis(settings.call_timeout_ms);
-        let deadline = call.deadline.unwrap_or(now + timeout);
-        if deadline <= now {
+        if call.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(CallError::DeadlineExceeded { maybe: false });
         }
         // Only needed for events.
@@ -29,14 +21,15 @@ impl Pool {
             true => (call.tool().to_owned(), call.correlation_id.clone()),
             false => Default::default(),
         };
-        let job = call.job.clone();
-        let ticket = Ticket::new(call, reply, settings.affinity, deadline, now);
+        let reserved = call.job.as_ref().map(|job| job.key);
+        let ticket = Ticket::new(call, reply, &settings, now);
         let limit = settings.call_bytes_max();
         if ticket.bytes > limit {
             let (pool, bytes) = (self.name.clone(), ticket.bytes);
             return Err(CallError::TooLarge { pool, bytes, limit });
         }
-        let key = self.shared.new_key();
+        let key = reserved.unwrap_or_else(|| self.shared.new_key());
+        let wake_at = ticket.first_timer();
         let is_queued = self.update(|state| state.admit(key, ticket, now));
         match &is_queued {
             Ok(true) if events::listened() => {
@@ -52,101 +45,43 @@ impl Pool {
                 }
             }
         }
-        let is_queued = is_queued?;
-        let queue_deadline = now + Duration::from_millis(settings.queue_timeout_ms);
-        let may_time_out = is_queued && queue_deadline < deadline;
-        Ok(Admitted {
-            key,
-            deadline,
-            queue_deadline: may_time_out.then_some(queue_deadline),
-            job,
-        })
+        is_queued.map(|_| Admitted { key, wake_at })
     }
 
-    /// Wait until a call has waited too long for a worker, or until its deadline. Then end it, and return the error.
-    pub(crate) async fn enforce_timeouts(self: &Arc<Self>, call: &Admitted) -> CallError {
-        if let Some(job) = &call.job {
-            return Box::pin(self.enforce_time_limit(call.key, job)).await;
-        }
-        if let Some(queue_deadline) = call.queue_deadline {
-            tokio::time::sleep_until(queue_deadline.into()).await;
-            if let Some(error) = self.queue_timeout(call.key) {
-                return error;
-            }
-        }
-        tokio::time::sleep_until(call.deadline.into()).await;
-        self.expire(call.key)
-    }
-
-    /// Like [`Self::enforce_timeouts`], for an attempt of a job. It waits as long as the pool has a worker that could run it,
-    /// unless it is wanted back.
-    async fn enforce_time_limit(self: &Arc<Self>, key: CallKey, job: &JobAttempt) -> CallError {
-        let mut recalled_for = None;
+    /// Enforce the queue timeout and the deadline of a call. The error arrives as its answer.
+    pub(crate) async fn enforce_timeouts(self: &Arc<Self>, call: &Admitted) {
+        let mut wake_at = call.wake_at;
         loop {
-            let now = Instant::now();
-            let mut wake_at = now + STRANDED_CHECK_INTERVAL;
-            if let Some(deadline) = job.deadline() {
-                if deadline <= now {
-                    return self.expire(key);
-                }
-                wake_at = wake_at.min(deadline);
-                // A worker with a free slot may still let it wait, for example for its only thread.
-                let recall_at = deadline - job.time_limit + job.time_limit / RECALL_DIVISOR;
-                if job.is_wanted_back() {
-                    self.update(|state| state.recall_job(key));
-                } else if now < recall_at {
-                    wake_at = wake_at.min(recall_at);
-                } else if recalled_for.replace(deadline) != Some(deadline) {
-                    self.update(|state| state.recall_job(key));
-                }
-            }
-            drop(tokio::time::timeout_at(wake_at.into(), job.changed.notified()).await);
-            if job.deadline().is_none()
-                && let Some(error) = self.refuse_stranded_job(key)
-            {
-                return error;
+            tokio::time::sleep_until(wake_at.into()).await;
+            match self.update(|state| state.check_timeouts(call.key, Instant::now())) {
+                Timer::Stop => return,
+                Timer::WaitUntil(time) => wake_at = time,
+                Timer::QueueTimeout(ticket) => return self.queue_timeout(*ticket),
+                Timer::Expired => return self.expire(call.key),
             }
         }
     }
 
-    /// Refuse a waiting attempt that should go to another node.
-    fn refuse_stranded_job(&self, key: CallKey) -> Option<CallError> {
-        let ticket = self.state().remove_stranded_job(key)?;
-        let (pool, tool) = (self.name.clone(), ticket.call.tool().to_owned());
-        let error = match self.wait_error(ticket.admitted.elapsed(), false) {
-            CallError::QueueTimeout { .. } if !self.state().has_worker_for(&ticket) => {
-                CallError::NoSuchPool { pool, tool }
-            }
-            error => error,
-        };
-        self.update(|state| {
-            state.refuse(ticket, error.clone());
-            state.dispatch_waiting(Instant::now());
-        });
-        Some(error)
-    }
-
-    /// Remove a call from the queue and fail it. None if the call is no longer in the queue.
-    fn queue_timeout(&self, key: CallKey) -> Option<CallError> {
-        let ticket = self.state().remove_waiting(key)?;
-        self.meters.refused.increment();
-        self.meters.queue_timeouts.increment();
+    fn queue_timeout(&self, ticket: Ticket) {
         let waited = ticket.admitted.elapsed();
-        events::queue_timeout(&self.name, waited, ticket.call.tool(), "");
+        // A job only goes back to the log, and no caller sees an error.
+        if ticket.call.job.is_none() {
+            self.meters.refused.increment();
+            self.meters.queue_timeouts.increment();
+            events::queue_timeout(&self.name, waited, ticket.call.tool(), "");
+        }
         let error = self.wait_error(waited, false);
-        self.update(|state| state.refuse(ticket, error.clone()));
-        Some(error)
+        self.update(|state| state.refuse(ticket, error));
     }
 
     /// The deadline has passed: cancel the call. The error says whether it may have run.
-    fn expire(self: &Arc<Self>, key: CallKey) -> CallError {
+    fn expire(self: &Arc<Self>, key: CallKey) {
         let unsent = self.wait_error(Duration::ZERO, true);
         let error = |maybe: bool| match maybe {
             true => CallError::DeadlineExceeded { maybe },
-            false => unsent.clone(),
+            false => unsent,
         };
-        let result = self.cancel_call(key, "the deadline has passed", true, error);
-        error(result != CancelResult::Unsent)
+        self.cancel_call(key, "the deadline has passed", true, error);
     }
 
     /// Cancel a call because its caller no longer waits.
@@ -159,13 +94,13 @@ impl Pool {
         self: &Arc<Self>,
         key: CallKey,
         reason: &str,
-        is_failure: bool,
+        is_timeout: bool,
         error: impl FnOnce(bool) -> CallError,
-    ) -> CancelResult {
+    ) {
         let now = Instant::now();
         let (grace_period, result) = self.update(|state| {
             let grace_period = state.cancel_grace(key);
-            let result = state.cancel_call(key, reason, is_failure, error, now);
+            let result = state.cancel_call(key, reason, is_timeout, error, now);
             (grace_period, result)
         });
         if result != CancelResult::Ended {
@@ -183,6 +118,5 @@ impl Pool {
                 pool.update(|state| state.give_up_cancelled(key));
             });
         }
-        result
     }
 }

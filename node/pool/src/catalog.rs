@@ -1,11 +1,13 @@
 //! Which pools have which tools. A pool keeps the tools of its last worker until the next one is ready.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_proto::bridge::{Durable, ToolSpec};
 use snakepit_proto::peer::PoolCapacity;
 use snakepit_proto::tools::ANY_TOOL;
+use tokio::sync::watch;
 
 use crate::pool::Pool;
 use crate::pools::Pools;
@@ -113,6 +115,26 @@ impl Pools {
     pub fn with_tools(&self) -> Vec<String> {
         let name = |pool: &Arc<Pool>| pool.state().started.then(|| pool.name.clone());
         self.all().iter().filter_map(name).collect()
+    }
+
+    /// The node's own pools, each with the names of its tools if they are known.
+    pub fn tool_names(&self) -> Vec<(String, Option<BTreeSet<String>>)> {
+        let names = |pool: &Arc<Pool>| {
+            let state = pool.state();
+            let names = state.listed_specs().map(|spec| spec.name.clone());
+            let is_known = state.started || state.settings.size == 0;
+            (pool.name.clone(), is_known.then(|| names.collect()))
+        };
+        self.all()
+            .iter()
+            .filter(|pool| !pool.offer)
+            .map(names)
+            .collect()
+    }
+
+    /// Changes when pools or workers join or leave.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.inner.shared.changed.subscribe()
     }
 
     /// The pools whose first worker is starting. None while the node stops.

@@ -30,6 +30,8 @@ snakepit_machine::text_enum! {
 #[derive(Default)]
 pub(crate) struct Child {
     pub(crate) index: usize,
+    /// Whether it is the pool's extra worker, which runs only suspect jobs.
+    pub(crate) is_quarantine: bool,
     /// Stops the child and its worker.
     pub(crate) stop: CancellationToken,
     /// Requests for a new worker, with their reason. A ready worker continues until the new one is ready; a start in
@@ -58,9 +60,10 @@ pub(crate) struct ChildStatus {
 }
 
 impl Child {
-    pub(crate) fn new(index: usize) -> Self {
+    pub(crate) fn new(index: usize, is_quarantine: bool) -> Self {
         Self {
             index,
+            is_quarantine,
             ..Self::default()
         }
     }
@@ -133,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_state_explains_a_missing_worker() {
-        let child = Child::new(0);
+        let child = Child::new(0, false);
         assert!(
             child.status().is_idle(IdleState::Waiting),
             "it has no permit yet"

@@ -131,8 +131,9 @@ pub enum CallError {
     },
     /// The tool failed repeatedly, and the pool refuses it for a while.
     #[error(
-        "tool {tool} of pool {pool} has failed {failures} times in a row, its circuit is open; hint: the call did not run, retry after {} ms, or at once on another node",
-        retry_after.as_millis()
+        "tool {tool} of pool {pool} has failed {failures} times in a row, its circuit is open; hint: the call did not run, retry after {} ms, or at once {}",
+        retry_after.as_millis(),
+        if *is_own { "with a longer timeout" } else { "on another node" }
     )]
     CircuitOpen {
         /// The pool.
@@ -143,6 +144,8 @@ pub enum CallError {
         failures: u32,
         /// Time until the pool accepts a call of the tool again.
         retry_after: Duration,
+        /// Whether the caller's own timeouts have opened it, so that it rejects only this caller.
+        is_own: bool,
     },
     /// The session's worker has ended.
     #[error(

@@ -1,70 +1,98 @@
 //! What a call has in addition if it is an attempt of a job.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::worker;
-use tokio::sync::Notify;
+
+use crate::state::CallKey;
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
+/// The capacity of one slot, in the unit of `FindJobsRequest`.
+pub(crate) const SLOT_SHARES: u32 = 32;
 
-/// One start of a job. Its time limit begins each time it gets a worker.
+/// What the pool must know to schedule a job.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct JobTerms {
+    /// The timeout of one attempt.
+    pub timeout: Duration,
+    /// Whether it may run again after a crash.
+    pub is_repeatable: bool,
+    /// Whether it is serial or has a `running_max`, so that other jobs wait for the end of its function.
+    pub is_exclusive: bool,
+    /// Whether an earlier attempt was lost, and the job will run again if this one is.
+    pub was_lost: bool,
+}
+
+impl JobTerms {
+    /// Whether the job may be claimed before it has a slot. It is then lost without having run if its node dies, and it keeps
+    /// other jobs of an exclusive tool from running.
+    pub(crate) fn allow_prefetch(&self) -> bool {
+        self.is_repeatable && !self.is_exclusive && self.timeout >= JobAttempt::TINY_TIMEOUT
+    }
+}
+
+/// How many more jobs a pool can take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobCapacity {
+    /// The free capacity. A slot has 32 shares.
+    pub shares: u32,
+    /// The shares of one job, for tools whose jobs need less than a slot.
+    pub quick_tools: BTreeMap<String, u32>,
+}
+
+/// One start of a job. Its timeout begins each time it gets a worker.
 #[derive(Debug)]
 pub struct JobAttempt {
+    /// The key of its reservation.
+    pub(crate) key: CallKey,
     pub(crate) description: worker::JobAttempt,
-    pub(crate) time_limit: Duration,
-    /// Only then may it wait at a busy worker. If that one dies, nobody knows whether the tool has begun.
-    pub(crate) is_repeatable: bool,
+    pub(crate) terms: JobTerms,
     deadline: Mutex<Option<Instant>>,
-    is_wanted_back: AtomicBool,
-    /// Notified when it gets a worker, or is wanted back.
-    pub(crate) changed: Notify,
+    is_loss_excused: AtomicBool,
     progress: Mutex<Option<Box<worker::Progress>>>,
 }
 
 impl JobAttempt {
+    /// A shorter timeout may pass before the tool begins, even in an idle worker.
+    pub const TINY_TIMEOUT: Duration = Duration::from_secs(1);
+
     /// An attempt that has no worker yet. The tool gets `description`.
-    pub fn new(description: worker::JobAttempt, time_limit: Duration, is_repeatable: bool) -> Self {
+    pub(crate) fn new(key: CallKey, description: worker::JobAttempt, terms: JobTerms) -> Self {
         Self {
+            key,
             description,
-            time_limit,
-            is_repeatable,
+            terms,
             deadline: Mutex::default(),
-            is_wanted_back: AtomicBool::new(false),
-            changed: Notify::new(),
+            is_loss_excused: AtomicBool::new(false),
             progress: Mutex::default(),
         }
     }
 
-    /// When its time ends. None while it has no worker.
+    /// When its time ends. None until it gets a worker.
     pub fn deadline(&self) -> Option<Instant> {
         *self.deadline.lock()
     }
 
     /// The attempt gets a worker. Returns its deadline.
     pub(crate) fn begin(&self, now: Instant) -> Instant {
-        let deadline = now + self.time_limit;
+        let deadline = now + self.terms.timeout;
         *self.deadline.lock() = Some(deadline);
-        self.changed.notify_one();
         deadline
     }
 
-    /// The attempt has left its worker without having begun.
-    pub(crate) fn wait_again(&self) {
-        *self.deadline.lock() = None;
+    pub(crate) fn excuse_loss(&self) {
+        self.is_loss_excused.store(true, Ordering::Relaxed);
     }
 
-    /// Let the pool refuse the attempt if it waits for a worker, or inside one. A tool that has begun goes on.
-    pub fn ask_back(&self) {
-        self.is_wanted_back.store(true, Ordering::Relaxed);
-        self.changed.notify_one();
-    }
-
-    pub(crate) fn is_wanted_back(&self) -> bool {
-        self.is_wanted_back.load(Ordering::Relaxed)
+    /// Whether its worker has died, but other work there may be the cause. Such a loss must not count towards the job's
+    /// limit. The pool separates the suspects until the guilty one runs alone.
+    pub fn is_loss_excused(&self) -> bool {
+        self.is_loss_excused.load(Ordering::Relaxed)
     }
 
     /// The last item that its tool has yielded.

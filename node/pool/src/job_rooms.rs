@@ -1,13 +1,52 @@
-//! Which jobs the pools of a node can take, and how far their attempts are.
+//! Which jobs the pools of a node can take, their reservations, and how far their attempts are.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use snakepit_proto::worker;
+use tokio::sync::oneshot;
 
+use crate::call::ToolCall;
+use crate::job::{JobAttempt, JobCapacity, JobTerms};
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Affinity;
+use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, Ticket};
+
+/// Capacity that a pool keeps for a job until its attempt takes it over. Dropping it frees the capacity.
+pub struct Reservation {
+    pool: Arc<Pool>,
+    key: CallKey,
+    job: Arc<JobAttempt>,
+    granted: oneshot::Receiver<()>,
+}
+
+impl Reservation {
+    /// Wait until the job may be claimed. Returns false if the pool cannot run it soon. Call this only once.
+    pub async fn granted(&mut self) -> bool {
+        let granted = tokio::time::timeout(JOB_WAIT_MAX, &mut self.granted).await;
+        matches!(granted, Ok(Ok(())))
+    }
+
+    /// Let other work use the slot while the job waits for something else. The node takes no other job in its place.
+    pub fn free_slot(&self) {
+        let id = &self.job.description.id;
+        self.pool
+            .update(|state| state.free_slot(self.key, id, Instant::now()));
+    }
+
+    /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.
+    pub fn attempt(&self, description: worker::JobAttempt) -> Arc<JobAttempt> {
+        Arc::new(JobAttempt::new(self.key, description, self.job.terms))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.pool
+            .update(|state| state.release(self.key, Instant::now()));
+    }
+}
 
 /// What a pool on this node can do for jobs now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +57,7 @@ pub struct JobRoom {
     pub slots: usize,
     /// Whether its workers are external processes.
     pub offer: bool,
-    /// The tools that a worker has and whose circuit lets a call pass, sorted, each with its `running_max`.
+    /// The tools whose jobs could start soon, sorted, each with its `running_max`.
     pub tools: Vec<(String, u32)>,
 }
 
@@ -37,6 +76,66 @@ impl Pools {
             })
         };
         self.all().iter().filter_map(room).collect()
+    }
+
+    /// Wait until a pool can take more jobs. This does not notice a change of [`JobRoom::slots`], and only one task may wait.
+    pub async fn job_capacity(&self, pool: &str) -> JobCapacity {
+        let mut changes = self.changes();
+        loop {
+            let Some(pool) = self.find(pool) else {
+                drop(changes.changed().await);
+                continue;
+            };
+            if let Some(capacity) = pool.state().job_capacity(Instant::now()) {
+                return capacity;
+            }
+            tokio::select! {
+                () = pool.job_left.notified() => {}
+                _ = changes.changed() => {}
+            }
+        }
+    }
+
+    /// Reserve capacity for the job with this id. None if the pool does not exist.
+    pub fn reserve_for_job(
+        &self,
+        pool: &str,
+        tool: &str,
+        id: String,
+        terms: JobTerms,
+    ) -> Option<Reservation> {
+        let (pool, key) = (self.find(pool)?, self.inner.shared.new_key());
+        let description = worker::JobAttempt {
+            id,
+            ..Default::default()
+        };
+        let job = Arc::new(JobAttempt::new(key, description, terms));
+        let mut call = ToolCall {
+            job: Some(job.clone()),
+            ..ToolCall::default()
+        };
+        tool.clone_into(&mut call.request.tool_name);
+        let (sender, granted) = oneshot::channel();
+        let (reply, now) = (ResultSender::Slot(Some(sender)), Instant::now());
+        let needs_quarantine = pool.update(|state| {
+            state.reserve(key, Ticket::new(call, reply, &state.settings, now), now);
+            state.needs_quarantine(now)
+        });
+        if needs_quarantine {
+            pool.resize();
+        }
+        Some(Reservation {
+            pool,
+            key,
+            job,
+            granted,
+        })
+    }
+
+    /// The ids of the jobs that this node may have claimed, but whose tools have not started.
+    pub fn unstarted_jobs(&self) -> Vec<String> {
+        let unstarted = |pool: &Arc<Pool>| pool.state().unstarted_jobs();
+        self.all().iter().flat_map(unstarted).collect()
     }
 
     /// The progress of the attempt with this call id, if it runs here.

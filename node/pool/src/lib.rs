@@ -6,7 +6,7 @@
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `pool::shared` | what all pools of a node use |
 //! | `call`, `values`, `error` | input, result and errors of a call |
-//! | `job`, `job_rooms` | calls that are attempts of jobs, and the slots that they may use |
+//! | `job`, `job_rooms` | calls that are attempts of jobs, and their reservations |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
 //! | `process` | worker processes: start, output, end and cleanup |
@@ -15,10 +15,8 @@
 //! | `labels` | labels of nodes, which decide where a pool runs |
 //!
 //! **A call runs at most once**, unless it is idempotent. It waits in the pool's queue until a worker has a
-//! free slot. Calls of quick tools (less than a millisecond on average) may also be sent to a busy worker and
-//! wait there, so that one message carries many calls. If that worker stalls, the node recalls its waiting
-//! calls and sends them to other workers. If a worker dies, the node sends its unsent calls to other workers.
-//! Its other calls fail with [`CallError::Lost`], because they may have run. The router, not this crate,
+//! free slot, or is prefetched if its tool is quick (`state/dispatch.rs`). If a worker dies, the node sends its unsent calls
+//! to other workers. Its other calls fail with [`CallError::Lost`], because they may have run. The router, not this crate,
 //! retries idempotent calls.
 //!
 //! **Workers end with their node**, at most a moment later. `process/guard.rs` explains how, and the
@@ -64,8 +62,8 @@ pub use call::{
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
-pub use job::JobAttempt;
-pub use job_rooms::JobRoom;
+pub use job::{JobAttempt, JobCapacity, JobTerms};
+pub use job_rooms::{JobRoom, Reservation};
 pub use pools::Pools;
 pub use reads::Reads;
 pub use settings::{

@@ -184,7 +184,7 @@ impl Pools {
     /// Run a tool and wait for its result. A Python exception is a result, not an error.
     ///
     /// Dropping the future cancels the call: it leaves the queue, an async tool is cancelled, and the worker of
-    /// a sync tool is killed after `cancel_grace_ms`, when its other calls have ended.
+    /// a sync tool is replaced after `cancel_grace_ms`.
     pub async fn call(&self, call: ToolCall) -> Result<CallOutcome, CallError> {
         let pool = &self.pool_for(&call).await?;
         let (reply, mut answer) = oneshot::channel();
@@ -196,16 +196,12 @@ impl Pools {
         };
         let result = tokio::select! {
             biased;
-            // The pool answers every call. If it was dropped, the node stops.
-            answer = &mut answer => answer.unwrap_or(Err(CallError::Draining)),
-            error = pool.enforce_timeouts(&admitted) => match answer.try_recv() {
-                // The result has just arrived.
-                Ok(Ok(outcome)) => Ok(outcome),
-                _ => Err(error),
-            },
+            answer = &mut answer => answer,
+            () = pool.enforce_timeouts(&admitted) => answer.await,
         };
         cancel_on_drop.armed = false;
-        result
+        // The pool answers every call. If it was dropped, the node stops.
+        result.unwrap_or(Err(CallError::Draining))
     }
 
     /// Run a streaming tool. An error after admission, such as a queue timeout, is the last item.

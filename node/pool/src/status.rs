@@ -158,7 +158,7 @@ impl Pools {
                 offer: pool.offer,
                 exact,
                 slots: count(state.slots()),
-                free: count(state.free()),
+                free: count(state.free_for(tool)),
                 waiting: count(state.queued()),
                 circuit_open: state.no_workers_error().is_some()
                     || state.open_circuits(now).any(|name| name == tool),
@@ -345,7 +345,7 @@ fn stats(pool: &Pool) -> cluster::Pool {
         queue_timeouts: pool.meters.queue_timeouts.get(),
         calls_retried: pool.meters.retried.get(),
         restarts: pool.meters.restarts.get(),
-        circuits: state.circuits().map(circuit).collect(),
+        circuits: state.circuits(now).map(circuit).collect(),
         problem: problem
             .as_ref()
             .map_or_else(String::new, |problem| problem.reason.clone()),

@@ -351,9 +351,16 @@ impl Pool {
         worker.wait_for_reader().await;
         if kill_reason == Some(KillReason::Stuck) {
             let (worker, pool) = (worker.id(), &self.name);
-            tracing::warn!(worker, pool, "worker killed: a cancelled call did not end");
+            tracing::warn!(
+                worker,
+                pool,
+                "worker killed: a cancelled call did not end; hint: to keep the worker, raise cancel_grace_ms, or cancel_yield_ms for streams"
+            );
         }
         let cause = match kill_reason {
+            Some(reason @ KillReason::Stuck) => {
+                format!("{} within cancel_grace_ms", reason.as_str())
+            }
             Some(reason) => reason.as_str().to_owned(),
             None => status.to_string(),
         };

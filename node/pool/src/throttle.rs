@@ -211,7 +211,7 @@ mod tests {
     #[tokio::test]
     async fn while_starts_fail_only_one_child_tries() {
         let (throttle, settings) = (Throttle::new(4), settings());
-        let children = [Child::new(0), Child::new(1)];
+        let children = [Child::new(0, false), Child::new(1, false)];
         throttle.record_failure(problem(true), Instant::now(), &settings);
         let mut permits = children
             .each_ref()

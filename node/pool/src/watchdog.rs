@@ -9,8 +9,8 @@ use crate::reasons::KillReason;
 use crate::state::STALL;
 
 impl Pool {
-    /// Until stopped: kill workers that send no heartbeat, recall waiting calls from stalled workers, and assign calls
-    /// to workers that are no longer tainted.
+    /// Until stopped: kill workers that send no heartbeat, recall waiting calls from stalled workers, assign calls
+    /// to workers that are no longer tainted, and stop the extra worker for suspect jobs when it is no longer needed.
     pub(crate) async fn run_watchdog(self: Arc<Self>) {
         loop {
             let calls_waiting = self.update(|state| {
@@ -23,6 +23,9 @@ impl Pool {
             if !self.offer {
                 // The node does not manage external processes. Keep-alive closes their dead connections.
                 self.kill_silent();
+                if self.children.lock().iter().any(|child| child.is_quarantine) {
+                    self.resize();
+                }
             }
             let interval = self.settings().heartbeat_interval();
             let queue_changed = self.worker_queues.notified();

@@ -39,7 +39,9 @@ pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
 pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
 pub use jobs::runner::Runner;
-pub use jobs::workers::{Attempt, Ending, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers};
+pub use jobs::workers::{
+    Attempt, Capacity, Ending, PoolOffer, ReadyJob, Reservation, Start, Stop, ToolOffer, Workers,
+};
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
 pub use members::introduction::Guard;

@@ -9,6 +9,7 @@
 //! <data>/snapshots/<id>/      complete snapshots
 //! <data>/archive/             segments of archived events, or a link to their folder
 //! <data>/keys/                keys of subjects
+//! <data>/tools.json           cache: the tools that the node's pools last had
 //! <data>/restoring.json       instead of identity.json until a restore is complete
 //! ```
 

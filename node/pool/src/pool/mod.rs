@@ -15,7 +15,6 @@ use self::shared::Shared;
 use crate::child::{Child, ChildStatus};
 use crate::error::CallError;
 use crate::events;
-use crate::job::JobAttempt;
 use crate::metrics::Meters;
 use crate::problem::Problem;
 use crate::process::zygote::Zygote;
@@ -44,6 +43,8 @@ pub(crate) struct Pool {
     pub(crate) zygote: Zygote,
     /// Wakes the watchdog when calls wait at a worker.
     pub(crate) worker_queues: Notify,
+    /// Notified when a job has freed capacity.
+    pub(crate) job_left: Notify,
     /// The supervisors, and tasks that end replaced workers.
     pub(crate) tasks: Mutex<JoinSet<()>>,
     /// Stops the watchdog.
@@ -53,14 +54,10 @@ pub(crate) struct Pool {
     initialized: AtomicBool,
 }
 
-/// The key and deadlines of an admitted call.
+/// The key and the first timer of an admitted call.
 pub(crate) struct Admitted {
     pub(crate) key: CallKey,
-    pub(crate) deadline: Instant,
-    /// When the call must have left the queue. None if a worker has it already, or if the deadline is earlier.
-    pub(crate) queue_deadline: Option<Instant>,
-    /// An attempt of a job has its own deadline.
-    pub(crate) job: Option<Arc<JobAttempt>>,
+    pub(crate) wake_at: Instant,
 }
 
 impl Pool {
@@ -77,6 +74,7 @@ impl Pool {
             state: Mutex::new(State::new(Arc::new(settings))),
             zygote: Zygote::default(),
             worker_queues: Notify::new(),
+            job_left: Notify::new(),
             tasks: Mutex::default(),
             stop: CancellationToken::new(),
             created_at: Instant::now(),
@@ -136,16 +134,35 @@ impl Pool {
         self.update(|state| state.set_start_failure(None));
     }
 
-    /// Adjust the number of supervised workers to the settings.
+    /// Adjust the number of supervised workers to the settings, and start or stop the extra worker for suspect jobs.
     pub(crate) fn resize(self: &Arc<Self>) {
-        let size = self.settings().size;
         let mut children = self.children.lock();
-        while children.len() < size {
-            let child = Arc::new(Child::new(children.len()));
+        let state = self.state();
+        let (size, needs_quarantine) =
+            (state.settings.size, state.needs_quarantine(Instant::now()));
+        drop(state);
+        let start = |index, is_quarantine| {
+            let child = Arc::new(Child::new(index, is_quarantine));
             self.spawn_task(self.clone().run_child(child.clone()));
-            children.push(child);
+            child
+        };
+        let quarantine = children.pop_if(|child| child.is_quarantine);
+        for index in children.len()..size {
+            children.push(start(index, false));
         }
         for child in children.drain(size..) {
+            child.stop.cancel();
+        }
+        if needs_quarantine {
+            children.push(quarantine.unwrap_or_else(|| {
+                tracing::warn!(
+                    pool = self.name,
+                    "starting an extra worker for jobs that may crash their worker"
+                );
+                // Adapters choose a GPU by the place, so it must be one of the usual ones.
+                start(0, true)
+            }));
+        } else if let Some(child) = quarantine {
             child.stop.cancel();
         }
     }
@@ -165,14 +182,19 @@ impl Pool {
     /// Change the state. Then, without the lock, record metrics, answer callers and wake workers.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
+        let jobs = state.job_count();
         let result = change(&mut state);
         let effects = std::mem::take(&mut state.effects);
-        let (queued, running, slots) = (state.queued(), state.running(), state.slots());
+        let (queued, running) = (state.queued(), state.running());
+        let (has_prefetched, has_job_left) = (state.has_prefetched(), state.job_count() < jobs);
         drop(state);
         self.meters.queued.set(queued as f64);
         self.meters.running.set(running as f64);
-        if running > slots {
+        if has_prefetched {
             self.worker_queues.notify_one();
+        }
+        if has_job_left {
+            self.job_left.notify_one();
         }
         self.meters.record(&effects);
         effects.apply();

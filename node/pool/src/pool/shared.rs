@@ -56,6 +56,7 @@ pub(crate) struct ExpectedWorker {
     /// The settings with which it was started.
     pub(crate) settings: Arc<PoolSettings>,
     pub(crate) tainted_until: Option<Instant>,
+    pub(crate) is_quarantine: bool,
     pub(crate) connections: mpsc::Sender<Arc<Connection>>,
     pub(crate) key: WorkerKey,
     pub(crate) has_connected: bool,

@@ -75,8 +75,7 @@ impl Pool {
         let mut renewals = child.renewals.subscribe();
         let generation = self.generation.load(Ordering::Relaxed);
         let settings = self.settings();
-        let tainted_until = child.status().tainted_until(Instant::now());
-        let mut registration = Registration::new(self, settings.clone(), worker_id, tainted_until);
+        let mut registration = Registration::new(self, settings.clone(), worker_id, child);
         let mut process = tokio::select! {
             process = self.spawn(&settings, &registration, child.index) => process?,
             _ = renewals.changed() => return Err(StartError::Aborted),

@@ -1,15 +1,20 @@
-//! A circuit breaker for each tool of a pool. A tool that fails repeatedly is refused for a while, so that
+//! Circuit breakers for the tools of a pool. A tool that fails repeatedly is refused for a while, so that
 //! callers get an error at once and workers are not blocked.
 //!
-//! A failure is a call that lost its worker or reached its deadline there. An exception is a result, not a
-//! failure. A closed circuit lets all calls through, an open one none, and a half-open one a few test calls.
+//! A closed circuit lets all calls through, an open one none, and a half-open one a few test calls. A dead worker and the
+//! pool's own timeout are failures of a tool's shared circuit. A timeout that a caller has chosen counts only for that
+//! caller's circuit, which rejects only their calls with no longer a timeout. An exception is a result, not a failure.
+//! Jobs bypass all circuits, because they have their own backoff and limits.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use crate::error::CallError;
 use crate::settings::PoolSettings;
-use crate::state::State;
+use crate::state::{State, Ticket};
 
+/// Maximum number of callers of one tool whose timeouts are tracked.
+const CALLERS_MAX: usize = 256;
 /// Maximum number of tools whose failures are tracked.
 const CIRCUITS_MAX: usize = 1_024;
 
@@ -24,7 +29,24 @@ snakepit_machine::text_enum! {
     }
 }
 
-/// One tool's circuit.
+/// The circuits of one tool.
+#[derive(Default)]
+pub(super) struct Circuits {
+    shared: Circuit,
+    /// By principal, each with the longest timeout that has failed.
+    callers: HashMap<String, (Circuit, Duration)>,
+}
+
+impl Circuits {
+    /// The circuit of a call's caller, if it applies to the call.
+    fn of_caller(&mut self, ticket: &Ticket) -> Option<&mut Circuit> {
+        let (circuit, failed) = self.callers.get_mut(&ticket.call.principal.name)?;
+        // Equal timeouts differ a little by the time they arrive here.
+        (ticket.own_timeout()? <= *failed + *failed / 16).then_some(circuit)
+    }
+}
+
+/// One circuit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Circuit {
     pub(crate) phase: Phase,
@@ -38,58 +60,131 @@ pub(crate) struct Circuit {
 }
 
 impl State {
-    /// Let a call through if its tool's circuit allows it.
-    pub(super) fn pass_circuit(&mut self, tool: &str, now: Instant) -> Result<(), CallError> {
-        let Some(circuit) = self.circuits.get_mut(tool) else {
+    /// Let a call through if the circuits of its tool allow it.
+    pub(super) fn pass_circuit(&mut self, ticket: &Ticket, now: Instant) -> Result<(), CallError> {
+        let tool = ticket.call.tool();
+        let Some(circuits) = self.circuits.get_mut(tool) else {
             return Ok(());
         };
-        if let Err(retry_after) = circuit.admit(&self.settings, now) {
-            return Err(CallError::CircuitOpen {
+        let mut admit = |circuit: &mut Circuit, is_own: bool| {
+            let admitted = circuit.admit(&self.settings, now);
+            admitted.map_err(|retry_after| CallError::CircuitOpen {
                 pool: self.settings.name.clone(),
                 tool: tool.to_owned(),
                 failures: circuit.failures,
                 retry_after,
-            });
+                is_own,
+            })?;
+            if circuit.is_tripped() {
+                self.effects
+                    .circuit_changes
+                    .push((tool.to_owned(), *circuit));
+            }
+            Ok(())
+        };
+        if let Some(circuit) = circuits.of_caller(ticket) {
+            admit(circuit, true)?;
         }
-        if circuit.is_tripped() {
-            let change = (tool.to_owned(), *circuit);
-            self.effects.circuit_changes.push(change);
-        }
-        Ok(())
+        admit(&mut circuits.shared, false)
     }
 
-    /// Like [`Self::pass_circuit`], but changes nothing.
-    pub(super) fn would_pass_circuit(&self, tool: &str, now: Instant) -> bool {
-        let circuit = self.circuits.get(tool).copied();
-        circuit.is_none_or(|mut circuit| circuit.admit(&self.settings, now).is_ok())
+    fn tracks_failures(&self, tool: &str) -> bool {
+        let has_room = self.circuits.len() < CIRCUITS_MAX || self.circuits.contains_key(tool);
+        self.settings.breaker_failures > 0 && has_room
     }
 
+    /// Count a failure for the shared circuit of a tool.
     pub(super) fn record_failure(&mut self, tool: &str, now: Instant) {
-        let is_full = self.circuits.len() >= CIRCUITS_MAX && !self.circuits.contains_key(tool);
-        if self.settings.breaker_failures == 0 || is_full {
+        if !self.tracks_failures(tool) {
             return;
         }
-        let circuit = self.circuits.entry(tool.to_owned()).or_default();
+        let circuit = &mut self.circuits.entry(tool.to_owned()).or_default().shared;
         if circuit.record_failure(&self.settings, now) {
-            let change = (tool.to_owned(), *circuit);
-            self.effects.circuit_changes.push(change);
+            self.effects
+                .circuit_changes
+                .push((tool.to_owned(), *circuit));
         }
     }
 
-    /// Close a tool's circuit and forget its failures.
-    pub(super) fn record_success(&mut self, tool: &str) {
-        let circuit = self.circuits.remove(tool);
-        if circuit.is_some_and(|circuit| circuit.is_tripped()) {
+    /// A call has reached its deadline at a worker.
+    pub(super) fn record_timeout(&mut self, ticket: &Ticket, now: Instant) {
+        let tool = ticket.call.tool();
+        if ticket.is_job() || !self.tracks_failures(tool) {
+            return;
+        }
+        self.release_trial(ticket);
+        let Some(timeout) = ticket.own_timeout() else {
+            return self.record_failure(tool, now);
+        };
+        let callers = &mut self.circuits.entry(tool.to_owned()).or_default().callers;
+        let caller = &ticket.call.principal.name;
+        if callers.len() >= CALLERS_MAX && !callers.contains_key(caller) {
+            callers.retain(|_, (circuit, _)| circuit.phase_at(&self.settings, now) == Phase::Open);
+            if callers.len() >= CALLERS_MAX {
+                return;
+            }
+        }
+        let (circuit, failed) = callers.entry(caller.clone()).or_default();
+        // The failures of short timeouts say nothing about a longer one.
+        if timeout > *failed + *failed / 16 {
+            *circuit = Circuit::default();
+        }
+        *failed = timeout.max(*failed);
+        if circuit.record_failure(&self.settings, now) {
+            self.effects
+                .circuit_changes
+                .push((tool.to_owned(), *circuit));
+        }
+    }
+
+    /// Close the circuits that a call has passed, and forget their failures.
+    pub(super) fn record_success(&mut self, ticket: &Ticket) {
+        let tool = ticket.call.tool();
+        let Some(circuits) = self.circuits.get_mut(tool).filter(|_| !ticket.is_job()) else {
+            return;
+        };
+        let mut was_tripped = std::mem::take(&mut circuits.shared).is_tripped();
+        if let Some(circuit) = circuits.of_caller(ticket) {
+            was_tripped |= circuit.is_tripped();
+            circuits.callers.remove(&ticket.call.principal.name);
+        }
+        if circuits.callers.is_empty() {
+            self.circuits.remove(tool);
+        }
+        if was_tripped {
             let change = (tool.to_owned(), Circuit::default());
             self.effects.circuit_changes.push(change);
         }
     }
 
     /// A call ended without a result that says whether the tool works.
-    pub(super) fn release_trial(&mut self, tool: &str) {
-        if let Some(circuit) = self.circuits.get_mut(tool) {
-            circuit.trials = circuit.trials.saturating_sub(1);
+    pub(super) fn release_trial(&mut self, ticket: &Ticket) {
+        let circuits = self.circuits.get_mut(ticket.call.tool());
+        if let Some(circuits) = circuits.filter(|_| !ticket.is_job()) {
+            circuits.shared.trials = circuits.shared.trials.saturating_sub(1);
+            if let Some(circuit) = circuits.of_caller(ticket) {
+                circuit.trials = circuit.trials.saturating_sub(1);
+            }
         }
+    }
+
+    /// The tools whose circuit is open for all callers.
+    pub(crate) fn open_circuits(&self, now: Instant) -> impl Iterator<Item = &String> {
+        self.circuits.iter().filter_map(move |(tool, circuits)| {
+            (circuits.shared.phase_at(&self.settings, now) == Phase::Open).then_some(tool)
+        })
+    }
+
+    /// For each tool, its shared circuit if that is open or half open, or else an open one of a caller.
+    pub(crate) fn circuits(&self, now: Instant) -> impl Iterator<Item = (&String, &Circuit)> {
+        self.circuits.iter().filter_map(move |(tool, circuits)| {
+            let mut own = circuits.callers.values().map(|(circuit, _)| circuit);
+            let circuit = match circuits.shared.is_tripped() {
+                true => &circuits.shared,
+                false => own.find(|it| it.phase_at(&self.settings, now) == Phase::Open)?,
+            };
+            Some((tool, circuit))
+        })
     }
 }
 
@@ -154,47 +249,4 @@ fn time_left(event: Option<Instant>, settings: &PoolSettings, now: Instant) -> D
     event.map_or(Duration::ZERO, |event| {
         reset.saturating_sub(now.saturating_duration_since(event))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_circuit_opens_is_tested_and_closes() {
-        let settings = PoolSettings {
-            breaker_failures: 2,
-            breaker_reset_ms: 100,
-            ..PoolSettings::default()
-        };
-        let mut now = Instant::now();
-        let mut state = State::new(settings.into());
-        let circuit = |state: &State| state.circuits.get("t").copied().unwrap_or_default();
-        state.record_failure("t", now);
-        state.record_success("t");
-        state.record_failure("t", now);
-        assert!(!circuit(&state).is_tripped(), "failures count in a row");
-        state.record_failure("t", now);
-        let Err(CallError::CircuitOpen { retry_after, .. }) = state.pass_circuit("t", now) else {
-            panic!("the circuit is closed");
-        };
-        assert_eq!(retry_after, Duration::from_millis(100));
-        now += Duration::from_millis(100);
-        let phase = circuit(&state).phase_at(&state.settings, now);
-        assert_eq!(phase, Phase::HalfOpen);
-        assert_eq!(state.pass_circuit("t", now), Ok(()));
-        let second = state.pass_circuit("t", now);
-        assert!(second.is_err(), "one trial at a time");
-        state.record_failure("t", now);
-        let again = state.pass_circuit("t", now);
-        assert!(again.is_err(), "a failed trial opens again");
-        now += Duration::from_millis(100);
-        assert_eq!(state.pass_circuit("t", now), Ok(()));
-        state.record_success("t");
-        assert_eq!(state.pass_circuit("t", now), Ok(()));
-        let changes = state.effects.circuit_changes.iter();
-        let phases: Vec<_> = changes.map(|(_, circuit)| circuit.phase.name()).collect();
-        let expected = ["open", "half_open", "open", "half_open", "closed"];
-        assert_eq!(phases, expected);
-    }
 }

@@ -1,5 +1,7 @@
-//! Attempts of jobs. They leave some slots to calls, so they have a queue of their own. Otherwise, both take their turns in
-//! the order of their arrival.
+//! Capacity for jobs. A job reserves capacity, is claimed in the log, and then runs in its reservation.
+//!
+//! A reservation waits in the queue for a real slot, so the job can start as soon as it is claimed. A claim takes longer than
+//! a quick tool, so quick, retryable jobs get a credit instead, and wait in the queue after their claim.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,18 +9,37 @@ use std::time::{Duration, Instant};
 use snakepit_proto::worker::Progress;
 
 use crate::error::CallError;
-use crate::job::JobAttempt;
-use crate::state::{CallKey, State, Ticket, Worker};
+use crate::job::{JobAttempt, JobCapacity, SLOT_SHARES};
+use crate::state::{CallKey, ResultSender, STALL, State, Ticket, Tool, Worker};
 use crate::stream::connection::WorkerKey;
 
-/// How long after its last result a worker is offered to jobs although calls have its slots.
+/// The queue timeout of reservations and jobs. After it, another node can have the job.
+pub(crate) const JOB_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long after their last result slots are offered to jobs although calls have them. Otherwise, a steady stream of calls
+/// would starve jobs.
 pub(super) const TURNOVER: Duration = Duration::from_secs(1);
-/// How long the free slots of a worker are not offered after it has returned a job. Another node can then claim this job.
-const RETURN_PAUSE: Duration = Duration::from_secs(2);
+/// Jobs of tools that take less on average get credits. This is about the cost of a claim.
+const QUICK_JOB_US: f32 = 8_000.0;
+
+/// Capacity that a job takes without holding a slot.
+pub(super) struct Credit {
+    job_id: String,
+    shares: u32,
+}
+
+impl Tool {
+    /// The part of a slot that one of its jobs takes: one share for each millisecond, if it is prefetched.
+    fn shares(&self) -> u32 {
+        match self.prefetches_jobs && self.average_us < QUICK_JOB_US {
+            true => self.average_us as u32 / 1_000 + 1,
+            false => SLOT_SHARES,
+        }
+    }
+}
 
 impl State {
     /// Number of slots that jobs may use. A single slot is shared.
-    pub(crate) fn job_slots(&self) -> usize {
+    fn job_slots(&self) -> usize {
         if self.draining {
             return 0;
         }
@@ -27,38 +48,185 @@ impl State {
         left.max(slots.min(1))
     }
 
-    /// Number of slots for which the node should claim jobs. Slots that long calls hold do not count, so that idle nodes get
-    /// the jobs. But they count for a moment after each result. Otherwise, a steady stream of calls would starve jobs.
+    /// Whether jobs may take another slot. Those of workers that are being replaced do not count.
+    pub(super) fn has_slot_for_job(&self) -> bool {
+        let workers = self.workers.iter().filter(|worker| worker.is_ready());
+        let used = workers.map(|worker| worker.jobs.min(worker.slots));
+        used.sum::<usize>() < self.job_slots()
+    }
+
+    /// Whether a worker may start jobs. They can wait for the successor of a worn-out worker, unless it cannot start.
+    fn takes_jobs(&self, worker: &Worker) -> bool {
+        !worker.is_worn_out() || self.start_failure.is_some()
+    }
+
+    /// Whether a worker may start jobs of a tool. An outdated version would fail them for their arguments.
+    pub(super) fn runs_jobs_of(&self, worker: &Worker, tool: &str) -> bool {
+        worker.offers(tool) && !worker.outdated_tools.contains(tool) && self.takes_jobs(worker)
+    }
+
+    /// Number of slots for which the node should take jobs. Slots that long calls hold do not count, so that idle nodes get
+    /// the jobs.
     pub(crate) fn offered_job_slots(&self, now: Instant) -> usize {
-        let offered = |worker: &Worker| match worker.last_result {
-            _ if worker
-                .returned_job_at
-                .is_some_and(|time| now < time + RETURN_PAUSE) =>
-            {
-                worker.jobs.min(worker.slots)
-            }
+        let offered = |worker: &Worker| match worker.all.last_result {
+            _ if !self.takes_jobs(worker) => worker.jobs.min(worker.slots),
             Some(time) if now < time + TURNOVER => worker.slots,
-            _ => worker.slots.saturating_sub(worker.running() - worker.jobs),
+            _ => worker
+                .slots
+                .saturating_sub(worker.running.len() - worker.jobs),
         };
         self.job_slots().min(self.ready().map(offered).sum())
     }
 
-    /// Whether a worker could run an attempt when it is free.
-    pub(crate) fn has_worker_for(&self, ticket: &Ticket) -> bool {
-        self.ready()
-            .any(|worker| worker.offers(ticket.call.tool()) && worker.accepts_size(ticket.bytes))
+    /// The tools whose jobs could start soon, sorted, each with its `running_max`.
+    pub(crate) fn job_tools(&self, now: Instant) -> Vec<(String, u32)> {
+        let is_usable = |worker: &Worker, tool: &str| {
+            let thread = &worker.thread;
+            self.runs_jobs_of(worker, tool)
+                && (!worker.is_single_thread(tool)
+                    || thread.is_moving()
+                    || thread.last_result.is_some_and(|time| now < time + TURNOVER))
+        };
+        let mut tools = Vec::new();
+        for (name, tool) in &self.tools {
+            if self.ready().any(|worker| is_usable(worker, name)) {
+                let running_max = tool.spec.durable.unwrap_or_default().running_max;
+                tools.push((name.clone(), running_max));
+            }
+        }
+        tools.sort_unstable();
+        tools
     }
 
-    /// Whether jobs may take another slot. Those of workers that are being replaced do not count.
-    pub(super) fn has_slot_for_job(&self) -> bool {
-        let used = |worker: &Worker| worker.jobs.min(worker.slots);
-        self.ready().map(used).sum::<usize>() < self.job_slots()
+    fn shares_of(&self, ticket: &Ticket) -> u32 {
+        let may_prefetch = ticket.job().is_some_and(|job| job.terms.allow_prefetch());
+        let tool = self.tools.get(ticket.call.tool());
+        let tool = tool.filter(|_| may_prefetch && ticket.group_max.is_none());
+        tool.map_or(SLOT_SHARES, Tool::shares)
     }
 
-    /// Whether a new call must wait behind a job that has the right to the next free slot.
-    pub(super) fn is_job_next(&self) -> bool {
-        let first = self.waiting_jobs.first_key_value();
-        first.is_some_and(|(_, ticket)| self.has_slot_for_job() && self.has_worker_for(ticket))
+    /// How many more jobs the pool can take. None if it is nearly full, so that jobs are fetched in batches.
+    pub(crate) fn job_capacity(&self, now: Instant) -> Option<JobCapacity> {
+        let credits = self.credits.values().map(|credit| credit.shares);
+        let waiting = self.waiting.values().filter(|ticket| ticket.is_job());
+        let waiting = waiting
+            .take(self.waiting_jobs)
+            .map(|ticket| self.shares_of(ticket));
+        let mut taken: u32 = credits.chain(waiting).sum();
+        for worker in self
+            .workers
+            .iter()
+            .filter(|it| it.is_ready() && it.jobs > 0)
+        {
+            let jobs = worker.running.values().filter(|held| held.ticket.is_job());
+            let shares = jobs.map(|held| match held.ticket.is_reservation() {
+                false if now < held.assigned + STALL => self.shares_of(&held.ticket),
+                _ => SLOT_SHARES,
+            });
+            taken += shares.sum::<u32>();
+        }
+        let slots = u32::try_from(self.offered_job_slots(now)).unwrap_or(u32::MAX);
+        let shares = slots.saturating_mul(SLOT_SHARES).saturating_sub(taken);
+        let quick = self
+            .tools
+            .iter()
+            .filter(|(_, tool)| tool.shares() < SLOT_SHARES);
+        (shares >= SLOT_SHARES / 2).then(|| JobCapacity {
+            shares,
+            quick_tools: quick
+                .map(|(name, tool)| (name.clone(), tool.shares()))
+                .collect(),
+        })
+    }
+
+    /// Number of jobs that take capacity.
+    pub(crate) fn job_count(&self) -> usize {
+        let held: usize = self.workers.iter().map(|worker| worker.jobs).sum();
+        self.credits.len() + self.waiting_jobs + held
+    }
+
+    /// Reserve capacity for a job. The ticket's reply is used when the job may be claimed, and dropped if it may not.
+    pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
+        ticket.group_max = self.quarantine.group_max(&ticket);
+        if let Some(tool) = self.tools.get_mut(ticket.call.tool()) {
+            tool.prefetches_jobs = ticket.job().is_some_and(|job| job.terms.allow_prefetch());
+        }
+        let shares = self.shares_of(&ticket);
+        if self.draining || !self.has_place_for(&ticket, now) {
+            return;
+        }
+        if shares == SLOT_SHARES {
+            self.enqueue(key, ticket);
+            self.dispatch_waiting(now);
+        } else if let (ResultSender::Slot(granted), Some(job)) = (ticket.reply, &ticket.call.job) {
+            let job_id = job.description.id.clone();
+            self.credits.insert(key, Credit { job_id, shares });
+            self.effects.granted.extend(granted);
+        }
+    }
+
+    /// Turn a reservation into a credit: the job frees its slot, but the node takes no other job in its place.
+    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, now: Instant) {
+        let (job_id, shares) = (job_id.to_owned(), SLOT_SHARES);
+        if !self.credits.contains_key(&key) {
+            self.release(key, now);
+            self.credits.insert(key, Credit { job_id, shares });
+        }
+    }
+
+    /// End a reservation, unless its job has taken it over.
+    pub(crate) fn release(&mut self, key: CallKey, now: Instant) {
+        if self.remove_reservation(key) {
+            self.dispatch_waiting(now);
+        }
+    }
+
+    /// Returns whether the reservation had a slot or waited for one.
+    fn remove_reservation(&mut self, key: CallKey) -> bool {
+        if self.credits.remove(&key).is_some() {
+            return false;
+        }
+        let held = || {
+            self.workers
+                .iter()
+                .find_map(|it| Some(&it.running.get(&key)?.ticket))
+        };
+        let ticket = self.waiting.get(&key).or_else(held);
+        ticket.is_some_and(Ticket::is_reservation) && self.remove_unsent(key).is_some()
+    }
+
+    /// Run a claimed job. It has the key of its reservation, so it keeps its slot or its position in the queue. Returns
+    /// whether it is queued.
+    pub(super) fn admit_job(
+        &mut self,
+        key: CallKey,
+        mut ticket: Ticket,
+        now: Instant,
+    ) -> Result<bool, CallError> {
+        if let Some(error) = self.no_workers_error() {
+            return Err(error);
+        }
+        self.remove_reservation(key);
+        ticket.group_max = self.quarantine.group_max(&ticket);
+        self.enqueue(key, ticket);
+        self.dispatch_waiting(now);
+        Ok(self.waiting.contains_key(&key))
+    }
+
+    /// The ids of the jobs that may be claimed, but have not started.
+    pub(crate) fn unstarted_jobs(&self) -> Vec<String> {
+        let prefetched = self.workers.iter().flat_map(|worker| {
+            let keys = worker.prefetched().into_iter();
+            keys.map(|key| &worker.running[&key].ticket)
+        });
+        let jobs = self
+            .waiting
+            .values()
+            .chain(prefetched)
+            .filter_map(Ticket::job);
+        let ids = jobs.map(|job| &job.description.id);
+        let credits = self.credits.values().map(|credit| &credit.job_id);
+        ids.chain(credits).cloned().collect()
     }
 
     /// Refuse the ordinary call of a durable tool. Its worker would answer with an exception, which an idempotency key keeps.
@@ -70,78 +238,6 @@ impl State {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Assign an attempt to a worker or queue it. The runner of jobs limits their number. Returns whether it is queued.
-    pub(super) fn admit_job(
-        &mut self,
-        key: CallKey,
-        ticket: Ticket,
-        now: Instant,
-    ) -> Result<bool, CallError> {
-        if let Some(error) = self.no_workers_error() {
-            return Err(error);
-        }
-        self.pass_circuit(ticket.call.tool(), now)?;
-        self.waiting_jobs.insert(key, ticket);
-        self.dispatch_waiting(now);
-        Ok(self.waiting_jobs.contains_key(&key))
-    }
-
-    /// Assign the waiting attempts that came before a call. Returns whether that call may go on.
-    pub(super) fn dispatch_jobs(&mut self, before: CallKey, now: Instant) -> bool {
-        while let Some((&key, ticket)) = self.waiting_jobs.first_key_value()
-            && key < before
-        {
-            let Some(index) = self.choose_worker(ticket, now) else {
-                let may_be_passed = self.workers_differ || !self.has_worker_for(ticket);
-                return may_be_passed || !self.has_slot_for_job();
-            };
-            let ticket = self.waiting_jobs.remove(&key).expect("it was found");
-            self.assign(index, key, ticket, now);
-        }
-        true
-    }
-
-    /// Remove an attempt that waits, if no worker could run it or if it is wanted back. Another node may have a worker.
-    pub(crate) fn remove_stranded_job(&mut self, key: CallKey) -> Option<Ticket> {
-        let ticket = self.waiting_jobs.get(&key)?;
-        if self.has_worker_for(ticket) && !ticket.call.job.as_ref()?.is_wanted_back() {
-            return None;
-        }
-        self.waiting_jobs.remove(&key)
-    }
-
-    /// Ask the worker of an attempt to return it, unless it has begun.
-    pub(crate) fn recall_job(&mut self, key: CallKey) {
-        // The earliest workers would also cancel it if it has begun.
-        for worker in self.workers.iter_mut().filter(|it| it.hello.revision > 0) {
-            if let Some(held) = worker.running.get_mut(&key)
-                && held.sent
-                && !(held.recalled || held.cancelled || held.ticket.begun)
-            {
-                held.recalled = true;
-                worker.cancel(vec![key], "it has not begun in time", true);
-                self.effects.wake.push(worker.connection.clone());
-            }
-        }
-    }
-
-    /// The tools whose attempts would not be refused, sorted, each with its `running_max`. Each refusal costs events.
-    pub(crate) fn job_tools(&self, now: Instant) -> Vec<(String, u32)> {
-        let usable = self.tools.iter().filter(|(name, _)| {
-            self.would_pass_circuit(name, now) && self.ready().any(|worker| worker.offers(name))
-        });
-        let mut tools: Vec<_> = usable
-            .map(|(name, tool)| {
-                (
-                    name.clone(),
-                    tool.spec.durable.unwrap_or_default().running_max,
-                )
-            })
-            .collect();
-        tools.sort_unstable();
-        tools
     }
 
     /// The attempt with this call id, if a worker has it.

@@ -3,13 +3,23 @@
 //! This is plain data behind the pool's lock, without IO, tasks or clocks: callers pass `now`. [`State::effects`]
 //! collects what must follow outside the lock, such as answers to callers.
 //!
-//! `workers`: workers join and leave. `admission`: calls come in and get a worker. `results`: what workers send.
-//! `jobs`: what is different for attempts of jobs.
+//! Calls and jobs wait in one queue, and only this state decides who gets a slot.
+//!
+//! | Module | |
+//! |---|---|
+//! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
+//! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
+//! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
+//! | `quarantine` | Finds the job that keeps crashing a shared worker |
+//! | `circuit` | The circuit breakers of calls |
+//! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
 mod cancelled;
 pub(crate) mod circuit;
+mod dispatch;
 mod jobs;
+mod quarantine;
 mod results;
 mod ticket;
 mod worker;
@@ -21,7 +31,11 @@ use std::time::{Duration, Instant};
 
 use snakepit_proto::bridge::ToolSpec;
 
-use self::circuit::{Circuit, Phase};
+pub(crate) use self::admission::Timer;
+use self::circuit::Circuits;
+use self::jobs::Credit;
+pub(crate) use self::jobs::JOB_WAIT_MAX;
+use self::quarantine::Quarantine;
 pub(crate) use self::ticket::{Effects, ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
 use crate::settings::PoolSettings;
@@ -30,20 +44,19 @@ use crate::stream::connection::WorkerKey;
 /// The key of a call, unique on this node. Later calls have higher keys.
 pub(crate) type CallKey = u64;
 
-/// Maximum average duration of a quick tool. Calls of quick tools may wait at a busy worker.
-const QUICK_US_MAX: f32 = 1_000.0;
 /// The assumed duration of a tool that has not run yet.
 const AVERAGE_US_DEFAULT: f32 = 10_000.0;
 /// The weight of the latest run in the moving average of durations.
 const NEWEST_WEIGHT: f32 = 0.125;
-/// Maximum number of chains whose worker is known. The links of a chain arrive together.
-const CHAINS_MAX: usize = 64;
 /// A worker without a result for this long loses the calls that wait there.
 pub(crate) const STALL: Duration = Duration::from_millis(20);
 
 struct Tool {
     spec: ToolSpec,
+    /// The pool's only estimate of the run time.
     average_us: f32,
+    /// Whether its latest job could be prefetched. The next one most likely has the same options.
+    prefetches_jobs: bool,
 }
 
 /// The state of a call when it was cancelled.
@@ -59,13 +72,18 @@ pub(crate) enum CancelResult {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) settings: Arc<PoolSettings>,
-    /// Waiting calls, by the id of the worker to which they are bound. Empty: any worker.
-    waiting: HashMap<String, BTreeMap<CallKey, Ticket>>,
-    /// Waiting attempts of jobs. They do not count as queued, because a new call may still find a free slot.
-    waiting_jobs: BTreeMap<CallKey, Ticket>,
+    /// Calls, jobs and reservations that wait for any worker, oldest first.
+    waiting: BTreeMap<CallKey, Ticket>,
+    /// How many of them belong to jobs. These do not count as queued, because a new call may still find a free slot.
+    waiting_jobs: usize,
+    /// Calls that wait for the worker of their session, by its id.
+    bound: HashMap<String, BTreeMap<CallKey, Ticket>>,
+    /// Jobs that take part of the pool's capacity without holding a slot.
+    credits: HashMap<CallKey, Credit>,
+    quarantine: Quarantine,
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,
-    circuits: HashMap<String, Circuit>,
+    circuits: HashMap<String, Circuits>,
     /// The latest chains with their workers, the newest first.
     chains: VecDeque<(u64, WorkerKey)>,
     /// Whether a worker has ever been ready, so that the pool's tools are known.
@@ -96,17 +114,19 @@ impl State {
 
     /// All calls that wait or run, each with the id of its worker if it has one.
     pub(crate) fn calls(&self) -> impl Iterator<Item = (&str, &Ticket)> {
-        let waiting = self.waiting.values().flat_map(BTreeMap::values);
-        let waiting = waiting.chain(self.waiting_jobs.values());
+        let bound = self.bound.values().flat_map(BTreeMap::values);
+        let waiting = self.waiting.values().chain(bound);
         let held = self.workers.iter().flat_map(|worker| {
             let calls = worker.running.values();
             calls.map(|held| (worker.id.as_str(), &held.ticket))
         });
-        waiting.map(|ticket| ("", ticket)).chain(held)
+        let tickets = waiting.map(|ticket| ("", ticket)).chain(held);
+        tickets.filter(|(_, ticket)| !ticket.is_reservation())
     }
 
     pub(crate) fn queued(&self) -> usize {
-        self.waiting.values().map(BTreeMap::len).sum()
+        let bound: usize = self.bound.values().map(BTreeMap::len).sum();
+        bound + self.waiting.len() - self.waiting_jobs
     }
 
     pub(crate) fn running(&self) -> usize {
@@ -114,17 +134,26 @@ impl State {
     }
 
     pub(crate) fn free(&self) -> usize {
-        self.workers.iter().map(Worker::free).sum()
+        self.regular().map(Worker::free).sum()
+    }
+
+    /// The free slots that calls of a tool could use at once.
+    pub(crate) fn free_for(&self, tool: &str) -> usize {
+        self.regular().map(|worker| worker.free_for(tool)).sum()
     }
 
     pub(crate) fn slots(&self) -> usize {
-        self.workers.iter().map(|worker| worker.slots).sum()
+        self.regular().map(|worker| worker.slots).sum()
+    }
+
+    /// All workers except the one for suspect jobs.
+    fn regular(&self) -> impl Iterator<Item = &Worker> {
+        self.workers.iter().filter(|worker| !worker.is_quarantine)
     }
 
     /// The workers that accept calls, even if they are busy.
     pub(crate) fn ready(&self) -> impl Iterator<Item = &Worker> {
-        let is_ready = |worker: &&Worker| !worker.draining && !worker.reconnecting;
-        self.workers.iter().filter(is_ready)
+        self.regular().filter(|worker| worker.is_ready())
     }
 
     pub(crate) fn offers(&self, tool: &str) -> bool {
@@ -138,19 +167,6 @@ impl State {
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = &ToolSpec> {
         self.tools.values().map(|tool| &tool.spec)
-    }
-
-    /// The tools whose circuit is open.
-    pub(crate) fn open_circuits(&self, now: Instant) -> impl Iterator<Item = &String> {
-        let phase = move |circuit: &Circuit| circuit.phase_at(&self.settings, now);
-        let open = self.circuits.iter();
-        open.filter_map(move |(tool, circuit)| (phase(circuit) == Phase::Open).then_some(tool))
-    }
-
-    /// Circuits that are open or half open, by tool.
-    pub(crate) fn circuits(&self) -> impl Iterator<Item = (&String, &Circuit)> {
-        let circuits = self.circuits.iter();
-        circuits.filter(|(_, circuit)| circuit.is_tripped())
     }
 }
 

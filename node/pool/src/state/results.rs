@@ -11,7 +11,7 @@ use crate::call::{CallContext, CallOutcome, CallResult};
 use crate::error::CallError;
 use crate::reasons::RetireReason;
 use crate::state::workers::lost;
-use crate::state::{CallKey, NEWEST_WEIGHT, ResultSender, STALL, State, Ticket, Worker};
+use crate::state::{CallKey, NEWEST_WEIGHT, ResultSender, State, Ticket, Worker};
 use crate::stream::connection::WorkerKey;
 
 /// What a worker did with a call that could not run elsewhere.
@@ -33,6 +33,7 @@ impl State {
 
     fn handle_result(&mut self, key: WorkerKey, mut result: worker_proto::Result, now: Instant) {
         let recycle_calls = self.settings.recycle_calls;
+        let has_no_successor = self.start_failure.is_some();
         let Some(worker) = self.worker_mut(key) else {
             return;
         };
@@ -42,15 +43,14 @@ impl State {
         };
         // A returned call is no progress. The worker would get it again at once.
         if !result.not_begun {
-            worker.last_progress = now;
-            worker.last_result = Some(now);
-            worker.stalled = false;
-            worker.calls += 1;
+            worker.record_result(&running, now);
             if recycle_calls > 0 && worker.calls >= recycle_calls {
                 worker.connection.retire(RetireReason::Calls);
             }
         }
-        worker.kill_if_stuck();
+        if worker.draining || has_no_successor {
+            worker.kill_if_stuck(true);
+        }
         let call = &running.ticket.call;
         if worker.is_external() {
             result.used.clear();
@@ -59,7 +59,7 @@ impl State {
             reads.confirm(call.session_id(), &result.used);
         }
         if running.cancelled {
-            return;
+            return self.end_cancelled(running.ticket);
         }
         let worker_id = worker.id.clone();
         if worker.hello.revision == 0 {
@@ -67,13 +67,7 @@ impl State {
         }
         if result.not_begun && !result.deadline_passed {
             let error = lost(&worker_id, RETURNED, false);
-            if call.job.as_ref().is_some_and(|job| job.is_wanted_back()) {
-                worker.returned_job_at = Some(now);
-                self.refuse(running.ticket, error);
-            } else {
-                self.requeue_or_fail(result.sequence, running, error, now);
-            }
-            return;
+            return self.requeue(result.sequence, running, error, now);
         }
         let ticket = running.ticket;
         let tool = ticket.call.tool();
@@ -89,16 +83,18 @@ impl State {
         };
         self.effects.finished.push((duration, label));
         let answer = if result.deadline_passed {
-            match (ticket.follows_links() || ticket.call.job.is_some()) && result.not_begun {
-                true => self.release_trial(tool),
-                false => self.record_failure(tool, now),
+            match ticket.follows_links() && result.not_begun {
+                true => self.release_trial(&ticket),
+                false => self.record_timeout(&ticket, now),
             }
             let maybe = !result.not_begun;
             Err(CallError::DeadlineExceeded { maybe })
         } else {
-            self.record_success(tool);
+            self.record_success(&ticket);
+            self.quarantine.acquit(&ticket);
+            let queue_time = running.assigned.saturating_duration_since(ticket.admitted);
             Ok(CallOutcome {
-                queued_us: u64::try_from(running.queue_time.as_micros()).unwrap_or(u64::MAX),
+                queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
                 result,
                 worker_id,
                 pool: self.settings.name.clone(),
@@ -188,35 +184,6 @@ impl State {
         // Compare the whole secret, so that the time reveals no matching prefix.
         let is_valid = running.ticket.secret ^ secret == 0 && !running.cancelled;
         is_valid.then(|| running.ticket.context(&worker.id))
-    }
-
-    /// Recall waiting calls from stalled workers. Returns whether any worker has waiting calls.
-    pub(crate) fn recall_from_stalled(&mut self, now: Instant) -> bool {
-        let mut calls_waiting = false;
-        for worker in &mut self.workers {
-            if worker.running.len() <= worker.slots {
-                continue;
-            }
-            calls_waiting = true;
-            // At each check, because a call can be recalled only after it was sent.
-            if now.saturating_duration_since(worker.last_progress) >= STALL {
-                worker.stalled = true;
-                worker.recall_calls(worker.slots);
-                if !worker.control.is_empty() {
-                    self.effects.wake.push(worker.connection.clone());
-                }
-            }
-        }
-        calls_waiting
-    }
-
-    /// Recall the links of a chain that wait at a worker.
-    pub(crate) fn recall_links(&mut self, chain: u64) {
-        for worker in &mut self.workers {
-            if worker.recall_links(chain) {
-                self.effects.wake.push(worker.connection.clone());
-            }
-        }
     }
 
     /// The workers that have sent no heartbeat for too long, and how long.

@@ -9,9 +9,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::call::{CallContext, CallOutcome, CallResult, ToolCall};
 use crate::error::CallError;
-use crate::settings::Affinity;
-use crate::state::CallKey;
+use crate::job::JobAttempt;
+use crate::settings::{Affinity, PoolSettings};
 use crate::state::circuit::Circuit;
+use crate::state::{CallKey, JOB_WAIT_MAX};
 use crate::stream::connection::Connection;
 
 /// Maximum size of a call, in bytes, that is kept after it was sent, so that it can move to another worker.
@@ -22,6 +23,8 @@ const RESENDABLE_BYTES_MAX: usize = 64 * 1024;
 pub(crate) enum ResultSender {
     Once(oneshot::Sender<Result<CallOutcome, CallError>>),
     Stream(mpsc::Sender<Result<worker_proto::Chunk, CallError>>),
+    /// A reservation for a job. The sender is used when it first gets a slot.
+    Slot(Option<oneshot::Sender<()>>),
     /// The caller no longer waits.
     Discard,
 }
@@ -43,17 +46,22 @@ impl ResultSender {
                 // The channel always has room for an error.
                 drop(reply.try_send(Err(error)));
             }
-            Self::Discard => {}
+            Self::Slot(_) | Self::Discard => {}
         }
     }
 }
 
-/// An admitted call.
+/// An admitted call, an attempt of a job, or the reservation for one.
 pub(crate) struct Ticket {
     /// Its arguments are removed when they are sent, if they are too large to be kept.
     pub(crate) call: Box<ToolCall>,
     pub(crate) bytes: usize,
+    /// A job gets a new one whenever it is assigned to a worker.
     pub(crate) deadline: Instant,
+    /// When it must have left the queue.
+    pub(super) queue_deadline: Instant,
+    /// For a suspect job: how many equally suspect jobs a worker may run, including this one. 0: it runs alone.
+    pub(super) group_max: Option<usize>,
     pub(crate) admitted: Instant,
     /// How the call is bound to its worker, if it names one.
     pub(crate) affinity: Affinity,
@@ -68,20 +76,59 @@ impl Ticket {
     pub(crate) fn new(
         call: ToolCall,
         reply: ResultSender,
-        affinity: Affinity,
-        deadline: Instant,
+        settings: &PoolSettings,
         now: Instant,
     ) -> Self {
+        let (timeout, queue_timeout) = match &call.job {
+            Some(job) => (job.terms.timeout, JOB_WAIT_MAX),
+            None => (
+                Duration::from_millis(settings.call_timeout_ms),
+                Duration::from_millis(settings.queue_timeout_ms),
+            ),
+        };
         Self {
             bytes: call.request.encoded_len(),
+            deadline: call.deadline.unwrap_or(now + timeout),
+            queue_deadline: now + queue_timeout,
+            group_max: None,
             call: Box::new(call),
-            deadline,
             admitted: now,
-            affinity,
+            affinity: settings.affinity,
             begun: false,
             secret: rand::random(),
             reply,
         }
+    }
+
+    /// When its timeouts must be checked for the first time.
+    pub(crate) fn first_timer(&self) -> Instant {
+        let recall_at = self.recall_at().unwrap_or(self.deadline);
+        self.queue_deadline.min(recall_at)
+    }
+
+    /// When a job is recalled if its worker has not started it. An external process, for example, shares its slots among
+    /// all nodes, and the wait must not use up the job's timeout.
+    pub(super) fn recall_at(&self) -> Option<Instant> {
+        let timeout = self.job()?.terms.timeout;
+        (timeout >= JobAttempt::TINY_TIMEOUT).then(|| self.deadline - timeout * 9 / 10)
+    }
+
+    pub(super) fn job(&self) -> Option<&JobAttempt> {
+        self.call.job.as_deref()
+    }
+
+    pub(super) fn is_job(&self) -> bool {
+        self.call.job.is_some()
+    }
+
+    pub(super) fn is_reservation(&self) -> bool {
+        matches!(self.reply, ResultSender::Slot(_))
+    }
+
+    /// The timeout that its caller has chosen, if any.
+    pub(super) fn own_timeout(&self) -> Option<Duration> {
+        let deadline = self.call.deadline?;
+        Some(deadline.saturating_duration_since(self.admitted))
     }
 
     /// The only worker that may run the call. Empty: any worker.
@@ -181,6 +228,8 @@ pub(crate) struct Dispatched {
 #[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) answers: Vec<(ResultSender, Result<CallOutcome, CallError>)>,
+    /// Reservations that have got a slot.
+    pub(crate) granted: Vec<oneshot::Sender<()>>,
     pub(crate) wake: Vec<Arc<Connection>>,
     pub(crate) queue_times: Vec<Duration>,
     /// From admission to answer.
@@ -196,6 +245,9 @@ impl Effects {
     pub(crate) fn apply(self) {
         for (reply, answer) in self.answers {
             reply.send(answer);
+        }
+        for granted in self.granted {
+            let _ = granted.send(());
         }
         for connection in self.wake {
             connection.wake();

@@ -10,8 +10,8 @@ use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
-use crate::reasons::KillReason;
-use crate::state::{CallKey, Ticket};
+use crate::reasons::{KillReason, RetireReason};
+use crate::state::{CallKey, STALL, Ticket};
 use crate::stream::connection::{Connection, WorkerKey};
 use crate::values::DueValues;
 
@@ -25,19 +25,73 @@ pub(super) struct HeldCall {
     pub(super) ticket: Ticket,
     /// Position in the order in which the worker got its calls.
     pub(super) order: u64,
-    pub(super) queue_time: Duration,
+    pub(super) assigned: Instant,
     pub(super) sent: bool,
     pub(super) quick: bool,
+    /// Whether its tool runs on the worker's single thread.
+    pub(super) single_thread: bool,
     /// The caller no longer waits.
     pub(super) cancelled: bool,
     /// It has not ended in time after it was cancelled.
     pub(super) overdue: bool,
-    /// Its worker may have to be killed to end it, and so gets no new calls.
-    pub(super) blocks_worker: bool,
     /// The node asked for the call back, in case it has not begun.
     pub(super) recalled: bool,
     /// Number of chunks that the worker may still send.
     pub(super) chunk_credits: u32,
+}
+
+/// Calls that compete for the same slots of a worker. Those beyond the slots are prefetched, and wait inside the worker.
+pub(super) struct Lane {
+    slots: usize,
+    calls: usize,
+    slow_calls: usize,
+    /// Whether a call takes longer than expected, so that nothing should wait behind it.
+    pub(super) stalled: bool,
+    /// Time of the last result, or of the first call after the lane was idle.
+    last_progress: Instant,
+    pub(super) last_result: Option<Instant>,
+}
+
+impl Lane {
+    fn new(slots: usize, now: Instant) -> Self {
+        Self {
+            slots,
+            calls: 0,
+            slow_calls: 0,
+            stalled: false,
+            last_progress: now,
+            last_result: None,
+        }
+    }
+
+    /// Whether a new call would start at once, or after quick ones.
+    pub(super) fn is_moving(&self) -> bool {
+        self.calls < self.slots || (self.slow_calls == 0 && !self.stalled)
+    }
+
+    fn add(&mut self, held: &HeldCall) {
+        if self.calls == 0 {
+            (self.last_progress, self.stalled) = (held.assigned, false);
+        }
+        self.calls += 1;
+        self.slow_calls += usize::from(!held.quick);
+    }
+
+    fn remove(&mut self, held: &HeldCall) {
+        self.calls -= 1;
+        self.slow_calls -= usize::from(!held.quick);
+    }
+
+    fn record_result(&mut self, now: Instant) {
+        (self.last_progress, self.last_result) = (now, Some(now));
+        self.stalled = false;
+    }
+
+    fn check_stall(&mut self, now: Instant) -> bool {
+        let has_stalled = self.calls > self.slots && now >= self.last_progress + STALL;
+        self.stalled |= has_stalled;
+        has_stalled
+    }
 }
 
 /// The tools of a worker. Workers of a pool with equal tools share them.
@@ -75,11 +129,22 @@ pub(crate) struct Worker {
     pub(super) unsent: VecDeque<CallKey>,
     pub(super) control: VecDeque<Message>,
     pub(super) calls_assigned: u64,
-    pub(super) slow_calls: usize,
-    /// Number of its calls that are attempts of jobs.
+    /// All its calls.
+    pub(super) all: Lane,
+    /// The calls of `single_thread_tools`.
+    pub(super) thread: Lane,
+    /// Tools that share one thread although the worker has several slots.
+    single_thread_tools: BTreeSet<String>,
+    /// Tools whose parameters differ in a newer worker of the pool.
+    pub(super) outdated_tools: BTreeSet<String>,
+    /// Number of its calls that are attempts of jobs or reservations.
     pub(super) jobs: usize,
-    /// Cancelled calls for which it may have to be killed.
-    pub(super) blocking_calls: usize,
+    /// Number of its reservations.
+    reserved: usize,
+    /// Whether it is the pool's extra worker, which runs only suspect jobs.
+    pub(crate) is_quarantine: bool,
+    /// Whether it has a job that must run alone.
+    is_taken: bool,
     pub(crate) draining: bool,
     /// The stream broke, and the worker may connect again.
     pub(crate) reconnecting: bool,
@@ -87,12 +152,6 @@ pub(crate) struct Worker {
     pub(crate) tainted_until: Option<Instant>,
     /// Whether the worker was told to send telemetry.
     pub(super) telemetry_enabled: bool,
-    pub(super) stalled: bool,
-    /// Time of the last result, or of the first call after the worker was idle.
-    pub(super) last_progress: Instant,
-    /// When it has last returned a job that waited inside it, for example for its only thread.
-    pub(super) returned_job_at: Option<Instant>,
-    pub(super) last_result: Option<Instant>,
     pub(crate) last_message: Instant,
     connected_at: Instant,
     /// Increases the maximum age, so that workers that started together are not replaced together.
@@ -124,23 +183,24 @@ impl Worker {
             tools: Arc::new(ToolSet::new(std::mem::take(&mut hello.tools))),
             slots: slots as usize,
             credits: hello.credits.clamp(slots, credits_max) as usize,
+            single_thread_tools: hello.single_thread_tools.drain(..).collect(),
             hello,
             principal: String::new(),
             running: HashMap::new(),
             unsent: VecDeque::new(),
             control: VecDeque::new(),
             calls_assigned: 0,
-            slow_calls: 0,
+            all: Lane::new(slots as usize, now),
+            thread: Lane::new(1, now),
+            outdated_tools: BTreeSet::new(),
             jobs: 0,
-            blocking_calls: 0,
+            reserved: 0,
+            is_quarantine: false,
+            is_taken: false,
             draining: false,
             reconnecting: false,
             tainted_until: None,
             telemetry_enabled: false,
-            stalled: false,
-            last_progress: now,
-            returned_job_at: None,
-            last_result: None,
             last_message: now,
             connected_at: now,
             age_factor: 1.0 + 0.1 * rand::random::<f64>(),
@@ -159,12 +219,20 @@ impl Worker {
         !self.hello.offer.is_empty()
     }
 
-    /// Whether the worker may get new calls. While a cancelled call runs, the worker may have to be killed.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.draining && !self.reconnecting
+    }
+
+    /// Whether the worker may get new calls.
     pub(super) fn accepts_calls(&self) -> bool {
-        let may_be_killed = self.blocking_calls > 0 && !self.is_external();
-        // The order to kill stays, also if the cancelled call ends a moment later.
-        let will_be_killed = self.connection.kill_reason.initialized();
-        !self.draining && !self.reconnecting && !may_be_killed && !will_be_killed
+        // The order to kill stays, even if the cancelled call ends a moment later.
+        self.is_ready() && !self.is_taken && !self.connection.kill_reason.initialized()
+    }
+
+    /// Whether it has reached `recycle_calls` or `recycle_rss_bytes`, and only serves until its successor is ready.
+    pub(super) fn is_worn_out(&self) -> bool {
+        let reason = self.connection.retire_reason.get();
+        matches!(reason, Some(RetireReason::Calls | RetireReason::Memory))
     }
 
     /// Whether a call of this size fits into a message to the worker.
@@ -178,17 +246,15 @@ impl Worker {
         age_max_ms > 0 && now.saturating_duration_since(self.connected_at) >= age_max
     }
 
-    /// Kill the process if cancelled calls do not end, and no other call can be running. Returns whether it is killed.
-    pub(super) fn kill_if_stuck(&self) -> bool {
-        let overdue = self.running.values().filter(|running| running.overdue);
-        let is_stuck = match overdue.count() {
-            0 => false,
-            count => self.slots == 1 || count == self.running.len(),
-        };
-        if is_stuck {
+    /// Kill the process if stuck calls fill all its slots, or, with `if_idle`, if it has no other calls. A call is stuck if it
+    /// has not ended in time after it was cancelled. Returns whether the worker is killed.
+    pub(super) fn kill_if_stuck(&self, if_idle: bool) -> bool {
+        let stuck = self.running.values().filter(|held| held.overdue).count();
+        let is_killed = stuck >= self.slots || (if_idle && stuck > 0 && stuck == self.running());
+        if is_killed {
             self.connection.kill(KillReason::Stuck);
         }
-        is_stuck
+        is_killed
     }
 
     pub(crate) fn free(&self) -> usize {
@@ -199,16 +265,36 @@ impl Worker {
         }
     }
 
-    pub(super) fn accepts_waiting_calls(&self) -> bool {
+    /// How many calls of a tool would start at once.
+    pub(super) fn free_for(&self, tool: &str) -> usize {
+        match self.is_single_thread(tool) {
+            true => self.free().min(usize::from(self.thread.calls == 0)),
+            false => self.free(),
+        }
+    }
+
+    pub(super) fn is_single_thread(&self, tool: &str) -> bool {
+        let tools = &self.single_thread_tools;
+        tools.contains(tool) || (tools.contains(ANY_TOOL) && !self.tools.names.contains(tool))
+    }
+
+    /// Whether a quick call may wait here for other quick ones.
+    pub(super) fn accepts_prefetch(&self, tool: &str) -> bool {
         self.accepts_calls()
-            && self.slow_calls == 0
-            && !self.stalled
             && self.running.len() < self.credits
+            && self.all.is_moving()
+            && (!self.is_single_thread(tool) || self.thread.is_moving())
     }
 
     /// Whether a link may wait here for the links before it.
     pub(super) fn accepts_links(&self) -> bool {
-        self.accepts_calls() && !self.stalled && self.running.len() < self.credits
+        let is_stalled = self.all.stalled && !self.running.is_empty();
+        self.accepts_calls() && !is_stalled && self.running.len() < self.credits
+    }
+
+    /// Whether calls wait inside the worker.
+    pub(super) fn has_prefetched(&self) -> bool {
+        self.all.calls > self.all.slots || self.thread.calls > self.thread.slots
     }
 
     /// Whether the worker has this tool or accepts any name.
@@ -220,16 +306,41 @@ impl Worker {
         self.tainted_until.is_some_and(|until| now < until)
     }
 
+    /// Number of its calls, without reservations.
     pub(crate) fn running(&self) -> usize {
-        self.running.len()
+        self.running.len() - self.reserved
+    }
+
+    pub(super) fn add(&mut self, key: CallKey, held: HeldCall) {
+        self.all.add(&held);
+        if held.single_thread {
+            self.thread.add(&held);
+        }
+        self.jobs += usize::from(held.ticket.is_job());
+        self.reserved += usize::from(held.ticket.is_reservation());
+        self.is_taken |= held.ticket.group_max == Some(0);
+        self.running.insert(key, held);
     }
 
     pub(super) fn remove(&mut self, key: CallKey) -> Option<HeldCall> {
-        let running = self.running.remove(&key)?;
-        self.slow_calls -= usize::from(!running.quick);
-        self.jobs -= usize::from(running.ticket.call.job.is_some());
-        self.blocking_calls -= usize::from(running.blocks_worker);
-        Some(running)
+        let held = self.running.remove(&key)?;
+        self.all.remove(&held);
+        if held.single_thread {
+            self.thread.remove(&held);
+        }
+        self.jobs -= usize::from(held.ticket.is_job());
+        self.reserved -= usize::from(held.ticket.is_reservation());
+        self.is_taken &= held.ticket.group_max != Some(0);
+        Some(held)
+    }
+
+    /// A call has run here.
+    pub(super) fn record_result(&mut self, held: &HeldCall, now: Instant) {
+        self.calls += 1;
+        self.all.record_result(now);
+        if held.single_thread {
+            self.thread.record_result(now);
+        }
     }
 
     /// Remove all calls that match.
@@ -239,6 +350,7 @@ impl Worker {
     ) -> Vec<(CallKey, HeldCall)> {
         let mut keys: Vec<_> = self.running.keys().copied().collect();
         keys.retain(|key| matches(*key, &self.running[key]));
+        keys.sort_unstable();
         let calls = keys.into_iter().map(|key| Some((key, self.remove(key)?)));
         calls.flatten().collect()
     }
@@ -281,46 +393,49 @@ impl Worker {
         (!calls.is_empty()).then_some(Message::Calls(Calls { calls }))
     }
 
-    /// Ask the worker for the calls that have not begun, except the `first` ones that it got.
-    pub(super) fn recall_calls(&mut self, first: usize) {
-        if self.hello.revision == 0 {
-            return;
-        }
-        let mut sent: Vec<_> = self.running.iter_mut().collect();
-        sent.retain(|(_, running)| running.sent);
-        sent.sort_unstable_by_key(|(_, running)| running.order);
-        let mut sequences = Vec::new();
-        for (&key, running) in sent.into_iter().skip(first) {
-            let may_move = running.ticket.is_resendable() && running.ticket.bound_to().is_empty();
-            if may_move && !running.recalled && !running.cancelled {
-                running.recalled = true;
-                sequences.push(key);
-            }
-        }
-        if !sequences.is_empty() {
-            self.cancel(sequences, "to run elsewhere", true);
-        }
+    /// The calls that wait inside the worker, if it starts them in order.
+    pub(super) fn prefetched(&self) -> Vec<CallKey> {
+        let mut calls: Vec<_> = self.running.iter().collect();
+        calls.sort_unstable_by_key(|(_, held)| held.order);
+        let (mut free, mut is_thread_free) = (self.slots, true);
+        calls.retain(|(_, held)| {
+            let starts = free > 0 && (!held.single_thread || std::mem::take(&mut is_thread_free));
+            free -= usize::from(starts);
+            !starts
+        });
+        calls.into_iter().map(|(key, _)| *key).collect()
     }
 
-    /// Ask the worker for the links of a chain that have not begun.
-    pub(super) fn recall_links(&mut self, chain: u64) -> bool {
-        let mut sequences = Vec::new();
-        for (&key, running) in &mut self.running {
-            let is_link = running
-                .ticket
-                .call
-                .link
-                .is_some_and(|link| link.chain == chain);
-            if is_link && running.sent && !running.recalled && !running.cancelled {
-                running.recalled = true;
-                sequences.push(key);
-            }
+    /// Whether prefetched calls have waited too long for a result.
+    pub(super) fn check_stall(&mut self, now: Instant) -> bool {
+        self.all.check_stall(now) | self.thread.check_stall(now)
+    }
+
+    /// Ask the worker to return these calls unless they have begun. This is the only way to take work back from a worker.
+    /// Returns whether there is a message to send.
+    pub(super) fn recall(&mut self, mut keys: Vec<CallKey>) -> bool {
+        // The earliest workers would also cancel calls that have begun.
+        if self.hello.revision == 0 {
+            return false;
         }
-        let may_recall = !sequences.is_empty() && self.hello.revision > 0;
-        if may_recall {
-            self.cancel(sequences, "its chain takes too long", true);
+        keys.retain(|key| {
+            self.running.get_mut(key).is_some_and(|held| {
+                let ticket = &held.ticket;
+                // The router and the job log can send links and jobs again.
+                let is_kept =
+                    ticket.is_resendable() || ticket.is_job() || ticket.call.link.is_some();
+                let may_move = is_kept && !ticket.begun && ticket.bound_to().is_empty();
+                may_move
+                    && held.sent
+                    && !held.cancelled
+                    && !std::mem::replace(&mut held.recalled, true)
+            })
+        });
+        let has_any = !keys.is_empty();
+        if has_any {
+            self.cancel(keys, "to run elsewhere", true);
         }
-        may_recall
+        has_any
     }
 
     /// Ask the worker to cancel calls. `unless_begun`: only those that have not begun.

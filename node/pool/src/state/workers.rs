@@ -1,16 +1,18 @@
 //! Workers join, reconnect, drain and leave. Decides what happens to their calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::worker::Drain;
 use snakepit_proto::worker::to_worker::Message;
 
 use crate::call::CallResult;
 use crate::error::CallError;
+use crate::reasons::KillReason;
 use crate::state::worker::{HeldCall, ToolSet, Worker};
-use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Tool};
+use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Ticket, Tool};
 use crate::stream::connection::{Connection, WorkerKey};
 use crate::values::DueValues;
 
@@ -21,6 +23,12 @@ impl State {
     /// Set why new workers are unlikely to start. While there is no worker, calls are refused with this reason.
     /// None, or a new worker, removes it.
     pub(crate) fn set_start_failure(&mut self, reason: Option<String>) {
+        if reason.is_some() {
+            // No successor will relieve them.
+            for worker in &self.workers {
+                worker.kill_if_stuck(true);
+            }
+        }
         self.start_failure = reason;
         self.refuse_if_no_workers();
     }
@@ -41,8 +49,9 @@ impl State {
 
     fn refuse_waiting(&mut self, error: &CallError) {
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        let jobs = std::mem::take(&mut self.waiting_jobs).into_values();
-        for ticket in waiting.flat_map(BTreeMap::into_values).chain(jobs) {
+        let bound = std::mem::take(&mut self.bound).into_values();
+        self.waiting_jobs = 0;
+        for ticket in bound.flat_map(BTreeMap::into_values).chain(waiting) {
             self.refuse(ticket, error.clone());
         }
     }
@@ -71,10 +80,11 @@ impl State {
     fn set_tools(&mut self, tools: &ToolSet) {
         let previous = std::mem::take(&mut self.tools);
         for spec in &tools.specs {
-            let average_us = previous.get(&spec.name).map(|tool| tool.average_us);
+            let previous = previous.get(&spec.name);
             let tool = Tool {
                 spec: spec.clone(),
-                average_us: average_us.unwrap_or(AVERAGE_US_DEFAULT),
+                average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
+                prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
             };
             self.tools.insert(spec.name.clone(), tool);
         }
@@ -93,7 +103,7 @@ impl State {
         worker.unsent.clear();
         let id = worker.id.clone();
         for (key, running) in worker.remove_calls(|_, running| !running.sent) {
-            self.requeue_or_fail(key, running, lost(&id, CONNECTION_BROKE, false), now);
+            self.requeue(key, running, lost(&id, CONNECTION_BROKE, false), now);
         }
         self.dispatch_waiting(now);
     }
@@ -115,7 +125,7 @@ impl State {
         worker.events_dropped = 0;
         worker.last_message = now;
         // Messages to the worker may have been lost.
-        worker.stalled = false;
+        (worker.all.stalled, worker.thread.stalled) = (false, false);
         worker
             .running
             .values_mut()
@@ -124,9 +134,8 @@ impl State {
             worker.control.push_back(Message::Drain(Drain::default()));
         }
         let id = worker.id.clone();
-        for (key, running) in worker.remove_calls(|key, _| !running_calls.contains(&key)) {
-            self.requeue_or_fail(key, running, lost(&id, CONNECTION_BROKE, true), now);
-        }
+        let calls = worker.remove_calls(|key, _| !running_calls.contains(&key));
+        self.lose_calls(calls, &id, CONNECTION_BROKE, true, now);
         self.dispatch_waiting(now);
         true
     }
@@ -144,7 +153,7 @@ impl State {
         let Some(index) = workers.position(|worker| worker.key() == key) else {
             return;
         };
-        let worker = self.workers.swap_remove(index);
+        let mut worker = self.workers.swap_remove(index);
         // No successor replaces an external process, so its tools and their marks must leave with it.
         let newest = self.workers.iter().max_by_key(|worker| worker.key());
         if worker.is_external()
@@ -154,10 +163,20 @@ impl State {
         }
         self.compare_workers();
         self.refuse_bound_calls(&worker.id);
-        for (key, running) in worker.running {
-            let maybe = running.ticket.begun || running.sent && !drained;
-            self.requeue_or_fail(key, running, lost(&worker.id, cause, maybe), now);
+        let has_not_begun = |held: &HeldCall| !held.ticket.begun && (!held.sent || drained);
+        for (key, held) in worker.remove_calls(|_, held| has_not_begun(held)) {
+            self.requeue(key, held, lost(&worker.id, cause, false), now);
         }
+        let calls = worker.remove_calls(|_, _| true);
+        // The node cannot isolate jobs in processes that it does not start.
+        if !worker.is_external() {
+            let tickets: Vec<_> = calls.iter().map(|(_, held)| &held.ticket).collect();
+            self.quarantine.record_crash(&tickets);
+        }
+        // A job or an impatient caller must not open the circuit for others.
+        let blames_calls = calls.iter().all(|(_, held)| !held.ticket.is_job())
+            && worker.connection.kill_reason.get() != Some(&KillReason::Stuck);
+        self.lose_calls(calls, &worker.id, cause, blames_calls, now);
         self.dispatch_waiting(now);
         self.refuse_if_no_workers();
     }
@@ -168,11 +187,29 @@ impl State {
         self.workers_differ = pairs.any(|pair| {
             pair[0].tools.names != pair[1].tools.names || size(&pair[0]) != size(&pair[1])
         });
+        // External processes are not replaced, so their versions may differ forever.
+        let own = self.regular().filter(|worker| !worker.is_external());
+        let Some(newest) = own.max_by_key(|it| it.key()).map(|it| it.tools.clone()) else {
+            return;
+        };
+        let is_outdated = |old: &&ToolSpec| {
+            let mut specs = newest.specs.iter();
+            specs.any(|new| new.name == old.name && new.input_schema_json != old.input_schema_json)
+        };
+        for worker in &mut self.workers {
+            worker.outdated_tools.clear();
+            if !Arc::ptr_eq(&worker.tools, &newest) {
+                let outdated = worker.tools.specs.iter().filter(is_outdated);
+                worker
+                    .outdated_tools
+                    .extend(outdated.map(|spec| spec.name.clone()));
+            }
+        }
     }
 
     /// Refuse the calls that are bound to a worker which accepts no more calls.
     fn refuse_bound_calls(&mut self, id: &str) {
-        let calls = self.waiting.remove(id).unwrap_or_default();
+        let calls = self.bound.remove(id).unwrap_or_default();
         for ticket in calls.into_values() {
             self.refuse(ticket, self.bound_worker_gone(id));
         }
@@ -185,47 +222,70 @@ impl State {
         }
     }
 
-    /// A worker no longer has a call. Queue the call again, or fail it with `error` if it may have run.
-    pub(super) fn requeue_or_fail(
+    /// Fail calls that may have run. With `blames_calls`, this is one failure for the circuit of each of their tools.
+    fn lose_calls(
         &mut self,
-        key: CallKey,
-        running: HeldCall,
-        error: CallError,
+        calls: Vec<(CallKey, HeldCall)>,
+        worker_id: &str,
+        cause: &str,
+        blames_calls: bool,
         now: Instant,
     ) {
-        let mut ticket = running.ticket;
-        if running.cancelled {
-            return;
+        let mut blamed = BTreeSet::new();
+        for (key, held) in calls {
+            let error = lost(worker_id, cause, true);
+            // A link has written nothing. If it has ended its worker, it does so again at the head of the line.
+            if held.cancelled || held.ticket.follows_links() {
+                self.requeue(key, held, error, now);
+                continue;
+            }
+            if blames_calls && !held.ticket.is_job() {
+                blamed.insert(held.ticket.call.tool().to_owned());
+            }
+            self.fail(held.ticket, error, now);
         }
-        // A link has written nothing. If it has ended its worker, it does so again at the head of the line.
-        let is_failure = error.maybe_done() && !ticket.follows_links();
-        let error = if is_failure {
-            error
+        for tool in blamed {
+            self.record_failure(&tool, now);
+        }
+    }
+
+    /// A worker no longer has a call that it has not begun. Queue the call again, or fail it with `error` if that is impossible.
+    pub(super) fn requeue(&mut self, key: CallKey, held: HeldCall, error: CallError, now: Instant) {
+        let mut ticket = held.ticket;
+        let pool = self.settings.name.clone();
+        if held.cancelled {
+            self.end_cancelled(ticket);
         } else if self.draining {
-            CallError::Draining
+            self.fail(ticket, CallError::Draining, now);
         } else if ticket.call.link.is_some() {
             // It can run only in its place, so the router gives it a new one.
-            let pool = self.settings.name.clone();
             self.refuse(ticket, CallError::NoneFree { pool });
-            return;
-        } else if running.sent && !ticket.is_resendable() {
-            error
+        } else if ticket.is_job() && now >= ticket.queue_deadline {
+            self.refuse(ticket, error);
+        } else if held.sent && !ticket.is_resendable() {
+            self.fail(ticket, error, now);
         } else if !ticket.bound_to().is_empty() {
-            self.bound_worker_gone(ticket.bound_to())
+            let error = self.bound_worker_gone(ticket.bound_to());
+            self.fail(ticket, error, now);
         } else {
             // Callbacks with the old token are refused from now on.
             ticket.secret = rand::random();
-            self.effects.calls_moved += 1;
+            self.effects.calls_moved += u64::from(!ticket.is_reservation());
             self.enqueue(key, ticket);
-            return;
-        };
-        if is_failure {
-            self.record_failure(ticket.call.tool(), now);
-        } else {
-            self.release_trial(ticket.call.tool());
         }
-        let duration = now.saturating_duration_since(ticket.admitted);
-        self.effects.finished.push((duration, CallResult::Lost));
+    }
+
+    fn fail(&mut self, ticket: Ticket, error: CallError, now: Instant) {
+        if !ticket.is_reservation() {
+            let duration = now.saturating_duration_since(ticket.admitted);
+            self.effects.finished.push((duration, CallResult::Lost));
+        }
+        self.refuse(ticket, error);
+    }
+
+    /// The function of a cancelled call has ended. Only an exclusive job still waits for this.
+    pub(super) fn end_cancelled(&mut self, ticket: Ticket) {
+        let error = CallError::DeadlineExceeded { maybe: true };
         self.effects.answers.push((ticket.reply, Err(error)));
     }
 
@@ -241,6 +301,7 @@ impl State {
             .into_iter()
             .flat_map(|worker| worker.running.values());
         let time = |call: &HeldCall| call.ticket.deadline.saturating_duration_since(now);
+        let calls = calls.filter(|call| call.sent);
         calls.map(time).max().unwrap_or_default()
     }
 
@@ -253,10 +314,11 @@ impl State {
         worker.unsent.clear();
         let id = worker.id.clone();
         let unsent = worker.remove_calls(|_, running| !running.sent);
+        worker.kill_if_stuck(true);
         self.refuse_bound_calls(&id);
         self.send(key, Message::Drain(Drain { deadline_ms }));
         for (call, running) in unsent {
-            self.requeue_or_fail(call, running, lost(&id, "was replaced", false), now);
+            self.requeue(call, running, lost(&id, "was replaced", false), now);
         }
         self.dispatch_waiting(now);
     }

@@ -7,6 +7,7 @@ use snakepit_proto::worker::Hello;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::child::Child;
 use crate::pool::Pool;
 use crate::pool::shared::{ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
@@ -40,7 +41,7 @@ impl Registration {
         pool: &Arc<Pool>,
         settings: Arc<PoolSettings>,
         worker_id: String,
-        tainted_until: Option<Instant>,
+        child: &Child,
     ) -> Self {
         let shared = pool.shared.clone();
         let (one, other) = (rand::random::<u128>(), rand::random::<u128>());
@@ -50,7 +51,8 @@ impl Registration {
             token: token.clone(),
             pool: pool.clone(),
             settings,
-            tainted_until,
+            tainted_until: child.status().tainted_until(Instant::now()),
+            is_quarantine: child.is_quarantine,
             connections: sender,
             key: shared.new_key(),
             has_connected: false,
@@ -87,6 +89,7 @@ impl Shared {
         let sent = worker.connections.try_send(connection.clone());
         sent.map_err(|_| not_needed())?;
         let (pool, tainted_until) = (worker.pool.clone(), worker.tainted_until);
+        let is_quarantine = worker.is_quarantine;
         drop(workers);
 
         let now = Instant::now();
@@ -99,7 +102,7 @@ impl Shared {
         }
         let id = hello.worker_id.clone();
         let mut worker = Worker::new(connection.clone(), id.clone(), hello, now);
-        worker.tainted_until = tainted_until;
+        (worker.tainted_until, worker.is_quarantine) = (tainted_until, is_quarantine);
         pool.add_worker(worker);
         // Its start may have been given up meanwhile.
         if !self.expected_workers.lock().contains_key(&id) {

@@ -18,8 +18,21 @@ PROTOCOL: Final = 1
 REVISION: Final = 3
 
 
-def hello(host: Host, *, slots: int, credits: int, concurrency: Concurrency | None = None) -> Hello:
+def hello(
+    host: Host,
+    *,
+    slots: int,
+    credits: int,
+    concurrency: Concurrency | None = None,
+    thread_sensitive: bool = False,
+) -> Hello:
     """The part of the message that describes this process and its tools."""
+    all_share_a_thread = concurrency == "asyncio" or thread_sensitive
+    single_thread_tools = [
+        name
+        for name, entry in host.entries.items()
+        if slots > 1 and not entry.is_async and (all_share_a_thread or entry.thread_sensitive)
+    ]
     return Hello(
         protocol=PROTOCOL,
         revision=REVISION,
@@ -31,6 +44,7 @@ def hello(host: Host, *, slots: int, credits: int, concurrency: Concurrency | No
         sdk_version=__version__,
         concurrency=concurrency or ("thread" if slots > 1 else "process"),
         gil=has_gil(),
+        single_thread_tools=single_thread_tools,
     )
 
 

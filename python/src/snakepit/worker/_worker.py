@@ -199,7 +199,11 @@ class Worker:
     def _hello(self) -> Hello:
         settings = self._settings
         message = hello(
-            self._host, slots=settings.slots, credits=settings.credits, concurrency=settings.concurrency
+            self._host,
+            slots=settings.slots,
+            credits=settings.credits,
+            concurrency=settings.concurrency,
+            thread_sensitive=settings.thread_sensitive,
         )
         message.worker_id, message.token = settings.worker_id, settings.token
         message.adapter = settings.adapter

@@ -10,21 +10,14 @@ use tokio_util::sync::CancellationToken;
 use super::commands::{self, loss_reason, stop_job};
 use super::index::{Hold, open_job};
 use super::liveness::{Liveness, NOT_BEGUN};
-use super::slots::Room;
-use super::workers::{Attempt, Ending, ReadyJob, Start, Stop, Workers};
+use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::runtime::{self, Instant, planted};
 use crate::{Group, ProposeError};
 
 /// The pause before a command is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a job that cannot start keeps its room. Otherwise, the node would try the whole queue at full speed.
+/// How long a job that cannot start keeps its capacity. Otherwise, the node would try the whole queue at full speed.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
-/// How long a job waits for a slot before its claim. The leader reserves it for longer.
-const SLOT_WAIT_MAX: Duration = Duration::from_millis(500);
-/// How long a job that was claimed ahead waits for a slot.
-const AHEAD_MAX: Duration = Duration::from_millis(100);
-/// After this time, a job that should have been quick takes the room of a whole slot.
-const SLOW_AFTER: Duration = Duration::from_millis(50);
 /// The pause of a job that its pool refuses for now, in milliseconds.
 const POSTPONED_MS: u64 = 1_000;
 /// The pause of a job that no node can begin for now, in milliseconds.
@@ -56,8 +49,8 @@ type Stopping = (StopOutcome, String);
 
 impl<W: Workers> Attempts<W> {
     /// Do everything for a job that the leader has suggested.
-    pub(super) async fn take(&self, job: ReadyJob, mut room: Room) {
-        let prepared = self.prepare(&job, &mut room);
+    pub(super) async fn take(&self, job: ReadyJob, mut reservation: W::Reservation) {
+        let prepared = self.prepare(&job, &mut reservation);
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
@@ -71,10 +64,13 @@ impl<W: Workers> Attempts<W> {
             index: 0,
             runs: 0,
         };
-        let stopping = match self.begin(&mut attempt, next_ms, &hold, &mut room).await {
-            Ok(()) => self.run_and_end(&mut attempt, &hold, &mut room).await,
+        let stopping = match self.begin(&mut attempt, next_ms, &hold).await {
+            Ok(()) => {
+                self.run_and_end(&mut attempt, &hold, &mut reservation)
+                    .await
+            }
             Err(NotBegun::NoAttempt) => None,
-            Err(NotBegun::Refused) => return self.pause().await,
+            Err(NotBegun::Refused) => return self.pause(&mut reservation).await,
             Err(NotBegun::Claimed) => {
                 Some((StopOutcome::Returned { pause_ms: 0 }, NOT_BEGUN.to_owned()))
             }
@@ -82,6 +78,7 @@ impl<W: Workers> Attempts<W> {
         let Some((outcome, reason)) = stopping else {
             return;
         };
+        reservation.free_slot();
         let body = stop_job(&attempt.job.row, &attempt.call_id, outcome, reason);
         while !hold.ended.is_cancelled() {
             match commands::propose(&self.group, body.clone()).await {
@@ -94,29 +91,29 @@ impl<W: Workers> Attempts<W> {
             pause_ms: POSTPONED_MS,
         } = outcome
         {
-            self.pause().await;
+            self.pause(&mut reservation).await;
         }
     }
 
-    async fn pause(&self) {
+    async fn pause(&self, reservation: &mut W::Reservation) {
+        reservation.free_slot();
         runtime::next_interval(REFUSAL_PAUSE, &self.closing).await;
     }
 
     /// The rules and the next time for the claim; `None` if the job is not claimed.
-    async fn prepare(&self, job: &ReadyJob, room: &mut Room) -> Option<(JobRules, u64)> {
+    async fn prepare(
+        &self,
+        job: &ReadyJob,
+        reservation: &mut W::Reservation,
+    ) -> Option<(JobRules, u64)> {
         let (outcome, reason) = match self.workers.rules(job).await {
-            Start::Claim { mut rules, next_ms } => {
+            Start::Claim { mut rules, next_ms } if reservation.granted().await => {
                 let timeout_ms = self.liveness.node_timeout.as_millis();
                 rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
-                // If the node dies, a job that it has claimed ahead is lost without having run.
-                if !room.is_quick() || !rules.repeatable {
-                    room.widen();
-                    runtime::timeout(SLOT_WAIT_MAX, room.slot()).await.ok()?;
-                }
                 return Some((rules, next_ms));
             }
-            Start::Skip => {
-                self.pause().await;
+            Start::Claim { .. } | Start::Skip => {
+                self.pause(reservation).await;
                 return None;
             }
             Start::Cancel(reason) => (StopOutcome::Cancelled, reason),
@@ -125,7 +122,7 @@ impl<W: Workers> Attempts<W> {
         // If this fails, the job is suggested again.
         let body = stop_job(&job.row, "", outcome, reason);
         if commands::propose(&self.group, body).await.is_err() {
-            self.pause().await;
+            self.pause(reservation).await;
         }
         None
     }
@@ -136,7 +133,6 @@ impl<W: Workers> Attempts<W> {
         attempt: &mut Attempt,
         next_ms: u64,
         hold: &Hold,
-        room: &mut Room,
     ) -> Result<(), NotBegun> {
         let job = &attempt.job;
         let claim = Body::StartJob(StartJob {
@@ -157,18 +153,16 @@ impl<W: Workers> Attempts<W> {
         // The leader then tells this node at once that the claim is committed.
         let demand = applied.follow();
         attempt.index = self.claim(claim, hold).await?;
-        let is_ready = async {
-            applied.reach(attempt.index).await.ok()?;
-            drop(demand);
-            runtime::timeout(AHEAD_MAX, room.slot()).await.ok()
-        };
         tokio::select! {
             biased;
             () = hold.ended.cancelled() => return Err(NotBegun::NoAttempt),
             () = self.closing.cancelled() => return Err(NotBegun::Claimed),
             () = hold.lease_over() => return Err(NotBegun::Claimed),
-            is_ready = is_ready => is_ready.ok_or(NotBegun::Claimed)?,
+            reached = applied.reach(attempt.index) => {
+                reached.map_err(|_| NotBegun::Claimed)?;
+            }
         }
+        drop(demand);
         // The row was written a moment ago, so it is in memory.
         let row = open_job(&*self.group.inner.store, &job.session_id, &job.name);
         let row = row.map_err(|_| NotBegun::Claimed)?;
@@ -223,14 +217,13 @@ impl<W: Workers> Attempts<W> {
         &self,
         attempt: &mut Attempt,
         hold: &Hold,
-        room: &mut Room,
+        reservation: &mut W::Reservation,
     ) -> Option<Stopping> {
         loop {
-            let mut end = match self.run(attempt, hold, room).await {
+            let mut end = match self.run(attempt, hold, reservation).await {
                 Ok(end) => end,
                 Err(stopping) => return stopping,
             };
-            room.leave();
             loop {
                 match self.workers.end(attempt, &mut end).await {
                     Ending::Done => return None,
@@ -241,8 +234,6 @@ impl<W: Workers> Attempts<W> {
                 }
             }
             attempt.runs += 1;
-            // If its slot is taken, it waits in the queue of the pool.
-            room.widen();
         }
     }
 
@@ -251,38 +242,29 @@ impl<W: Workers> Attempts<W> {
         &self,
         attempt: &Attempt,
         hold: &Hold,
-        room: &mut Room,
+        reservation: &mut W::Reservation,
     ) -> Result<W::End, Option<Stopping>> {
         let (row, is_repeatable) = (&attempt.job.row, attempt.rules.repeatable);
         // Nobody will start another job again, so it may run on.
         let mut needs_lease = is_repeatable;
         planted!(KeepRunningWhenCutOff => needs_lease = false);
-        let began = Instant::now();
-        let mut run = std::pin::pin!(self.workers.run(attempt));
-        let result = loop {
-            tokio::select! {
-                biased;
-                () = hold.ended.cancelled() => return Err(None),
-                () = self.interrupt.cancelled() => return Err(Some(self.interrupted(attempt))),
-                () = hold.lease_over(), if needs_lease => {
-                    let cause = format!(
-                        "node {} has reached no leader for {} ms, four fifths of jobs.node_timeout_ms",
-                        self.group.local().id(),
-                        self.liveness.lease().as_millis()
-                    );
-                    tracing::warn!(job = row.id(), cause, "stopping a job");
-                    return Err(Some((StopOutcome::Lost, loss_reason(&cause, true, row.losses))));
-                }
-                result = &mut run => break result,
-                () = runtime::sleep_until(began + SLOW_AFTER), if room.is_quick() => {
-                    room.widen();
-                    room.record_time(&row.tool, None);
-                }
+        tokio::select! {
+            biased;
+            () = hold.ended.cancelled() => Err(None),
+            () = self.interrupt.cancelled() => Err(Some(self.interrupted(attempt))),
+            () = hold.lease_over(), if needs_lease => {
+                let cause = format!(
+                    "node {} has reached no leader for {} ms, four fifths of jobs.node_timeout_ms",
+                    self.group.local().id(),
+                    self.liveness.lease().as_millis()
+                );
+                tracing::warn!(job = row.id(), cause, "stopping a job");
+                Err(Some((StopOutcome::Lost, loss_reason(&cause, &attempt.rules, row.losses))))
             }
-        };
-        let time = (is_repeatable && result.is_ok()).then(|| began.elapsed());
-        room.record_time(&row.tool, time);
-        result.map_err(|stop| Some(self.stopping(attempt, stop)))
+            result = self.workers.run(attempt, reservation) => {
+                result.map_err(|stop| Some(self.stopping(attempt, stop)))
+            }
+        }
     }
 
     fn stopping(&self, attempt: &Attempt, stop: Stop) -> Stopping {
@@ -290,6 +272,8 @@ impl<W: Workers> Attempts<W> {
             // A node that stops kills its workers.
             Stop::Lost(_) if self.closing.is_cancelled() => self.interrupted(attempt),
             Stop::Lost(reason) => (StopOutcome::Lost, reason),
+            Stop::Interrupted(reason) => (StopOutcome::Interrupted, reason),
+            Stop::Returned(reason) => (StopOutcome::Returned { pause_ms: 0 }, reason),
             Stop::Failed(reason) => (StopOutcome::Failed, reason),
             Stop::Blocked(reason) => (
                 StopOutcome::Returned {
@@ -310,7 +294,7 @@ impl<W: Workers> Attempts<W> {
 
     fn interrupted(&self, attempt: &Attempt) -> Stopping {
         let cause = format!("node {} has stopped", self.group.local().id());
-        let reason = loss_reason(&cause, attempt.rules.repeatable, 0);
+        let reason = loss_reason(&cause, &attempt.rules, 0);
         (StopOutcome::Interrupted, reason)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, Command, JOB_LOSSES_MAX, JOBS_STOPPED_MAX, JobRow, Origin, Outcome, StopJobs,
+    Body, Command, JOB_LOSSES_MAX, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs,
     StopOutcome, StoppedJob,
 };
 
@@ -67,8 +67,8 @@ pub(super) fn stop_job(job: &JobRow, call_id: &str, outcome: StopOutcome, reason
 }
 
 /// The reason for a lost attempt. If the loss ends the job, it says what to do.
-pub(super) fn loss_reason(cause: &str, is_repeatable: bool, earlier_losses: u32) -> String {
-    if !is_repeatable {
+pub(super) fn loss_reason(cause: &str, rules: &JobRules, earlier_losses: u32) -> String {
+    if !rules.repeatable {
         format!(
             "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
         )
@@ -91,7 +91,7 @@ pub(super) async fn lose(group: &Group, attempts: Vec<(OpenAttempt, String)>, te
         let mut sorted: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (OpenAttempt { call_id, row }, cause) in attempts {
             let losses = open_job(&*store, &row.session_id, &row.name)?.map_or(0, |job| job.losses);
-            let reason = loss_reason(&cause, row.rules.repeatable, losses);
+            let reason = loss_reason(&cause, &row.rules, losses);
             let jobs = sorted.entry((row.session_id.clone(), reason)).or_default();
             jobs.push(StoppedJob {
                 name: row.name.clone(),

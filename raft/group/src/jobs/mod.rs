@@ -8,7 +8,7 @@
 //! | `index` | Each node | What the node remembers of the rows of jobs, so that it need not search them |
 //! | `finder`, `queues` | The leader | Answers requests for jobs, and chooses them fairly |
 //! | `sweeper` | The leader | Wakes jobs whose time has come, and gives up the attempts of silent nodes |
-//! | `runner`, `slots` | Each node | Asks for as many jobs as its pools can run |
+//! | `runner` | Each node | Asks for as many jobs as its pools can run |
 //! | `attempt` | Each node | Claims one job, runs it, and ends it |
 //! | `liveness` | Each node | Tells the leader that the attempts still run, and ends those of an earlier process |
 //! | `workers`, `leader`, `commands` | | What the runner needs from the daemon and from the leader, and what it proposes |
@@ -21,7 +21,6 @@ pub(crate) mod leader;
 mod liveness;
 mod queues;
 pub(crate) mod runner;
-mod slots;
 mod sweeper;
 pub(crate) mod workers;
 

@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use snakepit_machine::{JobPlace, JobRow};
-use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -15,8 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::attempt::Attempts;
 use super::index::open_job;
 use super::liveness::Liveness;
-use super::slots::Slots;
-use super::workers::{ReadyJob, Workers};
+use super::workers::{Capacity, PoolOffer, ReadyJob, ToolOffer, Workers};
 use super::{SLOT_SHARES, finder};
 use crate::runtime::{self, Instant};
 use crate::{Consistency, Group};
@@ -101,8 +99,8 @@ struct Search<W> {
     halt: CancellationToken,
 }
 
-/// The slots of each pool, and the guard that ends its task.
-type Pools = BTreeMap<String, (Arc<Slots>, DropGuard)>;
+/// The offer of each pool, and the guard that ends its task.
+type Pools = BTreeMap<String, (watch::Sender<PoolOffer>, DropGuard)>;
 
 impl<W: Workers> Search<W> {
     async fn follow_pools(self: Arc<Self>) {
@@ -132,40 +130,46 @@ impl<W: Workers> Search<W> {
 
     fn update_pools(self: &Arc<Self>, pools: &mut Pools) {
         // A node reads the arguments of jobs from its own data.
-        let offers = match self.attempts.group.inner.trust.is_wrong() {
+        let mut offers = match self.attempts.group.inner.trust.is_wrong() {
             true => Vec::new(),
             false => self.attempts.workers.offers(),
         };
-        pools.retain(|name, (slots, _)| {
-            if offers.iter().all(|offer| offer.name != *name) {
-                slots.set_offer(None);
-            }
-            !slots.is_unused()
-        });
+        offers.retain(|offer| !offer.tools.is_empty());
+        pools.retain(|name, _| offers.iter().any(|offer| offer.name == *name));
         for offer in offers {
-            let (slots, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
-                let (slots, gone) = (Arc::new(Slots::new()), self.attempts.closing.child_token());
-                let fill = self.clone().fill(slots.clone());
-                runtime::spawn(gone.clone().run_until_cancelled_owned(fill));
-                (slots, gone.drop_guard())
+            let (current, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
+                let (current, changes) = watch::channel(offer.clone());
+                let gone = self.attempts.closing.child_token();
+                runtime::spawn(
+                    gone.clone()
+                        .run_until_cancelled_owned(self.clone().fill(changes)),
+                );
+                (current, gone.drop_guard())
             });
-            slots.set_offer(Some(offer));
+            if *current.borrow() != offer {
+                current.send_replace(offer);
+            }
         }
     }
 
     /// Keep a pool busy.
-    async fn fill(self: Arc<Self>, slots: Arc<Slots>) {
+    async fn fill(self: Arc<Self>, mut offer: watch::Receiver<PoolOffer>) {
         let (group, mut is_awake) = (&self.attempts.group, self.is_awake.subscribe());
+        let pool = offer.borrow().name.clone();
         loop {
             drop(is_awake.wait_for(|is_awake| *is_awake).await);
-            let request = slots.request(group.local().id()).await;
+            let capacity = tokio::select! {
+                biased;
+                capacity = self.attempts.workers.capacity(&pool) => capacity,
+                Ok(()) = offer.changed() => continue,
+            };
             // The request has all changes so far. If it were dropped for one of them, its jobs would stay reserved.
-            slots.changed.notified().now_or_never();
+            let request = request(group.local().id(), &offer.borrow_and_update(), &capacity);
             let found = group.inner.job_leader.find_jobs(request.clone());
             let found = tokio::select! {
                 biased;
                 found = runtime::timeout(FIND_TIMEOUT, found) => found,
-                () = slots.changed.notified() => continue,
+                Ok(()) = offer.changed() => continue,
             };
             let rows = match found {
                 Ok(Some(found)) => self.ready_rows(found).await,
@@ -176,7 +180,7 @@ impl<W: Workers> Search<W> {
                 continue;
             };
             for row in rows {
-                self.start(row, &request, &slots).await;
+                self.start(row, &request).await;
             }
         }
     }
@@ -206,12 +210,7 @@ impl<W: Workers> Search<W> {
         rows.inspect_err(report).ok()
     }
 
-    async fn start(
-        self: &Arc<Self>,
-        row: Arc<JobRow>,
-        asked: &FindJobsRequest,
-        slots: &Arc<Slots>,
-    ) {
+    async fn start(self: &Arc<Self>, row: Arc<JobRow>, asked: &FindJobsRequest) {
         // The name may have passed to a job for another tool or pool.
         let Some(tool) = asked.tools.iter().find(|tool| tool.name == row.tool) else {
             return;
@@ -222,18 +221,35 @@ impl<W: Workers> Search<W> {
         let Ok(permit) = self.permits.clone().acquire_owned().await else {
             return;
         };
-        let room = slots.take(tool.shares.clamp(1, SLOT_SHARES));
         let job = ReadyJob {
             session_id: row.session_id.clone(),
             name: row.name.clone(),
             pool: asked.pool.clone(),
             row,
         };
+        let Some(reservation) = self.attempts.workers.reserve(&job) else {
+            return;
+        };
         let search = self.clone();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
-            search.attempts.take(job, room).await;
+            search.attempts.take(job, reservation).await;
             drop(permit);
         }));
+    }
+}
+
+fn request(node_id: u64, offer: &PoolOffer, capacity: &Capacity) -> FindJobsRequest {
+    let offered = |tool: &ToolOffer| OfferedTool {
+        name: tool.name.clone(),
+        is_default: tool.is_default,
+        running_max: tool.running_max,
+        shares: *capacity.quick_tools.get(&tool.name).unwrap_or(&SLOT_SHARES),
+    };
+    FindJobsRequest {
+        node_id,
+        pool: offer.name.clone(),
+        tools: offer.tools.iter().map(offered).collect(),
+        room: capacity.shares,
     }
 }
 

@@ -1,29 +1,60 @@
 //! What the runner needs from the rest of its node. The daemon implements it with its pools, the simulation with tasks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use snakepit_machine::{JobRow, JobRules};
 
-/// Runs the attempts of this node.
+/// Runs the attempts of this node, and owns their slots.
 ///
-/// For each job, the runner calls [`Self::rules`], claims the job, and then calls [`Self::run`] and [`Self::end`]. It
-/// proposes `StartJob` and `StopJobs` itself. It also counts the slots.
+/// For each job, the runner calls [`Self::reserve`] and [`Self::rules`], claims the job, and then calls [`Self::run`] and
+/// [`Self::end`]. It proposes `StartJob` and `StopJobs` itself.
 pub trait Workers: Send + Sync + 'static {
+    /// Capacity that a pool keeps for one job.
+    type Reservation: Reservation;
     /// What an attempt has produced, until it is in the log.
     type End: Send + 'static;
 
     /// The pools that take jobs now. While there are jobs, the runner asks several times a second.
     fn offers(&self) -> Vec<PoolOffer>;
 
+    /// Wait until a pool can take more jobs.
+    fn capacity(&self, pool: &str) -> impl Future<Output = Capacity> + Send;
+
+    /// Take capacity for a job at once. `None` if its pool has gone.
+    fn reserve(&self, job: &ReadyJob) -> Option<Self::Reservation>;
+
     /// Decide whether and how a ready job starts. This node has applied the job's row.
     fn rules(&self, job: &ReadyJob) -> impl Future<Output = Start> + Send;
 
-    /// Run the tool, within its time limit. This node has applied the claim. To cancel the tool, the runner drops the
-    /// future.
-    fn run(&self, attempt: &Attempt) -> impl Future<Output = Result<Self::End, Stop>> + Send;
+    /// Run the tool, within its timeout, and then free its capacity. This node has applied the claim. To cancel the tool, the
+    /// runner drops the future.
+    fn run(
+        &self,
+        attempt: &Attempt,
+        reservation: &mut Self::Reservation,
+    ) -> impl Future<Output = Result<Self::End, Stop>> + Send;
 
     /// Propose the end of an attempt once, with a deadline of some seconds. Its slot is free meanwhile.
     fn end(&self, attempt: &Attempt, end: &mut Self::End) -> impl Future<Output = Ending> + Send;
+}
+
+/// Capacity that a pool keeps for one job. Dropping it frees the capacity.
+pub trait Reservation: Send + 'static {
+    /// Wait until the job may be claimed. Returns false if it would wait so long that another node should have it.
+    fn granted(&mut self) -> impl Future<Output = bool> + Send;
+
+    /// Let calls use the slot, because the job will not run. The node takes no other job in its place yet.
+    fn free_slot(&mut self);
+}
+
+/// How many more jobs a pool can take.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// The free capacity. A slot has 32 shares.
+    pub shares: u32,
+    /// The shares of one job, for tools whose jobs need less than a slot.
+    pub quick_tools: BTreeMap<String, u32>,
 }
 
 /// A pool of this node that takes jobs.
@@ -31,9 +62,9 @@ pub trait Workers: Send + Sync + 'static {
 pub struct PoolOffer {
     /// Name of the pool.
     pub name: String,
-    /// How many jobs it may run at once, whether its workers are busy now or not. Slots for calls do not count.
+    /// How many jobs it may run at once. When this changes, the runner asks for its capacity again.
     pub slots: u32,
-    /// Its tools, without those whose circuit is open.
+    /// The tools whose jobs it could start soon.
     pub tools: Vec<ToolOffer>,
 }
 
@@ -99,6 +130,10 @@ pub struct Attempt {
 pub enum Stop {
     /// The tool may have begun, for example before its worker died. A repeatable job is ready again.
     Lost(String),
+    /// Like `Lost`, but other work in its worker may be the cause. This does not count towards the job's limit.
+    Interrupted(String),
+    /// The tool has not begun, because its slot was taken or did not become free. The job is ready again, and nothing counts.
+    Returned(String),
     /// The tool has not begun, and the pool refuses it for now. The job waits for a second, and nothing counts.
     Postponed(String),
     /// The tool has not begun, and cannot begin on any node for now. The job waits for a minute, and nothing counts.

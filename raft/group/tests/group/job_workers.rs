@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use snakepit_machine::{Body, Commit, CommitJobs, EndAttempt, JobRules, SubmitJob};
 use snakepit_raft::{
-    Attempt, Ending, Group, PoolOffer, ReadyJob, Runner, Start, Stop, ToolOffer, Workers,
+    Attempt, Capacity, Ending, Group, PoolOffer, ReadyJob, Reservation, Runner, Start, Stop,
+    ToolOffer, Workers,
 };
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::*;
@@ -41,6 +43,7 @@ impl Tools {
             tools: self.clone(),
             group: cluster.group(id),
             slots,
+            free: Arc::new(Semaphore::new(slots as usize)),
         };
         let _in_node = cluster.runtime(id).enter();
         cluster.group(id).run_jobs(Arc::new(workers), timeout)
@@ -83,6 +86,17 @@ struct Node {
     tools: Arc<Tools>,
     group: Group,
     slots: u32,
+    free: Arc<Semaphore>,
+}
+
+struct Slot(Option<OwnedSemaphorePermit>);
+
+impl Reservation for Slot {
+    async fn granted(&mut self) -> bool {
+        self.0.is_some()
+    }
+
+    fn free_slot(&mut self) {}
 }
 
 fn running_max(tool: &str) -> u32 {
@@ -90,6 +104,7 @@ fn running_max(tool: &str) -> u32 {
 }
 
 impl Workers for Node {
+    type Reservation = Slot;
     type End = ();
 
     fn offers(&self) -> Vec<PoolOffer> {
@@ -106,6 +121,18 @@ impl Workers for Node {
         }]
     }
 
+    async fn capacity(&self, _: &str) -> Capacity {
+        drop(self.free.acquire().await);
+        Capacity {
+            shares: 32 * self.free.available_permits() as u32,
+            ..Capacity::default()
+        }
+    }
+
+    fn reserve(&self, _: &ReadyJob) -> Option<Slot> {
+        Some(Slot(self.free.clone().try_acquire_owned().ok()))
+    }
+
     async fn rules(&self, job: &ReadyJob) -> Start {
         let rules = JobRules {
             repeatable: job.row.options.idempotent == Some(true),
@@ -120,7 +147,8 @@ impl Workers for Node {
         }
     }
 
-    async fn run(&self, attempt: &Attempt) -> Result<(), Stop> {
+    async fn run(&self, attempt: &Attempt, slot: &mut Slot) -> Result<(), Stop> {
+        let _slot = slot.0.take();
         let name = attempt.job.name.as_str();
         assert_eq!(attempt.job.row.attempt_id(), Some(&*attempt.call_id));
         let _running = self.tools.begin(name);
@@ -128,6 +156,12 @@ impl Workers for Node {
             _ if name.starts_with("hold") => self.tools.release.cancelled().await,
             _ if name.starts_with("nap") => tokio::time::sleep(Duration::from_millis(20)).await,
             _ if name.starts_with("crash") => return Err(Stop::Lost("its worker has died".into())),
+            "bystander" if self.tools.starts(name) <= 6 => {
+                return Err(Stop::Interrupted("its worker has died".into()));
+            }
+            "late-slot" if self.tools.starts(name) == 1 => {
+                return Err(Stop::Returned("no slot".into()));
+            }
             "blocked" => return Err(Stop::Blocked("no node has its key".into())),
             "refused" if self.tools.starts(name) == 1 => {
                 return Err(Stop::Postponed("full".into()));

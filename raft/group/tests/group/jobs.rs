@@ -112,7 +112,7 @@ async fn each_job_begins_once_and_idle_nodes_do_not_look_for_any() {
     cluster.wait_until_equal().await;
     assert_eq!(tools.looks_at_pools.load(Ordering::SeqCst), 0);
 
-    // More timers than one sweep wakes, and quick jobs that are claimed ahead.
+    // More timers than one sweep wakes.
     let job = |number: u32| match number % 10 {
         0 => once(&number.to_string()),
         _ => SubmitJob {
@@ -186,10 +186,12 @@ async fn each_outcome_of_a_worker_reaches_the_log() {
         "forbidden",
         "erased",
         "blocked",
+        "late-slot",
         "hold",
     ];
     submit(&cluster, names.map(once)).await;
     submit(&cluster, [repeatable("crash-again"), delayed("late", 100)]).await;
+    submit(&cluster, [repeatable("bystander")]).await;
     reaches(&cluster, "late", JobState::Ready).await;
     assert!(tools.begun().is_empty());
     cluster.write(node, pause(node, false)).await;
@@ -198,6 +200,8 @@ async fn each_outcome_of_a_worker_reaches_the_log() {
         ("crash-once", JobState::Failed, 1, 1),
         ("crash-again", JobState::Failed, JOB_LOSSES_MAX, 5),
         ("refused", JobState::Succeeded, 1, 2),
+        ("late-slot", JobState::Succeeded, 1, 2),
+        ("bystander", JobState::Succeeded, 7, 7),
         ("conflict", JobState::Succeeded, 1, 3),
         ("forbidden", JobState::Cancelled, 0, 0),
         ("erased", JobState::Failed, 0, 0),
@@ -222,23 +226,6 @@ async fn each_outcome_of_a_worker_reaches_the_log() {
     };
     cluster.write(1, Body::StopJobs(cancel)).await;
     eventually("its tool has stopped", || !tools.runs("hold")).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_were_claimed_ahead_of_a_slow_one_go_to_another_node() {
-    let (cluster, tools) = (form(no_timeouts()).await, Arc::<Tools>::default());
-    tools.start(&cluster, 1, 1, NEVER);
-    submit(&cluster, ["first", "second"].map(repeatable)).await;
-    reaches(&cluster, "second", JobState::Succeeded).await;
-    submit(&cluster, ["hold1", "hold2", "hold3"].map(repeatable)).await;
-    eventually("a slow job runs", || tools.begun().len() == 3).await;
-    tools.start(&cluster, 2, 2, NEVER);
-    eventually("all slow jobs run", || tools.begun().len() == 5).await;
-    tools.release.cancel();
-    for name in ["hold1", "hold2", "hold3"] {
-        let row = reaches(&cluster, name, JobState::Succeeded).await;
-        assert_eq!((row.attempts, row.losses), (1, 0));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

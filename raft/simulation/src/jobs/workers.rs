@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use simulated_raft::simulation::{Bug, Process, is_planted, sleep, spawn, timeout};
 use simulated_raft::{
-    Attempt, Ending, Group, Instant, PoolOffer, Proposed, ReadyJob, Runner, Start, Stop, ToolOffer,
-    Workers,
+    Attempt, Capacity, Ending, Group, Instant, PoolOffer, Proposed, ReadyJob, Reservation, Runner,
+    Start, Stop, ToolOffer, Workers,
 };
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
     Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, StartJob,
 };
 use snakepit_storage::MemoryStateStore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::checks::{Run, read_counter};
 use super::tools::Tool;
@@ -22,6 +23,8 @@ use crate::transfers::set;
 use crate::world::World;
 
 const SLOTS: u32 = 2;
+/// The capacity of a slot. A job of the quick tool takes a quarter of it.
+const SHARES: u32 = 32;
 /// Maximum time that a node needs for the rules of a job, and the maximum delay of the copy of a claim.
 const DELAY_MAX: Duration = Duration::from_millis(50);
 /// Maximum time before each write of a tool.
@@ -34,6 +37,19 @@ struct NodeWorkers {
     process: Process,
     group: Group,
     state: Arc<MemoryStateStore>,
+    /// The free capacity.
+    shares: Arc<Semaphore>,
+}
+
+/// The shares of a job, until its tool has run.
+struct Shares(Option<OwnedSemaphorePermit>);
+
+impl Reservation for Shares {
+    async fn granted(&mut self) -> bool {
+        self.0.is_some()
+    }
+
+    fn free_slot(&mut self) {}
 }
 
 /// Start the runner of a node. This must be called in its process.
@@ -48,11 +64,13 @@ pub fn start_runner(
         process,
         group: group.clone(),
         state,
+        shares: Arc::new(Semaphore::new((SLOTS * SHARES) as usize)),
     };
     group.run_jobs(Arc::new(workers), NODE_TIMEOUT)
 }
 
 impl Workers for NodeWorkers {
+    type Reservation = Shares;
     type End = CommitJobs;
 
     fn offers(&self) -> Vec<PoolOffer> {
@@ -68,6 +86,24 @@ impl Workers for NodeWorkers {
         }]
     }
 
+    async fn capacity(&self, _: &str) -> Capacity {
+        drop(self.shares.acquire_many(SHARES).await);
+        Capacity {
+            shares: self.shares.available_permits() as u32 / SHARES * SHARES,
+            quick_tools: [(Tool::Count.name().into(), SHARES / 4)].into(),
+        }
+    }
+
+    fn reserve(&self, job: &ReadyJob) -> Option<Shares> {
+        let is_quick = job.row.tool == Tool::Count.name();
+        let shares = if is_quick { SHARES / 4 } else { SHARES };
+        // The leader may exceed the capacity by one job.
+        let shares = shares.min(self.shares.available_permits() as u32);
+        Some(Shares(
+            self.shares.clone().try_acquire_many_owned(shares).ok(),
+        ))
+    }
+
     async fn rules(&self, job: &ReadyJob) -> Start {
         let Some(tool) = Tool::named(&job.row.tool) else {
             return Start::Skip;
@@ -81,7 +117,8 @@ impl Workers for NodeWorkers {
         }
     }
 
-    async fn run(&self, attempt: &Attempt) -> Result<CommitJobs, Stop> {
+    async fn run(&self, attempt: &Attempt, shares: &mut Shares) -> Result<CommitJobs, Stop> {
+        let _shares = shares.0.take();
         let tool = Tool::named(&attempt.job.row.tool);
         let tool = tool.ok_or_else(|| Stop::Failed("there is no such tool".into()))?;
         if tool == Tool::Once && self.world.random(8) == 0 {

@@ -89,6 +89,9 @@ impl Link {
 impl Router {
     /// The pool on this node in which a call can be a link.
     pub(super) fn chain_pool(&self, call: &ToolCall) -> Option<String> {
+        if call.job.is_some() {
+            return None;
+        }
         // The state machine cannot compare sealed values.
         if self.replica.machine_version() < CHAINS_SINCE || is_sealed(call.session_id()) {
             return None;

@@ -82,13 +82,13 @@ pub(crate) struct Lines(Mutex<HashMap<String, Line>>);
 
 impl Lines {
     /// Whether new calls like this one wait in a line.
-    pub(super) fn is_open_for(&self, call: &ToolCall) -> bool {
+    pub(in crate::router) fn is_open_for(&self, call: &ToolCall) -> bool {
         let has_tool = |line: &Line| line.tools.contains(call.tool());
         self.0.locked().get(call.session_id()).is_some_and(has_tool)
     }
 
     /// New calls like this one no longer wait.
-    pub(super) fn release_tool(&self, call: &ToolCall) {
+    pub(in crate::router) fn release_tool(&self, call: &ToolCall) {
         if let Some(line) = self.0.locked().get_mut(call.session_id()) {
             line.tools.remove(call.tool());
         }
@@ -142,6 +142,11 @@ impl Drop for OpenLine {
 }
 
 impl Router {
+    /// Makes calls like this one wait in a line from now on.
+    pub(in crate::router) fn open_line(self: &Arc<Self>, call: &ToolCall) {
+        drop(self.join_line(call, Instant::now()));
+    }
+
     /// Puts a call into the line of its session, before those that came after `since`. Opens the line if necessary.
     pub(super) fn join_line(self: &Arc<Self>, call: &ToolCall, since: Instant) -> Option<Waiting> {
         let (start, place) = oneshot::channel();

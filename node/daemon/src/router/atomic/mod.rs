@@ -9,6 +9,7 @@
 mod chain;
 mod commit;
 mod habits;
+mod job_turn;
 mod line;
 mod moment;
 mod pace;
@@ -30,6 +31,7 @@ use self::chain::{Baton, Link};
 use self::commit::CommitOutcome;
 pub(super) use self::commit::{lasting_refusal, refused};
 pub(super) use self::habits::Habits;
+pub(super) use self::job_turn::JobTurn;
 pub(super) use self::line::Lines;
 use self::line::{Place, SLOW};
 use self::pace::Report;

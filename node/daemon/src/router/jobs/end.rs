@@ -21,7 +21,7 @@ use snakepit_raft::{Attempt, Ending, Stop};
 use crate::failure::Failure;
 use crate::messages::requests;
 use crate::router::Router;
-use crate::router::atomic::{lasting_refusal, pause_after_conflict, refused};
+use crate::router::atomic::{JobTurn, lasting_refusal, pause_after_conflict, refused};
 use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result};
 
 /// The pause before the first retry, unless the submit or the tool has one.
@@ -43,6 +43,10 @@ pub(super) struct End {
     reason: String,
     /// How often the cluster has refused this end.
     refusals: u32,
+    /// Whether its tool is atomic and quick enough to wait in the line of its session after a conflict.
+    may_queue: bool,
+    /// Its turn in that line, until its commit.
+    turn: Option<JobTurn>,
 }
 
 impl End {
@@ -59,7 +63,15 @@ impl End {
             result: Ok(response),
             reason: String::new(),
             refusals: 0,
+            may_queue: false,
+            turn: None,
         }
+    }
+
+    pub(super) fn with_turn(mut self, turn: Option<JobTurn>, takes_values: bool) -> Self {
+        let is_quick = self.result.as_ref().is_ok_and(JobTurn::is_quick_enough);
+        (self.turn, self.may_queue) = (turn, takes_values && is_quick);
+        self
     }
 
     pub(super) fn of_error(call: ToolCall, error: CallError, reason: String) -> Self {
@@ -112,7 +124,22 @@ impl End {
 
 impl Router {
     /// Proposes the end of an attempt. If it is refused, this proposes a failure in its place.
-    pub(super) async fn end_attempt(&self, attempt: &Attempt, end: &mut End) -> Ending {
+    pub(super) async fn end_attempt(self: &Arc<Self>, attempt: &Attempt, end: &mut End) -> Ending {
+        let ending = self.write_end(attempt, end).await;
+        let has_conflict = ending == Ending::RunAgain;
+        if has_conflict && end.may_queue {
+            self.open_line(&end.call);
+        }
+        if let Some(turn) = end.turn.take() {
+            if !end.may_queue {
+                self.lines.release_tool(&end.call);
+            }
+            turn.leave(has_conflict);
+        }
+        ending
+    }
+
+    async fn write_end(&self, attempt: &Attempt, end: &mut End) -> Ending {
         if end.is_outdated {
             return after_conflict(attempt, end).await;
         }
@@ -204,19 +231,26 @@ impl Router {
             }
             reason => reason.to_owned(),
         };
-        let end = Some(EndAttempt {
+        let ended_attempt = Some(EndAttempt {
             call_id: call_id.clone(),
             outcome: ended.outcome.clone(),
             retry_after_ms: end.retry_after_ms(self.retry_delay_ms(attempt), row.failures),
             reason,
         });
         commit.call = Some(CommittedCall::End(ended.into()));
+        if let Some(turn) = &mut end.turn {
+            turn.record_commit(&commit);
+        }
         let body = CommitJobs {
             commit,
             submit,
-            end,
+            end: ended_attempt,
         };
-        self.replica.commit_jobs(&context, body).await.map(drop)
+        let (index, _) = self.replica.commit_jobs(&context, body).await?;
+        if let Some(turn) = &mut end.turn {
+            turn.record_index(index);
+        }
+        Ok(())
     }
 
     /// The pause before the first retry.
@@ -244,6 +278,8 @@ async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
     let last = Duration::from_micros(last_us).max(Duration::from_millis(10));
     let has_time = last * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
     match pause_after_conflict(&end.call, runs, last * runs).filter(|_| has_time) {
+        // It waits for its turn instead, which others are waiting for too.
+        Some(_) if end.turn.is_some() => Ending::RunAgain,
         Some(pause) => {
             tokio::time::sleep(pause).await;
             Ending::RunAgain

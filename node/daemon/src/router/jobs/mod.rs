@@ -6,6 +6,7 @@
 //! | `arguments` | compares the arguments of a submit with the parameters of its tool |
 //! | `durable` | turns the call of a durable tool into a job |
 //! | `start` | which jobs this node takes, and the rules of their attempts |
+//! | `known_tools` | remembers the tools of each pool across restarts |
 //! | `attempt` | runs an attempt on the workers of this node |
 //! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
 //! | `meters` | the metrics of jobs |
@@ -14,6 +15,7 @@ mod arguments;
 mod attempt;
 mod durable;
 mod end;
+mod known_tools;
 mod meters;
 mod start;
 mod tools;
@@ -22,10 +24,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_raft::{Attempt, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
+use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio_util::sync::CancellationToken;
 
 use self::end::End;
+use self::known_tools::KnownTools;
 use crate::router::Router;
 
 /// The workers of this node, as the runner of jobs uses them.
@@ -33,6 +36,19 @@ struct JobWorkers {
     router: Arc<Router>,
     /// The tools that have jobs, or had some lately. An adapter that accepts any name does not list its tools.
     wanted_tools: Mutex<BTreeSet<String>>,
+    known_tools: KnownTools,
+}
+
+struct Reservation(snakepit_pool::Reservation);
+
+impl snakepit_raft::Reservation for Reservation {
+    async fn granted(&mut self) -> bool {
+        self.0.granted().await
+    }
+
+    fn free_slot(&mut self) {
+        self.0.free_slot();
+    }
 }
 
 impl Router {
@@ -41,6 +57,7 @@ impl Router {
         let workers = Arc::new(JobWorkers {
             router: self.clone(),
             wanted_tools: Mutex::default(),
+            known_tools: KnownTools::start(&self.replica.settings.node.data_dir, &self.pools, stop),
         });
         let meters = workers.clone().run_meters();
         tokio::spawn(stop.clone().run_until_cancelled_owned(meters));
@@ -50,10 +67,27 @@ impl Router {
 }
 
 impl Workers for JobWorkers {
+    type Reservation = Reservation;
     type End = End;
 
     fn offers(&self) -> Vec<PoolOffer> {
         self.pool_offers()
+    }
+
+    async fn capacity(&self, pool: &str) -> Capacity {
+        let capacity = self.router.pools.job_capacity(pool).await;
+        Capacity {
+            shares: capacity.shares,
+            quick_tools: capacity.quick_tools,
+        }
+    }
+
+    fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
+        let (row, terms) = (&job.row, self.terms_of(job)?);
+        let pools = &self.router.pools;
+        pools
+            .reserve_for_job(&job.pool, &row.tool, row.id(), terms)
+            .map(Reservation)
     }
 
     async fn rules(&self, job: &ReadyJob) -> Start {
@@ -63,8 +97,8 @@ impl Workers for JobWorkers {
         })
     }
 
-    async fn run(&self, attempt: &Attempt) -> Result<End, Stop> {
-        self.router.run_attempt(attempt).await
+    async fn run(&self, attempt: &Attempt, reservation: &mut Reservation) -> Result<End, Stop> {
+        self.router.run_attempt(attempt, &reservation.0).await
     }
 
     async fn end(&self, attempt: &Attempt, end: &mut End) -> Ending {

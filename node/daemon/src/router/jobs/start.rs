@@ -1,12 +1,17 @@
 //! Which jobs this node takes, and the rules of their attempts.
 
+use std::time::Duration;
+
 use snakepit_machine::stored::JobOptions;
 use snakepit_machine::{JOB_RETRIES_MAX, JobRules};
-use snakepit_pool::{JobRoom, Provider};
+use snakepit_pool::{JobRoom, JobTerms, Provider};
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::session::Submit;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
 
 use super::JobWorkers;
+use super::arguments::{self, Parameters};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::cron;
@@ -33,10 +38,9 @@ impl JobWorkers {
         let is_candidate = |tool: &str, named: &str| {
             let loads = router.job_candidates(tool, named);
             let mut own = loads.iter().filter(|load| load.node == router.replica.id());
-            own.any(|load| load.pool == pool && !load.circuit_open)
+            own.any(|load| load.pool == pool)
         };
-        let is_default =
-            |tool: &str| is_candidate(tool, "") && !router.peers.is_late_with(tool, "");
+        let is_default = |tool: &str| is_candidate(tool, "") && !self.may_have_owner(tool);
         let offer = |(name, running_max): (String, u32)| ToolOffer {
             is_default: !room.offer || is_default(&name),
             name,
@@ -62,6 +66,68 @@ impl JobWorkers {
         }
     }
 
+    /// Whether a pool that has no workers at the moment may have a tool. It would come before offers and before adapters that
+    /// accept any name, and the result of a job that they take in its place would be final.
+    fn may_have_owner(&self, tool: &str) -> bool {
+        let (router, known) = (&self.router, &self.known_tools);
+        let mut starting = router.starting_pools("").into_iter();
+        !router.peers.are_polled()
+            || router.peers.is_late_with(tool, "")
+            || known.any_had(tool)
+            || starting.any(|pool| known.had(&pool.name, tool).is_none())
+    }
+
+    /// `None` if the pool no longer has the tool.
+    fn rules_of(&self, job: &ReadyJob) -> Option<JobRules> {
+        let read = |provider: Provider<'_>| rules(&provider, &job.row.options);
+        self.router
+            .pools
+            .providers(&job.row.tool, &job.pool, read)
+            .pop()
+    }
+
+    pub(super) fn terms_of(&self, job: &ReadyJob) -> Option<JobTerms> {
+        let rules = self.rules_of(job)?;
+        Some(JobTerms {
+            timeout: Duration::from_millis(rules.timeout_ms),
+            is_repeatable: rules.repeatable,
+            is_exclusive: job.row.serial || rules.running_max > 0,
+            was_lost: rules.repeatable && job.row.losses > 0,
+        })
+    }
+
+    /// Whether this pool's version of a tool would reject the arguments of a job, but another version accepts them. This
+    /// happens during a rolling deployment.
+    async fn needs_other_version(&self, job: &ReadyJob) -> bool {
+        let (router, row) = (&self.router, &job.row);
+        let read = |provider: Provider<'_>| provider.spec.cloned();
+        let Some(Some(own)) = router.pools.providers(&row.tool, &job.pool, read).pop() else {
+            return false;
+        };
+        let differs = |spec: &&ToolSpec| spec.input_schema_json != own.input_schema_json;
+        let read = |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::of);
+        let others: Vec<_> = router
+            .read_providers(&row.tool, &row.pool, read)
+            .flatten()
+            .collect();
+        if others.is_empty() {
+            return false;
+        }
+        let Ok(request) = router.request_of(row).await else {
+            return false;
+        };
+        let submit = Submit {
+            parameters: request.parameters,
+            binary_parameters: request.binary_parameters,
+            parameters_if_declared: request.parameters_if_declared,
+            ..Submit::default()
+        };
+        let accepts = |version: &Option<Parameters>| {
+            arguments::check(&submit, !row.without_session, version.as_slice()).is_ok()
+        };
+        !accepts(&Parameters::of(&own)) && others.iter().any(accepts)
+    }
+
     /// Fails if this node cannot decide now.
     pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
         let (replica, row) = (&self.router.replica, &job.row);
@@ -79,15 +145,12 @@ impl JobWorkers {
                 return Ok(Start::Cancel(reason));
             }
         }
-        let read = |provider: Provider<'_>| rules(&provider, &row.options);
-        let Some(rules) = self
-            .router
-            .pools
-            .providers(&row.tool, &job.pool, read)
-            .pop()
-        else {
+        let Some(rules) = self.rules_of(job) else {
             return Ok(Start::Skip);
         };
+        if self.needs_other_version(job).await {
+            return Ok(Start::Skip);
+        }
         let next_ms = match row.cron.as_str() {
             "" => 0,
             // If this node does not know the time zone, another one starts the job. With 0, it would end for good.

@@ -215,12 +215,7 @@ impl Router {
         if let Err(failure) = self.check_affinity(tool, pool) {
             return failure.to_string();
         }
-        loads.retain(|load| !load.circuit_open);
-        let Some(first) = loads.first() else {
-            return format!(
-                "{tool} has failed repeatedly, and its circuit is open; hint: see snakepit pool stats"
-            );
-        };
+        let first = &loads[0];
         // The settings of other nodes are not known here. They rarely differ.
         let settings = self.pools.settings_for(tool, &first.pool);
         let kept = settings.unwrap_or_default().slots_for_calls;

@@ -1,4 +1,4 @@
-//! Results, deadlines, cancellations and circuits.
+//! Results, deadlines and cancellations.
 
 use super::*;
 
@@ -46,32 +46,6 @@ fn a_stream_that_has_begun_does_not_start_again() {
     assert!(chunks.try_recv().unwrap().is_ok());
     assert!(chunks.try_recv().unwrap().unwrap_err().maybe_done());
     assert_eq!(bench.state.queued(), 0);
-}
-
-#[test]
-fn a_circuit_opens_is_tested_and_closes() {
-    let mut bench = Bench::new(1, 1, 8);
-    let lose = |bench: &mut Bench, worker| {
-        let (key, _answer) = bench.call();
-        assert_eq!(bench.next_calls(worker), Some(vec![key]));
-        bench.remove_worker(worker, false);
-        bench.add_worker(worker + 1, 1, 8);
-    };
-    lose(&mut bench, 1);
-    lose(&mut bench, 2);
-    let (_, _, refused) = bench.call_worker("", Affinity::Hint);
-    let Some(CallError::CircuitOpen { failures: 2, .. }) = refused else {
-        panic!("{refused:?}");
-    };
-    bench.now += Duration::from_secs(1);
-    let (key, _answer) = bench.call();
-    assert_eq!(bench.next_calls(3), Some(vec![key]));
-    let (_, _, second) = bench.call_worker("", Affinity::Hint);
-    assert!(second.is_some(), "one trial at a time");
-    bench.send_result(3, key, 10, None);
-    assert_eq!(bench.state.circuits().count(), 0);
-    let (_, _, refusal) = bench.call_worker("", Affinity::Hint);
-    assert!(refusal.is_none());
 }
 
 #[test]
@@ -126,84 +100,38 @@ fn a_closed_pool_refuses_waiting_and_unsent_calls() {
     assert_eq!(unsent.try_recv().unwrap(), Err(CallError::Draining));
 }
 
-/// Lose calls of the tool until its circuit is open, then wait until a test call may begin. Leaves one worker.
-fn open_circuit(bench: &mut Bench) -> WorkerKey {
-    for worker in 1..=2 {
-        let (key, _answer) = bench.call();
-        assert_eq!(bench.next_calls(worker), Some(vec![key]));
-        bench.remove_worker(worker, false);
-        bench.add_worker(worker + 1, 1, 8);
-    }
-    let (_, _, refusal) = bench.call_worker("", Affinity::Hint);
-    assert!(matches!(refusal, Some(CallError::CircuitOpen { .. })));
-    bench.now += Duration::from_secs(1);
-    3
-}
-
 #[test]
-fn a_test_call_without_a_result_lets_another_one_begin() {
-    let mut bench = Bench::new(1, 1, 8);
-    let worker = open_circuit(&mut bench);
-    let other = call("other");
-    let (_, _blocks, refusal) = bench.admit(other, Affinity::Hint);
-    assert_eq!(refusal, None);
-    // The test call waits for the worker of its session, which ends.
-    let (_, mut answer, refusal) = bench.call_worker("w3", Affinity::StrictQueue);
-    assert_eq!(refusal, None);
-    bench.remove_worker(worker, false);
-    let error = answer.try_recv().unwrap().unwrap_err();
-    assert!(
-        matches!(error, CallError::BoundWorkerGone { .. }),
-        "{error}"
-    );
-    bench.add_worker(4, 1, 8);
-    let (_, _answer, refusal) = bench.call_worker("w4", Affinity::StrictQueue);
-    assert_eq!(refusal, None, "another test call may begin");
-}
-
-#[test]
-fn a_test_call_that_takes_long_does_not_keep_the_circuit_open() {
-    let mut bench = Bench::new(1, 1, 8);
-    let worker = open_circuit(&mut bench);
-    bench.join_with(9, 1, 8, &["echo"]);
-    let (slow, _slow_answer, refusal) = bench.call_worker("", Affinity::Hint);
-    assert_eq!(refusal, None);
-    let (_, _, refusal) = bench.call_worker("", Affinity::Hint);
-    assert!(matches!(refusal, Some(CallError::CircuitOpen { .. })));
-    bench.now += Duration::from_secs(1);
-    let (_, _answer, refusal) = bench.call_worker("", Affinity::Hint);
-    assert_eq!(refusal, None);
-    assert!(bench.next_calls(worker).or(bench.next_calls(9)).is_some());
-    assert!(bench.state.context(slow, SECRET).is_some());
-}
-
-#[test]
-fn a_cancelled_call_that_does_not_end_costs_no_other_call() {
+fn a_stuck_thread_costs_one_slot_until_a_successor_is_ready() {
     let mut bench = Bench::new(1, 3, 8);
-    let calls = [bench.call(), bench.call(), bench.call()];
-    let [stuck, other, leaves] = [0, 1, 2].map(|index: usize| calls[index].0);
+    let [(stuck, _a), (other, _b)] = [bench.call(), bench.call()];
     bench.next_calls(1).unwrap();
-    let cancel = |bench: &mut Bench, key| {
-        let cancelled = |maybe| CallError::Cancelled { maybe };
-        bench.update(|state, now| state.cancel_call(key, "", false, cancelled, now));
-    };
-    cancel(&mut bench, stuck);
+    bench.cancel(stuck);
     bench.update(|state, _| state.give_up_cancelled(stuck));
     let connection = bench.state.worker_mut(1).unwrap().connection.clone();
-    assert_eq!(
-        connection.retire_reason.get(),
-        Some(&RetireReason::Stuck),
-        "it is replaced"
-    );
-    cancel(&mut bench, leaves);
-    bench.send_result(1, other, 5, None);
-    assert_eq!(
-        bench.kill_reason(1),
-        None,
-        "the last call may still clean up"
-    );
-    bench.update(|state, _| state.give_up_cancelled(leaves));
+    assert_eq!(connection.retire_reason.get(), Some(&RetireReason::Stuck));
+    bench.send_result(1, other, 50_000, None);
+    assert_eq!((bench.state.free(), bench.kill_reason(1)), (2, None));
+    bench.next_cancel(1);
+    let (last, _c) = bench.call();
+    assert_eq!(bench.next_calls(1), Some(vec![last]));
+    bench.update(|state, now| state.drain(1, 0, now));
+    assert_eq!(bench.kill_reason(1), None);
+    bench.send_result(1, last, 50_000, None);
     assert_eq!(bench.kill_reason(1), Some(KillReason::Stuck));
+}
+
+#[test]
+fn a_recalled_call_keeps_its_queue_timeout() {
+    let mut bench = Bench::new(1, 1, 4);
+    bench.make_quick(1);
+    let [_first, (second, _answer)] = [bench.call(), bench.call()];
+    bench.next_calls(1).unwrap();
+    bench.now += STALL;
+    bench.update(|state, now| state.recall_from_stalled(now));
+    bench.return_call(1, second);
+    bench.now += Duration::from_millis(settings().queue_timeout_ms);
+    let timer = bench.update(|state, now| state.check_timeouts(second, now));
+    assert!(matches!(timer, Timer::QueueTimeout(_)));
 }
 
 #[test]
@@ -214,8 +142,8 @@ fn a_worker_gets_no_call_between_the_order_to_kill_it_and_its_end() {
         bench.next_calls(1).unwrap();
         let cancelled = |maybe| CallError::Cancelled { maybe };
         bench.update(|state, now| state.cancel_call(stuck, "", false, cancelled, now));
-        let _waiting = bench.call();
         bench.update(|state, _| state.give_up_cancelled(stuck));
+        let _waiting = bench.call();
         assert_eq!(bench.kill_reason(1), Some(KillReason::Stuck));
         // The result was on its way already.
         bench.send_result(1, stuck, 5, None);

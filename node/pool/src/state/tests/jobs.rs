@@ -1,26 +1,92 @@
 //! Attempts of jobs beside calls.
 
 use super::*;
-use crate::job::JobAttempt;
+use crate::job::{JobAttempt, JobTerms};
+use crate::state::JOB_WAIT_MAX;
 use crate::state::jobs::TURNOVER;
 
-const TIME_LIMIT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn terms(is_repeatable: bool) -> JobTerms {
+    JobTerms {
+        timeout: TIMEOUT,
+        is_repeatable,
+        ..JobTerms::default()
+    }
+}
+
+fn job_call(key: u64, terms: JobTerms) -> ToolCall {
+    let description = worker_proto::JobAttempt {
+        id: key.to_string(),
+        ..Default::default()
+    };
+    ToolCall {
+        job: Some(Arc::new(JobAttempt::new(key, description, terms))),
+        ..call("echo")
+    }
+}
 
 impl Bench {
-    fn job(&mut self, is_repeatable: bool) -> (u64, Answer, Arc<JobAttempt>) {
-        let job = Arc::new(JobAttempt::new(
-            Default::default(),
-            TIME_LIMIT,
-            is_repeatable,
-        ));
-        let call = ToolCall {
-            job: Some(job.clone()),
-            ..call("echo")
-        };
+    fn reserve(&mut self, terms: JobTerms) -> (u64, oneshot::Receiver<()>) {
+        self.next += 1;
+        let (key, (sender, granted)) = (self.next, oneshot::channel());
+        let reply = ResultSender::Slot(Some(sender));
+        let ticket = Ticket::new(job_call(key, terms), reply, &self.state.settings, self.now);
+        self.update(|state, now| state.reserve(key, ticket, now));
+        (key, granted)
+    }
+
+    fn start_job(&mut self, key: u64, terms: JobTerms) -> (u64, Answer, Arc<JobAttempt>) {
+        let call = job_call(key, terms);
+        let job = call.job.clone().unwrap();
         let (key, answer, refusal) = self.admit(call, Affinity::Hint);
         assert_eq!(refusal, None);
         (key, answer, job)
     }
+
+    fn job_with(&mut self, terms: JobTerms) -> (u64, Answer, Arc<JobAttempt>) {
+        let (key, _) = self.reserve(terms);
+        self.start_job(key, terms)
+    }
+
+    fn job(&mut self, is_repeatable: bool) -> (u64, Answer, Arc<JobAttempt>) {
+        self.job_with(terms(is_repeatable))
+    }
+
+    fn free_shares(&self) -> u32 {
+        self.state
+            .job_capacity(self.now)
+            .map_or(0, |capacity| capacity.shares)
+    }
+}
+
+#[test]
+fn a_reservation_waits_for_a_slot_and_keeps_it_for_its_job() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (first, _first) = bench.call();
+    let (key, mut granted) = bench.reserve(terms(false));
+    let (later, _later) = bench.call();
+    assert_eq!(bench.next_calls(1), Some(vec![first]));
+    assert!(granted.try_recv().is_err());
+    bench.send_result(1, first, 50_000, None);
+    assert_eq!((granted.try_recv(), bench.next_calls(1)), (Ok(()), None));
+    assert_eq!((bench.state.running(), bench.free_shares()), (0, 0));
+    let (_, _answer, job) = bench.start_job(key, terms(false));
+    bench.update(|state, now| state.release(key, now));
+    assert_eq!(bench.next_calls(1), Some(vec![key]));
+    assert_eq!(job.deadline(), Some(bench.now + TIMEOUT));
+    bench.send_result(1, key, 50_000, None);
+    assert_eq!(bench.next_calls(1), Some(vec![later]));
+}
+
+#[test]
+fn a_job_that_frees_its_slot_keeps_its_capacity() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (key, _) = bench.reserve(terms(false));
+    bench.update(|state, now| state.free_slot(key, "job", now));
+    assert_eq!((bench.state.free(), bench.free_shares()), (1, 0));
+    bench.update(|state, now| state.release(key, now));
+    assert_eq!(bench.free_shares(), 32);
 }
 
 #[test]
@@ -39,25 +105,35 @@ fn jobs_leave_a_slot_to_calls_however_many_wait() {
 }
 
 #[test]
-fn quick_jobs_wait_only_behind_other_jobs_and_only_if_they_are_repeatable() {
-    let mut bench = Bench::new(2, 1, 4);
-    bench.make_quick(1);
-    let jobs = [true, true, false].map(|is_repeatable| bench.job(is_repeatable));
-    assert_eq!(bench.next_calls(1), Some(vec![jobs[0].0, jobs[1].0]));
-    assert_eq!(bench.next_calls(2), None);
+fn only_quick_retryable_jobs_get_credits() {
+    let exclusive = JobTerms {
+        is_exclusive: true,
+        ..terms(true)
+    };
+    for (is_quick, terms, credits) in [
+        (true, terms(true), true),
+        (false, terms(true), false),
+        (true, terms(false), false),
+        (true, exclusive, false),
+    ] {
+        let mut bench = Bench::new(1, 1, 4);
+        if is_quick {
+            bench.make_quick(1);
+        }
+        let [_first, (_, mut second)] = [bench.reserve(terms), bench.reserve(terms)];
+        assert_eq!(second.try_recv().is_ok(), credits, "{terms:?}");
+        assert_eq!(bench.free_shares(), if credits { 30 } else { 0 });
+    }
 }
 
 #[test]
-fn jobs_and_calls_share_a_single_slot_in_their_order() {
-    let mut bench = Bench::new(1, 1, 4);
-    let (first, _first) = bench.call();
-    let (job, _job, _) = bench.job(false);
-    let (second, _second) = bench.call();
-    let (last, _last, _) = bench.job(false);
-    for key in [first, job, second, last] {
-        assert_eq!(bench.next_calls(1), Some(vec![key]));
-        bench.send_result(1, key, 50_000, None);
-    }
+fn quick_jobs_wait_only_behind_other_jobs_and_are_not_running_there() {
+    let mut bench = Bench::new(2, 1, 4);
+    bench.make_quick(1);
+    let jobs = [true, true].map(|is_repeatable| bench.job(is_repeatable));
+    assert_eq!(bench.next_calls(1), Some(vec![jobs[0].0, jobs[1].0]));
+    assert_eq!(bench.next_calls(2), None);
+    assert_eq!(bench.state.unstarted_jobs(), [jobs[1].0.to_string()]);
 }
 
 #[test]
@@ -73,32 +149,31 @@ fn quick_calls_do_not_starve_a_job() {
 }
 
 #[test]
-fn the_time_of_a_job_begins_when_it_gets_a_worker() {
-    let mut bench = Bench::new(1, 1, 4);
-    let (call, _call) = bench.call();
-    let (key, _answer, job) = bench.job(false);
-    assert_eq!(job.deadline(), None);
-    assert!(bench.state.remove_stranded_job(key).is_none());
-    bench.now += 10 * TIME_LIMIT;
-    bench.send_result(1, call, 50_000, None);
-    assert_eq!(job.deadline(), Some(bench.now + TIME_LIMIT));
-}
-
-#[test]
-fn a_job_that_returns_from_a_busy_worker_gets_its_whole_time_again() {
+fn a_job_behind_a_slow_one_is_recalled_and_then_returned() {
     let mut bench = Bench::new(1, 1, 4);
     bench.make_quick(1);
-    let (call, _call) = bench.call();
-    let (key, _answer, job) = bench.job(true);
-    assert_eq!(bench.next_calls(1), Some(vec![call, key]));
+    let [(slow, ..), (key, ..)] = [bench.job(true), bench.job(true)];
+    assert_eq!(bench.next_calls(1), Some(vec![slow, key]));
     bench.now += STALL;
     bench.update(|state, now| state.recall_from_stalled(now));
     assert_eq!(bench.next_cancel(1), [key]);
     bench.return_call(1, key);
-    assert_eq!(job.deadline(), None);
-    bench.now += 10 * TIME_LIMIT;
-    bench.send_result(1, call, 50_000, None);
-    assert_eq!(job.deadline(), Some(bench.now + TIME_LIMIT));
+    assert_eq!(bench.free_shares(), 0);
+    bench.now += JOB_WAIT_MAX;
+    let timer = bench.update(|state, now| state.check_timeouts(key, now));
+    assert!(matches!(timer, Timer::QueueTimeout(_)));
+}
+
+#[test]
+fn a_job_that_waits_inside_its_worker_does_not_use_up_its_timeout() {
+    let mut bench = Bench::new(1, 1, 4);
+    let (key, mut answer, _) = bench.job(false);
+    bench.next_calls(1).unwrap();
+    bench.now += TIMEOUT / 10;
+    bench.update(|state, now| state.check_timeouts(key, now));
+    assert_eq!(bench.next_cancel(1), [key]);
+    bench.return_call(1, key);
+    assert!(!answer.try_recv().unwrap().unwrap_err().maybe_done());
 }
 
 #[test]
@@ -120,58 +195,84 @@ fn slots_of_long_calls_are_offered_to_jobs_only_after_a_result() {
 }
 
 #[test]
-fn only_a_waiting_job_is_given_back() {
-    let mut bench = Bench::new(1, 1, 4);
-    let jobs = [bench.job(false), bench.job(false)];
-    let given_back = jobs.each_ref().map(|(key, _, job)| {
-        job.ask_back();
-        bench.state.remove_stranded_job(*key).is_some()
-    });
-    assert_eq!(given_back, [false, true]);
-}
-
-#[test]
 fn a_job_never_goes_to_a_worker_without_its_tool_and_holds_up_no_call() {
     let mut bench = Bench::new(1, 1, 4);
     let _call = bench.call();
     assert!(bench.next_calls(1).is_some());
-    let (key, _answer, _) = bench.job(false);
+    let _job = bench.job(false);
     bench.join_with(2, 1, 4, &["other"]);
-    assert!(bench.state.remove_stranded_job(key).is_none());
     bench.remove_worker(1, false);
     assert_eq!(bench.next_calls(2), None);
     let (other, _other, _) = bench.admit(call("other"), Affinity::Hint);
     assert_eq!(bench.next_calls(2), Some(vec![other]));
-    assert!(bench.state.remove_stranded_job(key).is_some());
 }
 
 #[test]
-fn tools_whose_jobs_would_be_refused_are_not_offered() {
+fn a_job_goes_to_the_newest_version_of_its_tool() {
     let mut bench = Bench::new(1, 4, 4);
-    bench.change_settings(|settings| settings.breaker_trials = 1);
-    let offered = |bench: &Bench| bench.state.job_tools(bench.now).len();
+    let spec = ToolSpec {
+        name: "echo".into(),
+        input_schema_json: "new".into(),
+        ..Default::default()
+    };
+    let hello = worker_proto::Hello {
+        tools: vec![spec],
+        ..Default::default()
+    };
+    bench.join(2, hello);
+    let jobs = [bench.job(false), bench.job(false)];
+    assert_eq!(bench.next_calls(2), Some(vec![jobs[0].0]));
+    assert_eq!(bench.next_calls(1), None);
+}
+
+#[test]
+fn a_recycled_worker_gets_no_more_jobs_unless_it_has_no_successor() {
+    let mut bench = Bench::new(1, 1, 4);
+    bench.make_quick(1);
+    bench.change_settings(|settings| settings.recycle_calls = 31);
+    let [(first, ..), (second, ..)] = [bench.job(true), bench.job(true)];
+    assert_eq!(bench.next_calls(1), Some(vec![first]));
+    bench.send_result(1, first, 10, None);
+    assert_eq!((bench.next_calls(1), bench.free_shares()), (None, 0));
+    bench.update(|state, _| state.set_start_failure(Some("broken".into())));
+    bench.update(|state, now| state.dispatch_waiting(now));
+    assert_eq!(bench.next_calls(1), Some(vec![second]));
+}
+
+#[test]
+fn jobs_bypass_the_circuit() {
+    let mut bench = Bench::new(1, 8, 8);
+    for _ in 0..2 {
+        let (key, ..) = bench.job(true);
+        bench.next_calls(1).unwrap();
+        bench.expire(key);
+        bench.next_cancel(1);
+    }
+    assert!(bench.state.circuits.is_empty());
     for _ in 0..2 {
         bench.update(|state, now| state.record_failure("echo", now));
     }
-    assert_eq!(offered(&bench), 0);
-    bench.now += Duration::from_secs(1);
-    assert_eq!(offered(&bench), 1);
-    let (trial, _trial, _) = bench.job(false);
-    assert_eq!(offered(&bench), 0);
-    bench.send_result(1, trial, 50_000, None);
-
-    bench.join_with(2, 1, 4, &["other"]);
-    assert_eq!(offered(&bench), 1);
-    bench.remove_worker(2, false);
-    assert_eq!(offered(&bench), 0);
+    assert_eq!(bench.state.job_tools(bench.now).len(), 1);
+    let (key, ..) = bench.job(true);
+    bench.send_result(1, key, 50_000, None);
+    assert_eq!(bench.state.open_circuits(bench.now).count(), 1);
 }
 
 #[test]
-fn a_job_does_not_wait_in_a_pool_without_workers() {
-    let mut bench = Bench::new(1, 1, 4);
-    let (key, _answer, _) = bench.job(false);
-    bench.remove_worker(1, false);
-    assert!(bench.state.remove_stranded_job(key).is_some());
+fn an_exclusive_job_that_times_out_ends_with_its_function() {
+    for is_exclusive in [false, true] {
+        let mut bench = Bench::new(1, 4, 4);
+        let (key, mut answer, _) = bench.job_with(JobTerms {
+            is_exclusive,
+            ..terms(true)
+        });
+        bench.next_calls(1).unwrap();
+        bench.expire(key);
+        assert_eq!(answer.is_empty(), is_exclusive);
+        bench.remove_worker(1, false);
+        let expired = CallError::DeadlineExceeded { maybe: true };
+        assert_eq!(answer.try_recv().unwrap(), Err(expired));
+    }
 }
 
 #[test]

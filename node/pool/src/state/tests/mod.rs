@@ -1,8 +1,10 @@
 //! Tests of the calls and workers of a pool, without processes.
 
 mod chains;
+mod circuits;
 mod ends;
 mod jobs;
+mod model;
 mod settings;
 mod waiting;
 mod workers;
@@ -21,7 +23,7 @@ use crate::error::CallError;
 use crate::reasons::{KillReason, RetireReason};
 use crate::settings::{Affinity, Concurrency, PoolSettings};
 use crate::state::ticket::token;
-use crate::state::{CancelResult, ResultSender, STALL, State, Ticket, Worker, split_token};
+use crate::state::{CancelResult, ResultSender, STALL, State, Ticket, Timer, Worker, split_token};
 use crate::stream::connection::{Connection, WorkerKey};
 
 /// The secret of all calls.
@@ -145,9 +147,9 @@ impl Bench {
         reply: ResultSender,
     ) -> (u64, Option<CallError>) {
         self.next += 1;
-        let (key, deadline) = (self.next, self.now + Duration::from_secs(60));
-        let mut ticket = Ticket::new(call, reply, affinity, deadline, self.now);
-        ticket.secret = SECRET;
+        let key = call.job.as_ref().map_or(self.next, |job| job.key);
+        let mut ticket = Ticket::new(call, reply, &self.state.settings, self.now);
+        (ticket.affinity, ticket.secret) = (affinity, SECRET);
         let result = self.update(|state, now| state.admit(key, ticket, now));
         (key, result.err())
     }
@@ -192,6 +194,16 @@ impl Bench {
             ..Default::default()
         };
         self.update(|state, now| state.handle_results(worker, vec![result], now));
+    }
+
+    fn cancel(&mut self, key: u64) {
+        let cancelled = |maybe| CallError::Cancelled { maybe };
+        self.update(|state, now| state.cancel_call(key, "", false, cancelled, now));
+    }
+
+    fn expire(&mut self, key: u64) {
+        let expired = |maybe| CallError::DeadlineExceeded { maybe };
+        self.update(|state, now| state.cancel_call(key, "", true, expired, now));
     }
 
     /// Run the tool until it counts as quick.

@@ -177,3 +177,24 @@ fn the_wait_of_a_quick_tool_grows_with_the_calls_at_its_worker() {
     assert!(waits[0] == Some(Duration::ZERO) && waits[0] < waits[1] && waits[1] < waits[2]);
     assert_eq!(waits[3], None, "the worker has no credit left");
 }
+
+#[test]
+fn a_tool_with_a_single_thread_waits_in_the_pool_and_holds_up_no_other() {
+    let mut bench = Bench::new(0, 0, 0);
+    let hello = worker_proto::Hello {
+        slots: 8,
+        single_thread_tools: vec!["echo".into()],
+        ..Default::default()
+    };
+    bench.join(1, hello.clone());
+    // More than `queue_max`, but there are slots for them.
+    let calls = [(); 5].map(|()| bench.call().0);
+    let (other, _answer, _) = bench.admit(call("async"), Affinity::Hint);
+    assert_eq!(bench.next_calls(1), Some(vec![calls[0], other]));
+    assert_eq!((bench.state.queued(), bench.state.free_for("echo")), (4, 0));
+    bench.now += Duration::from_millis(settings().queue_timeout_ms);
+    let timer = bench.update(|state, now| state.check_timeouts(calls[1], now));
+    assert!(matches!(timer, Timer::WaitUntil(_)));
+    bench.join(2, hello);
+    assert_eq!(bench.next_calls(2), Some(vec![calls[1]]));
+}

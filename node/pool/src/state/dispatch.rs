@@ -1,0 +1,302 @@
+//! Assigns waiting work to workers, oldest first.
+//!
+//! Work that cannot run yet is skipped, so a free slot goes to the oldest work that can use it. Quick work may also be
+//! prefetched: it waits inside a busy worker, so that one message carries many calls. Nothing is prefetched while older work
+//! waits for a slot, because that slot would never become free. If a worker stalls, its prefetched work is recalled.
+
+use std::time::{Duration, Instant};
+
+use crate::assignment::Assigned;
+use crate::error::CallError;
+use crate::events;
+use crate::state::ticket::Dispatched;
+use crate::state::worker::{HeldCall, Worker};
+use crate::state::{CallKey, ResultSender, State, Ticket};
+
+/// Calls of tools that take less on average are prefetched. This is about the cost of a round trip to a worker.
+const QUICK_CALL_US: f32 = 1_000.0;
+/// Maximum number of chains whose worker is known. The links of a chain arrive together.
+const CHAINS_MAX: usize = 64;
+
+/// What may still be prefetched, after older work was skipped.
+#[derive(Clone, Copy)]
+struct Prefetch {
+    calls: bool,
+    jobs: bool,
+}
+
+impl State {
+    pub(super) fn enqueue(&mut self, key: CallKey, ticket: Ticket) {
+        self.waiting_jobs += usize::from(ticket.is_job());
+        match ticket.bound_to() {
+            "" => self.waiting.insert(key, ticket),
+            id => self
+                .bound
+                .entry(id.to_owned())
+                .or_default()
+                .insert(key, ticket),
+        };
+    }
+
+    /// Remove a waiting call. None if a worker has it or if it has ended.
+    pub(super) fn remove_waiting(&mut self, key: CallKey) -> Option<Ticket> {
+        let bound = || self.bound.values_mut().find_map(|calls| calls.remove(&key));
+        let ticket = self.waiting.remove(&key).or_else(bound)?;
+        self.waiting_jobs -= usize::from(ticket.is_job());
+        Some(ticket)
+    }
+
+    /// Assign waiting work to workers. Calls that are bound to a worker come first.
+    pub(crate) fn dispatch_waiting(&mut self, now: Instant) {
+        for index in 0..self.workers.len() {
+            while let Some(calls) = self.bound.get_mut(&self.workers[index].id)
+                && self.workers[index].free() > 0
+                && let Some((key, ticket)) = calls.pop_first()
+            {
+                self.assign(index, key, ticket, now);
+            }
+        }
+        let mut prefetch = Prefetch {
+            calls: true,
+            jobs: true,
+        };
+        let mut from = 0;
+        while let Some((key, index)) = self.next_assignment(from, &mut prefetch, now) {
+            let ticket = self.remove_waiting(key).expect("it was found");
+            self.assign(index, key, ticket, now);
+            from = key;
+        }
+    }
+
+    /// The first waiting work from a key on that can go to a worker, and the index of that worker.
+    fn next_assignment(
+        &self,
+        from: CallKey,
+        prefetch: &mut Prefetch,
+        now: Instant,
+    ) -> Option<(CallKey, usize)> {
+        let mut skipped: Vec<&Ticket> = Vec::new();
+        for (&key, ticket) in self.waiting.range(from..) {
+            let is_job = ticket.is_job();
+            let is_alike = |other: &&Ticket| {
+                other.is_job() == is_job && other.call.tool() == ticket.call.tool()
+            };
+            if ticket.group_max.is_none() && skipped.iter().any(is_alike) {
+                continue;
+            }
+            let may_prefetch = if is_job {
+                prefetch.jobs
+            } else {
+                prefetch.calls
+            };
+            if let Some(index) = self.choose_worker(ticket, may_prefetch, now) {
+                return Some((key, index));
+            }
+            prefetch.jobs = false;
+            // A job that waits for other jobs has no claim to the slots of calls.
+            prefetch.calls &= is_job && !self.has_slot_for_job();
+            if !prefetch.calls && self.workers.iter().all(|worker| worker.free() == 0) {
+                return None;
+            }
+            let fits_all = |worker: &Worker| worker.accepts_size(ticket.bytes);
+            if ticket.group_max.is_none() && self.workers.iter().all(fits_all) {
+                skipped.push(ticket);
+            }
+        }
+        None
+    }
+
+    /// Whether a new call may be prefetched without starving work that waits.
+    pub(super) fn may_prefetch_call(&self) -> bool {
+        self.waiting.is_empty()
+            || (self.waiting.len() == self.waiting_jobs && !self.has_slot_for_job())
+    }
+
+    fn is_quick(&self, ticket: &Ticket) -> bool {
+        let tool = self.tools.get(ticket.call.tool());
+        ticket.is_resendable()
+            && !ticket.is_stream()
+            && !ticket.is_reservation()
+            && ticket.group_max.is_none()
+            && ticket.job().is_none_or(|job| job.terms.allow_prefetch())
+            && tool.is_some_and(|tool| tool.average_us < QUICK_CALL_US)
+    }
+
+    /// How long a new call of a quick tool would wait at the best worker. None if it could not go to a worker now.
+    pub(crate) fn quick_wait(&self, tool: &str) -> Option<Duration> {
+        let average_us = self.tools.get(tool)?.average_us;
+        if average_us >= QUICK_CALL_US || !self.may_prefetch_call() {
+            return None;
+        }
+        let accepts = |worker: &&Worker| worker.accepts_prefetch(tool) && worker.offers(tool);
+        let calls_before = |worker: &Worker| worker.running() / worker.slots;
+        let fewest = self.regular().filter(accepts).map(calls_before).min()?;
+        Some(Duration::from_micros((fewest as f32 * average_us) as u64))
+    }
+
+    /// The index of the best worker: the preferred one if it is free, else the free one with the fewest calls,
+    /// else, for quick tools, the busy one with the fewest calls. Tainted workers come last. If workers differ, only
+    /// those that accept the size of the call count, and only those with its tool, if there are any.
+    pub(super) fn choose_worker(
+        &self,
+        ticket: &Ticket,
+        may_prefetch: bool,
+        now: Instant,
+    ) -> Option<usize> {
+        if may_prefetch && let Some(index) = self.worker_of_chain(ticket) {
+            return Some(index);
+        }
+        let (tool, preferred) = (ticket.call.tool(), &ticket.call.worker);
+        let must_offer = self.workers_differ && self.regular().any(|worker| worker.offers(tool));
+        let is_over_limit = ticket.is_job() && !self.has_slot_for_job();
+        let candidates = self.workers.iter().enumerate().filter(|(_, worker)| {
+            let is_suitable = match ticket.is_job() {
+                true => self.runs_jobs_of(worker, tool) && self.may_join(worker, ticket),
+                false => !worker.is_quarantine && (!must_offer || worker.offers(tool)),
+            };
+            is_suitable && worker.accepts_calls() && worker.accepts_size(ticket.bytes)
+        });
+        // The quarantine worker is expected to crash.
+        let is_tainted = |worker: &Worker| worker.tainted(now) && !worker.is_quarantine;
+        let avoid_tainted = candidates.clone().any(|(_, worker)| !is_tainted(worker));
+        let candidates = candidates.filter(|(_, worker)| !(avoid_tainted && is_tainted(worker)));
+        let free = candidates
+            .clone()
+            .filter(|(_, worker)| !is_over_limit && worker.free_for(tool) > 0)
+            .min_by_key(|(_, worker)| {
+                let load = worker.running.len();
+                (!worker.is_quarantine, worker.id != *preferred, load)
+            });
+        let takes_job = |worker: &Worker| {
+            let recycle_calls = self.settings.recycle_calls;
+            // Beyond their limit, jobs can only wait behind others, at a worker whose slots they all have.
+            (!is_over_limit || worker.jobs >= worker.slots)
+                && (recycle_calls == 0 || worker.calls + (worker.running() as u64) < recycle_calls)
+        };
+        let chosen = match free {
+            None if may_prefetch && self.is_quick(ticket) => candidates
+                .filter(|(_, worker)| worker.accepts_prefetch(tool))
+                .filter(|(_, worker)| !ticket.is_job() || takes_job(worker))
+                .min_by_key(|(_, worker)| worker.running.len()),
+            free => free,
+        };
+        chosen.map(|(index, _)| index)
+    }
+
+    /// The index of the worker that has the first link of a call's chain, if it can take the call too.
+    fn worker_of_chain(&self, ticket: &Ticket) -> Option<usize> {
+        let link = ticket.call.link?;
+        let (_, key) = self.chains.iter().find(|(chain, _)| *chain == link.chain)?;
+        self.workers.iter().position(|worker| {
+            worker.key() == *key && worker.accepts_links() && worker.accepts_size(ticket.bytes)
+        })
+    }
+
+    pub(super) fn assign(&mut self, index: usize, key: CallKey, mut ticket: Ticket, now: Instant) {
+        let quick = self.is_quick(&ticket);
+        if let ResultSender::Slot(granted) = &mut ticket.reply {
+            self.effects.granted.extend(granted.take());
+        } else {
+            self.send_to(index, key, &mut ticket, now);
+        }
+        let worker = &mut self.workers[index];
+        worker.calls_assigned += 1;
+        let held = HeldCall {
+            single_thread: worker.is_single_thread(ticket.call.tool()),
+            ticket,
+            order: worker.calls_assigned,
+            assigned: now,
+            sent: false,
+            quick,
+            cancelled: false,
+            overdue: false,
+            recalled: false,
+            chunk_credits: worker.connection.settings.chunk_credits,
+        };
+        worker.add(key, held);
+    }
+
+    /// Let the writer of a worker send a call, and record the assignment.
+    fn send_to(&mut self, index: usize, key: CallKey, ticket: &mut Ticket, now: Instant) {
+        let queue_time = now.saturating_duration_since(ticket.admitted);
+        self.effects.queue_times.push(queue_time);
+        let worker = &mut self.workers[index];
+        if let Some(link) = ticket.call.link.filter(|link| link.number == 1) {
+            self.chains.push_front((link.chain, worker.key()));
+            self.chains.truncate(CHAINS_MAX);
+        }
+        if let Some(job) = &ticket.call.job {
+            ticket.deadline = job.begin(now);
+        }
+        if let Some(assignment) = &ticket.call.assignment {
+            assignment.set(Assigned {
+                node: None,
+                pool: self.settings.name.clone(),
+                worker_id: worker.id.clone(),
+                queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
+            });
+        }
+        if events::listened() {
+            self.effects.dispatched.push(Dispatched {
+                queue_time,
+                context: ticket.context(&worker.id),
+                correlation_id: ticket.call.correlation_id.clone(),
+            });
+        }
+        if worker.unsent.is_empty() {
+            self.effects.wake.push(worker.connection.clone());
+        }
+        worker.unsent.push_back(key);
+    }
+
+    /// Whether work waits inside any worker.
+    pub(crate) fn has_prefetched(&self) -> bool {
+        self.workers.iter().any(Worker::has_prefetched)
+    }
+
+    /// Recall the prefetched work of stalled workers. Returns whether any worker has prefetched work.
+    pub(crate) fn recall_from_stalled(&mut self, now: Instant) -> bool {
+        for worker in &mut self.workers {
+            // At each check, because a call can be recalled only after it was sent.
+            if worker.check_stall(now) && worker.recall(worker.prefetched()) {
+                self.effects.wake.push(worker.connection.clone());
+            }
+        }
+        self.has_prefetched()
+    }
+
+    /// Recall the links of a chain that wait at a worker.
+    pub(crate) fn recall_links(&mut self, chain: u64) {
+        for worker in &mut self.workers {
+            let is_link =
+                |held: &HeldCall| held.ticket.call.link.is_some_and(|it| it.chain == chain);
+            let links = worker.running.iter().filter(|(_, held)| is_link(held));
+            if worker.recall(links.map(|(key, _)| *key).collect()) {
+                self.effects.wake.push(worker.connection.clone());
+            }
+        }
+    }
+
+    /// The waiting calls that may move to another node, oldest first, with their tools.
+    pub(crate) fn movable(&self) -> impl Iterator<Item = (CallKey, &str)> {
+        self.waiting
+            .iter()
+            .filter(|(_, ticket)| ticket.call.may_move && !ticket.is_stream())
+            .map(|(key, ticket)| (*key, ticket.call.tool()))
+    }
+
+    /// Refuse the oldest waiting calls for whose tools other nodes have `free_slots`. Others would only lose their place.
+    pub(crate) fn give_back(&mut self, free_slots: impl Fn(&str) -> usize) {
+        let mut keys = Vec::new();
+        for (key, tool) in self.movable() {
+            if keys.len() < free_slots(tool) {
+                keys.push(key);
+            }
+        }
+        for key in keys {
+            let pool = self.settings.name.clone();
+            let ticket = self.remove_waiting(key).expect("it was found");
+            self.refuse(ticket, CallError::NoneFree { pool });
+        }
+    }
+}

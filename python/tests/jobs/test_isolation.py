@@ -1,0 +1,131 @@
+"""A bad job or an impatient caller hurts nobody else. The pool's model test covers the combinations."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from snakepit import CallOptions, Client, Session, errors
+from tests.jobs import isolation_tools, new_tools, old_tools
+from tests.jobs.nodes import POOL, Nodes, pool_of, running, state_at_end
+from tests.jobs.outside import Outside
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+THREADS = {"concurrency": "thread", "slots": 16, "breaker_failures": 5}
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[Nodes]:
+    with running(1, isolation_tools, 1, **THREADS) as nodes:
+        yield nodes
+
+
+def workers(client: Client) -> int:
+    return sum(worker.pool == POOL for worker in client.workers())
+
+
+def test_only_the_job_that_crashes_a_shared_worker_fails(client: Client, outside: Outside) -> None:
+    healthy = [
+        client.submit("hold", outside=outside.path, text=f"healthy {number}", idempotent=True)
+        for number in range(8)
+    ]
+    guilty = client.submit("crash", outside=outside.path, neighbours=8, idempotent=True)
+    # The last suspect waits until the extra worker is empty.
+    wait_until(lambda: guilty.status().attempt >= 3 and workers(client) == 2)
+    outside.open()
+    assert [state_at_end(job) for job in healthy] == ["succeeded"] * 8
+    assert client.call("echo", text="served").value == "served"
+    assert state_at_end(guilty) == "failed"
+    assert "lost 5 times" in guilty.status().reason
+
+
+def test_cancellations_cost_one_slot_each(client: Client, outside: Outside) -> None:
+    kept = []
+    for number in range(6):
+        kept.append(client.submit("hold", outside=outside.path, text=f"kept {number}"))
+        cancelled = client.submit("hold", outside=outside.path, text=f"cancelled {number}")
+        wait_until(lambda count=2 * number + 2: len(outside.visits()) == count)
+        assert cancelled.cancel()
+        time.sleep(0.6)
+    assert client.submit("echo", text="job").result(WAIT_S) == client.call("echo", text="job").value
+    outside.open()
+    assert [state_at_end(job) for job in kept] == ["succeeded"] * 6
+
+
+def test_a_limited_tool_does_not_overlap_after_its_timeout(client: Client, outside: Outside) -> None:
+    neighbour = outside.beside("neighbour")
+    long = client.submit("hold", outside=neighbour.path, text="long")
+    try:
+        wait_until(neighbour.visits)
+        job = client.submit("limited", outside=outside.path)
+        wait_until(outside.visits)
+        time.sleep(2.5)
+        assert (outside.texts(), job.status().state) == (["limited"], "running")
+        outside.open()
+        assert (state_at_end(job), job.status().attempt) == ("succeeded", 2)
+    finally:
+        neighbour.open()
+    long.result(WAIT_S)
+
+
+def test_short_timeouts_reject_only_their_caller(nodes: Nodes, client: Client, outside: Outside) -> None:
+    long = client.submit("hold", outside=outside.path, text="long")
+    wait_until(outside.visits)
+    arguments: dict[str, Any] = {"outside": outside.path, "text": "served"}
+    impatient = CallOptions(timeout_s=0.25)
+
+    def is_rejected() -> bool:
+        with pytest.raises((errors.CircuitOpen, errors.DeadlineExceeded)) as caught:
+            ann.call("hold", options=impatient, **arguments)
+        return caught.type is errors.CircuitOpen
+
+    with nodes.cluster.connect(principal="ann") as ann:
+        wait_until(is_rejected)
+        outside.open()
+        assert client.call("hold", **arguments).value == ann.call("hold", **arguments).value == "served"
+    long.result(WAIT_S)
+
+
+def test_atomic_jobs_queue_after_a_conflict(session: Session, outside: Outside) -> None:
+    with session.transaction() as draft:
+        for _ in range(100):
+            draft.submit("increment", outside=outside.path)
+    wait_until(lambda: session.get("n") == 100)
+    # Without the queue, each of 15 parallel jobs would fail about 14 times.
+    assert len(outside.visits()) < 400
+
+
+def test_a_loading_pool_keeps_its_jobs_after_a_restart(tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    gate.touch()
+    with running(1, isolation_tools, 1, env={"START_GATE": str(gate)}) as nodes:
+        client = nodes.client
+        client.put_pool("any", pool_of(old_tools, 1) | {"adapter": "tests.support.adapters.AsyncPlain"})
+        client.pause_jobs()
+        job = client.submit("echo", text="mine")
+        gate.unlink()
+        nodes.cluster.kill(1)
+        nodes.cluster.start(1)
+        client.resume_jobs()
+        assert client.submit("other").result(WAIT_S) == ["other", {}]
+        assert job.status().state == "ready"
+        gate.touch()
+        assert job.result(WAIT_S) == "mine"
+
+
+def test_an_old_version_leaves_jobs_with_new_arguments(nodes: Nodes, outside: Outside) -> None:
+    client = nodes.client
+    with contextlib.ExitStack() as stack:
+        for name, adapter in [("old", old_tools), ("new", new_tools)]:
+            client.put_pool(name, pool_of(adapter, 1))
+            stack.callback(client.remove_pool, name)
+        wait_until(lambda: {"old", "new"} <= {it.pool for it in client.workers() if it.state == "ready"})
+        jobs = [client.submit("greet", name="you", outside=outside.path, word="hi") for _ in range(6)]
+        assert [job.result(WAIT_S) for job in jobs] == ["hi you"] * 6

@@ -93,6 +93,20 @@ def test_short_timeouts_reject_only_their_caller(nodes: Nodes, client: Client, o
     long.result(WAIT_S)
 
 
+def test_a_prefetched_job_is_not_shown_as_running(nodes: Nodes, client: Client, outside: Outside) -> None:
+    nodes.put_pool("single", isolation_tools, 1)
+    opened = outside.beside("opened")
+    opened.open()
+    for _ in range(10):
+        client.submit("hold", pool="single", outside=opened.path, text="quick", idempotent=True).result(WAIT_S)
+    session = client.create_session("prefetched")
+    with session.transaction() as draft:
+        for _ in range(4):
+            draft.submit("hold", pool="single", outside=outside.path, text="slow", idempotent=True)
+    wait_until(outside.visits)
+    assert sorted(job.state for job in session.jobs()) == ["ready", "ready", "ready", "running"]
+
+
 def test_atomic_jobs_queue_after_a_conflict(session: Session, outside: Outside) -> None:
     with session.transaction() as draft:
         for _ in range(100):

@@ -387,11 +387,26 @@ impl Peers {
         call_id: &str,
         with_progress: bool,
     ) -> Option<CallStateResponse> {
-        let mut client = self.peer(node).ok()?.client.clone();
         let request = CallStateRequest {
             call_id: call_id.to_owned(),
             with_progress,
+            with_unstarted_jobs: false,
         };
+        self.ask_call_state(node, request).await
+    }
+
+    /// The ids of the jobs that a node has claimed but not started. Empty if the node does not answer.
+    pub async fn unstarted_jobs(&self, node: u64) -> Vec<String> {
+        let request = CallStateRequest {
+            with_unstarted_jobs: true,
+            ..CallStateRequest::default()
+        };
+        let state = self.ask_call_state(node, request).await;
+        state.unwrap_or_default().unstarted_jobs
+    }
+
+    async fn ask_call_state(&self, node: u64, request: CallStateRequest) -> Option<CallStateResponse> {
+        let mut client = self.peer(node).ok()?.client.clone();
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call_state(request)).await;
         Some(response.ok()?.ok()?.into_inner())
     }

@@ -62,6 +62,10 @@ async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateR
     let response = CallStateResponse {
         known: router.has_call(call_id),
         progress: progress.unwrap_or_default().into(),
+        unstarted_jobs: match request.with_unstarted_jobs {
+            true => router.pools.unstarted_jobs(),
+            false => Vec::new(),
+        },
     };
     Ok((0, response))
 }

@@ -1,6 +1,7 @@
-//! Explains why ready jobs do not start.
+//! Explains why jobs have not started.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashSet};
 
 use snakepit_machine::{JobRows as _, JobState, PausesRow};
 use snakepit_proto::session::Job;
@@ -8,8 +9,34 @@ use snakepit_proto::session::Job;
 use crate::failure::{Failure, invalid_data};
 use crate::services::Node;
 
+/// A job that was claimed longer ago has started or was returned, so its node need not be asked.
+const CLAIM_AGE_MAX_MS: u64 = 2_000;
+
+/// Show prefetched jobs as ready until their tools start.
+async fn mark_unstarted(node: &Node, jobs: &mut [Job]) {
+    let now_ms = node.replica.group.now_ms();
+    let is_new = |job: &&mut Job| {
+        job.state == JobState::Running.name() && now_ms < job.started_ms + CLAIM_AGE_MAX_MS
+    };
+    let mut unstarted: BTreeMap<u64, HashSet<String>> = BTreeMap::new();
+    for job in jobs.iter_mut().filter(is_new) {
+        let ids = match unstarted.entry(job.node) {
+            Entry::Occupied(ids) => ids.into_mut(),
+            Entry::Vacant(entry) => entry.insert(HashSet::from_iter(match job.node == node.replica.id() {
+                true => node.router.pools.unstarted_jobs(),
+                false => node.router.peers.unstarted_jobs(job.node).await,
+            })),
+        };
+        if ids.contains(&format!("{}@{}", job.name, job.session_id)) {
+            JobState::Ready.name().clone_into(&mut job.state);
+            job.reason = format!("node {} has claimed it, and it is waiting for a slot", job.node);
+        }
+    }
+}
+
 /// Give a reason to the ready jobs that have none.
 pub(super) async fn add(node: &Node, jobs: &mut [Job]) -> Result<(), Failure> {
+    mark_unstarted(node, jobs).await;
     let mut reasons = BTreeMap::new();
     let lacks_one = |job: &&mut Job| job.state == JobState::Ready.name() && job.reason.is_empty();
     for job in jobs.iter_mut().filter(lacks_one) {

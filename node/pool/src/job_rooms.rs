@@ -78,21 +78,17 @@ impl Pools {
         self.all().iter().filter_map(room).collect()
     }
 
-    /// Wait until a pool can take more jobs. This does not notice a change of [`JobRoom::slots`], and only one task may wait.
+    /// Wait until a pool can take more jobs. Only the end of a job wakes this, so the caller must ask again regularly. Only
+    /// one task may wait.
     pub async fn job_capacity(&self, pool: &str) -> JobCapacity {
-        let mut changes = self.changes();
+        let Some(pool) = self.find(pool) else {
+            return std::future::pending().await;
+        };
         loop {
-            let Some(pool) = self.find(pool) else {
-                drop(changes.changed().await);
-                continue;
-            };
             if let Some(capacity) = pool.state().job_capacity(Instant::now()) {
                 return capacity;
             }
-            tokio::select! {
-                () = pool.job_left.notified() => {}
-                _ = changes.changed() => {}
-            }
+            pool.job_left.notified().await;
         }
     }
 
@@ -104,7 +100,8 @@ impl Pools {
         id: String,
         terms: JobTerms,
     ) -> Option<Reservation> {
-        let (pool, key) = (self.find(pool)?, self.inner.shared.new_key());
+        let pool = self.find(pool)?;
+        let key = pool.state().key_for_job(self.inner.shared.new_key());
         let description = worker::JobAttempt {
             id,
             ..Default::default()

@@ -397,7 +397,7 @@ impl PoolSettings {
     }
 
     /// Whether a cancelled call gets time until its next `yield`.
-    pub(crate) fn waits_for_yield(&self, is_stream: bool) -> bool {
+    fn waits_for_yield(&self, is_stream: bool) -> bool {
         is_stream && self.cancel_grace_ms.0.is_none()
     }
 

@@ -18,6 +18,7 @@ use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::process::worker_process::{ExitStatus, Process};
 use crate::reasons::{ExitReason, KillReason, RetireReason};
+use crate::state::REPLACED_MAX;
 use crate::stream::connection::Connection;
 use crate::stream::registration::Registration;
 use crate::throttle::pause_after;
@@ -26,9 +27,6 @@ use crate::throttle::pause_after;
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Extra time for a worker to exit after its drain deadline.
 const DRAIN_MARGIN: Duration = Duration::from_millis(250);
-/// Maximum number of replaced workers of one place that still finish their calls. Another one is replaced only when one
-/// of them has ended.
-const REPLACED_MAX: usize = 4;
 /// A worker that crashes after this uptime is restarted without a pause.
 const STABLE_UPTIME: Duration = Duration::from_secs(1);
 

@@ -405,7 +405,11 @@ impl Peers {
         state.unwrap_or_default().unstarted_jobs
     }
 
-    async fn ask_call_state(&self, node: u64, request: CallStateRequest) -> Option<CallStateResponse> {
+    async fn ask_call_state(
+        &self,
+        node: u64,
+        request: CallStateRequest,
+    ) -> Option<CallStateResponse> {
         let mut client = self.peer(node).ok()?.client.clone();
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call_state(request)).await;
         Some(response.ok()?.ok()?.into_inner())

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::Pool;
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
+use crate::state::FIRST_KEY;
 use crate::stop::Stop;
 use crate::stream::connection::{Connection, WorkerKey};
 
@@ -38,7 +39,7 @@ impl Shared {
             socket,
             spawner,
             expected_workers: Mutex::default(),
-            next_key: AtomicU64::new(1),
+            next_key: AtomicU64::new(FIRST_KEY),
             stop: Stop::default(),
             changed: watch::Sender::default(),
         }

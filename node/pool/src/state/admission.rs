@@ -6,7 +6,7 @@ use crate::error::CallError;
 use crate::reasons::RetireReason;
 use crate::settings::Affinity;
 use crate::state::worker::Worker;
-use crate::state::{CallKey, CancelResult, ResultSender, State, Ticket};
+use crate::state::{CallKey, CancelResult, JOB_WAIT_MAX, ResultSender, State, Ticket};
 
 /// What the timer of a call must do.
 pub(crate) enum Timer {
@@ -122,27 +122,41 @@ impl State {
                 return Timer::WaitUntil(wake_at);
             }
             let ticket = self.remove_waiting(key).expect("it was found");
+            if ticket.is_job() {
+                self.record_job_timeout();
+            }
             self.dispatch_waiting(now);
             return Timer::QueueTimeout(Box::new(ticket));
         }
-        let mut workers = self.workers.iter_mut();
-        let Some(worker) = workers.find(|worker| worker.running.contains_key(&key)) else {
+        let mut workers = self.workers.iter();
+        let Some(index) = workers.position(|worker| worker.running.contains_key(&key)) else {
             return Timer::Stop;
         };
+        let worker = &self.workers[index];
         let held = &worker.running[&key];
-        let (deadline, recall_at) = (held.ticket.deadline, held.ticket.recall_at());
+        let (ticket, deadline) = (&held.ticket, held.ticket.deadline);
         if held.cancelled {
             return Timer::Stop;
         } else if now >= deadline {
             return Timer::Expired;
         }
-        // A recall can bring the call back to the queue.
-        let times = [Some(held.ticket.queue_deadline), recall_at];
-        if recall_at.is_some_and(|time| now >= time) && worker.recall(vec![key]) {
+        let Some(recall_at) = ticket.recall_at().filter(|_| !held.recalled) else {
+            // A recall can bring the call back to the queue.
+            let queue_deadline = Some(ticket.queue_deadline).filter(|time| *time > now);
+            return Timer::WaitUntil(queue_deadline.map_or(deadline, |time| time.min(deadline)));
+        };
+        // The node does not know whether the job has begun. If it has, the worker ignores the recall.
+        let age = now - held.assigned;
+        let is_free =
+            |other: &Worker| other.key() != worker.key() && other.free_for(ticket.call.tool()) > 0;
+        if now < recall_at && (age < JOB_WAIT_MAX || !self.regular().any(is_free)) {
+            return Timer::WaitUntil(recall_at.min(now + age.max(JOB_WAIT_MAX)));
+        }
+        let worker = &mut self.workers[index];
+        if worker.recall(vec![key]) {
             self.effects.wake.push(worker.connection.clone());
         }
-        let later = times.into_iter().flatten().filter(|time| *time > now);
-        Timer::WaitUntil(later.fold(deadline, Instant::min))
+        Timer::WaitUntil(deadline.min(now + JOB_WAIT_MAX))
     }
 
     /// Cancel a call. The argument of `error` says whether the call may have run.

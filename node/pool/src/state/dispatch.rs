@@ -94,8 +94,10 @@ impl State {
             }
             prefetch.jobs = false;
             // A job that waits for other jobs has no claim to the slots of calls.
-            prefetch.calls &= is_job && !self.has_slot_for_job();
-            if !prefetch.calls && self.workers.iter().all(|worker| worker.free() == 0) {
+            let is_over_limit = is_job && !self.has_slot_for_job();
+            prefetch.calls &= is_over_limit;
+            let is_full = !prefetch.calls && self.workers.iter().all(|worker| worker.free() == 0);
+            if is_full || (is_over_limit && self.waiting.len() == self.waiting_jobs) {
                 return None;
             }
             let fits_all = |worker: &Worker| worker.accepts_size(ticket.bytes);
@@ -164,8 +166,12 @@ impl State {
             .clone()
             .filter(|(_, worker)| !is_over_limit && worker.free_for(tool) > 0)
             .min_by_key(|(_, worker)| {
-                let load = worker.running.len();
-                (!worker.is_quarantine, worker.id != *preferred, load)
+                let is_second_choice = (!worker.is_quarantine, worker.id != *preferred);
+                (
+                    is_second_choice,
+                    worker.all.stalled_since(),
+                    worker.running.len(),
+                )
             });
         let takes_job = |worker: &Worker| {
             let recycle_calls = self.settings.recycle_calls;
@@ -194,6 +200,7 @@ impl State {
 
     pub(super) fn assign(&mut self, index: usize, key: CallKey, mut ticket: Ticket, now: Instant) {
         let quick = self.is_quick(&ticket);
+        self.jobs_are_starved &= !ticket.is_job();
         if let ResultSender::Slot(granted) = &mut ticket.reply {
             self.effects.granted.extend(granted.take());
         } else {

@@ -10,7 +10,9 @@ use snakepit_proto::worker::Progress;
 
 use crate::error::CallError;
 use crate::job::{JobAttempt, JobCapacity, SLOT_SHARES};
-use crate::state::{CallKey, ResultSender, STALL, State, Ticket, Tool, Worker};
+use crate::state::{
+    CallKey, FIRST_KEY, REPLACED_MAX, ResultSender, STALL, State, Ticket, Tool, Worker,
+};
 use crate::stream::connection::WorkerKey;
 
 /// The queue timeout of reservations and jobs. After it, another node can have the job.
@@ -31,7 +33,10 @@ impl Tool {
     /// The part of a slot that one of its jobs takes: one share for each millisecond, if it is prefetched.
     fn shares(&self) -> u32 {
         match self.prefetches_jobs && self.average_us < QUICK_JOB_US {
-            true => self.average_us as u32 / 1_000 + 1,
+            true => {
+                let slot_us = self.average_us * self.slots_per_thread as f32;
+                (slot_us as u32 / 1_000 + 1).min(SLOT_SHARES - 1)
+            }
             false => SLOT_SHARES,
         }
     }
@@ -57,7 +62,8 @@ impl State {
 
     /// Whether a worker may start jobs. They can wait for the successor of a worn-out worker, unless it cannot start.
     fn takes_jobs(&self, worker: &Worker) -> bool {
-        !worker.is_worn_out() || self.start_failure.is_some()
+        let draining = self.workers.iter().filter(|worker| worker.draining);
+        !worker.is_worn_out() || self.start_failure.is_some() || draining.count() >= REPLACED_MAX
     }
 
     /// Whether a worker may start jobs of a tool. An outdated version would fail them for their arguments.
@@ -70,6 +76,7 @@ impl State {
     pub(crate) fn offered_job_slots(&self, now: Instant) -> usize {
         let offered = |worker: &Worker| match worker.all.last_result {
             _ if !self.takes_jobs(worker) => worker.jobs.min(worker.slots),
+            _ if self.jobs_are_starved && self.queued() > 0 => worker.slots,
             Some(time) if now < time + TURNOVER => worker.slots,
             _ => worker
                 .slots
@@ -145,6 +152,20 @@ impl State {
         self.credits.len() + self.waiting_jobs + held
     }
 
+    /// The key for a reservation, given a new one. A job waits only briefly, so behind a long queue of calls it would never
+    /// reach the front. If that has happened, the next jobs start there.
+    pub(crate) fn key_for_job(&self, key: CallKey) -> CallKey {
+        match self.jobs_are_starved {
+            true => key - FIRST_KEY,
+            false => key,
+        }
+    }
+
+    /// A job leaves the queue without a slot.
+    pub(super) fn record_job_timeout(&mut self) {
+        self.jobs_are_starved |= self.queued() > 0 && self.has_slot_for_job();
+    }
+
     /// Reserve capacity for a job. The ticket's reply is used when the job may be claimed, and dropped if it may not.
     pub(crate) fn reserve(&mut self, key: CallKey, mut ticket: Ticket, now: Instant) {
         ticket.group_max = self.quarantine.group_max(&ticket);
@@ -176,6 +197,9 @@ impl State {
 
     /// End a reservation, unless its job has taken it over.
     pub(crate) fn release(&mut self, key: CallKey, now: Instant) {
+        if self.waiting.get(&key).is_some_and(Ticket::is_reservation) {
+            self.record_job_timeout();
+        }
         if self.remove_reservation(key) {
             self.dispatch_waiting(now);
         }

@@ -43,11 +43,16 @@ use crate::stream::connection::WorkerKey;
 
 /// The key of a call, unique on this node. Later calls have higher keys.
 pub(crate) type CallKey = u64;
+/// The first key. Lower ones are for jobs that go to the front of the queue.
+pub(crate) const FIRST_KEY: CallKey = 1 << 48;
 
 /// The assumed duration of a tool that has not run yet.
 const AVERAGE_US_DEFAULT: f32 = 10_000.0;
 /// The weight of the latest run in the moving average of durations.
 const NEWEST_WEIGHT: f32 = 0.125;
+/// Maximum number of replaced workers of one place that still finish their calls. Another one is replaced only when one
+/// of them has ended.
+pub(crate) const REPLACED_MAX: usize = 4;
 /// A worker without a result for this long loses the calls that wait there.
 pub(crate) const STALL: Duration = Duration::from_millis(20);
 
@@ -57,6 +62,8 @@ struct Tool {
     average_us: f32,
     /// Whether its latest job could be prefetched. The next one most likely has the same options.
     prefetches_jobs: bool,
+    /// How many slots share the thread on which it runs.
+    slots_per_thread: usize,
 }
 
 /// The state of a call when it was cancelled.
@@ -80,6 +87,8 @@ pub(crate) struct State {
     bound: HashMap<String, BTreeMap<CallKey, Ticket>>,
     /// Jobs that take part of the pool's capacity without holding a slot.
     credits: HashMap<CallKey, Credit>,
+    /// Whether a job has timed out behind calls, and none has got a slot since.
+    jobs_are_starved: bool,
     quarantine: Quarantine,
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,

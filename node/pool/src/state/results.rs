@@ -42,7 +42,9 @@ impl State {
             return;
         };
         // A returned call is no progress. The worker would get it again at once.
-        if !result.not_begun {
+        if result.not_begun && running.ticket.is_job() {
+            worker.all.record_return(now);
+        } else if !result.not_begun {
             worker.record_result(&running, now);
             if recycle_calls > 0 && worker.calls >= recycle_calls {
                 worker.connection.retire(RetireReason::Calls);

@@ -106,10 +106,10 @@ impl Ticket {
         self.queue_deadline.min(recall_at)
     }
 
-    /// When a job is recalled if its worker has not started it. An external process, for example, shares its slots among
+    /// The latest time at which a job is recalled if its worker has not started it. An external process, for example, shares its slots among
     /// all nodes, and the wait must not use up the job's timeout.
     pub(super) fn recall_at(&self) -> Option<Instant> {
-        let timeout = self.job()?.terms.timeout;
+        let timeout = self.job().filter(|_| !self.begun)?.terms.timeout;
         (timeout >= JobAttempt::TINY_TIMEOUT).then(|| self.deadline - timeout * 9 / 10)
     }
 

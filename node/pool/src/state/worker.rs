@@ -69,6 +69,15 @@ impl Lane {
         self.calls < self.slots || (self.slow_calls == 0 && !self.stalled)
     }
 
+    pub(super) fn stalled_since(&self) -> Option<Instant> {
+        self.stalled.then_some(self.last_progress)
+    }
+
+    /// The worker has returned a call, so other workers are the better choice.
+    pub(super) fn record_return(&mut self, now: Instant) {
+        (self.stalled, self.last_progress) = (true, now);
+    }
+
     fn add(&mut self, held: &HeldCall) {
         if self.calls == 0 {
             (self.last_progress, self.stalled) = (held.assigned, false);

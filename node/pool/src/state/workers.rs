@@ -12,7 +12,7 @@ use crate::call::CallResult;
 use crate::error::CallError;
 use crate::reasons::KillReason;
 use crate::state::worker::{HeldCall, ToolSet, Worker};
-use crate::state::{AVERAGE_US_DEFAULT, CallKey, State, Ticket, Tool};
+use crate::state::{AVERAGE_US_DEFAULT, CallKey, JOB_WAIT_MAX, State, Ticket, Tool};
 use crate::stream::connection::{Connection, WorkerKey};
 use crate::values::DueValues;
 
@@ -72,6 +72,13 @@ impl State {
         }
         // All workers of a pool run the same adapter, and the newest worker has its latest version.
         self.set_tools(&worker.tools);
+        for (_, tool) in self
+            .tools
+            .iter_mut()
+            .filter(|(name, _)| worker.is_single_thread(name))
+        {
+            tool.slots_per_thread = worker.slots;
+        }
         self.workers.push(worker);
         self.compare_workers();
         self.dispatch_waiting(now);
@@ -85,6 +92,7 @@ impl State {
                 spec: spec.clone(),
                 average_us: previous.map_or(AVERAGE_US_DEFAULT, |tool| tool.average_us),
                 prefetches_jobs: previous.is_some_and(|tool| tool.prefetches_jobs),
+                slots_per_thread: 1,
             };
             self.tools.insert(spec.name.clone(), tool);
         }
@@ -260,8 +268,6 @@ impl State {
         } else if ticket.call.link.is_some() {
             // It can run only in its place, so the router gives it a new one.
             self.refuse(ticket, CallError::NoneFree { pool });
-        } else if ticket.is_job() && now >= ticket.queue_deadline {
-            self.refuse(ticket, error);
         } else if held.sent && !ticket.is_resendable() {
             self.fail(ticket, error, now);
         } else if !ticket.bound_to().is_empty() {
@@ -270,6 +276,9 @@ impl State {
         } else {
             // Callbacks with the old token are refused from now on.
             ticket.secret = rand::random();
+            if ticket.is_job() {
+                ticket.queue_deadline = now + JOB_WAIT_MAX;
+            }
             self.effects.calls_moved += u64::from(!ticket.is_reservation());
             self.enqueue(key, ticket);
         }

@@ -18,6 +18,8 @@ use crate::{Group, ProposeError};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a job that cannot start keeps its capacity. Otherwise, the node would try the whole queue at full speed.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(200);
+/// How long a slot stays idle for a claim. Without a leader, a claim takes much longer, and some calls need none.
+const CLAIM_PATIENCE: Duration = Duration::from_millis(500);
 /// The pause of a job that its pool refuses for now, in milliseconds.
 const POSTPONED_MS: u64 = 1_000;
 /// The pause of a job that no node can begin for now, in milliseconds.
@@ -64,7 +66,17 @@ impl<W: Workers> Attempts<W> {
             index: 0,
             runs: 0,
         };
-        let stopping = match self.begin(&mut attempt, next_ms, &hold).await {
+        let begun = {
+            let mut begin = std::pin::pin!(self.begin(&mut attempt, next_ms, &hold));
+            match runtime::timeout(CLAIM_PATIENCE, &mut begin).await {
+                Ok(begun) => begun,
+                Err(_) => {
+                    reservation.free_slot();
+                    begin.await
+                }
+            }
+        };
+        let stopping = match begun {
             Ok(()) => {
                 self.run_and_end(&mut attempt, &hold, &mut reservation)
                     .await
@@ -112,7 +124,8 @@ impl<W: Workers> Attempts<W> {
                 rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
                 return Some((rules, next_ms));
             }
-            Start::Claim { .. } | Start::Skip => {
+            Start::Claim { .. } => return None,
+            Start::Skip => {
                 self.pause(reservation).await;
                 return None;
             }

@@ -161,7 +161,7 @@ impl<W: Workers> Search<W> {
             let capacity = tokio::select! {
                 biased;
                 capacity = self.attempts.workers.capacity(&pool) => capacity,
-                Ok(()) = offer.changed() => continue,
+                () = runtime::sleep(OFFERS_INTERVAL) => continue,
             };
             // The request has all changes so far. If it were dropped for one of them, its jobs would stay reserved.
             let request = request(group.local().id(), &offer.borrow_and_update(), &capacity);

@@ -18,7 +18,7 @@ pub trait Workers: Send + Sync + 'static {
     /// The pools that take jobs now. While there are jobs, the runner asks several times a second.
     fn offers(&self) -> Vec<PoolOffer>;
 
-    /// Wait until a pool can take more jobs.
+    /// Wait until a pool can take more jobs. The runner also asks again several times a second.
     fn capacity(&self, pool: &str) -> impl Future<Output = Capacity> + Send;
 
     /// Take capacity for a job at once. `None` if its pool has gone.
@@ -44,7 +44,7 @@ pub trait Reservation: Send + 'static {
     /// Wait until the job may be claimed. Returns false if it would wait so long that another node should have it.
     fn granted(&mut self) -> impl Future<Output = bool> + Send;
 
-    /// Let calls use the slot, because the job will not run. The node takes no other job in its place yet.
+    /// Let calls use the slot, because the job will not run soon. The node takes no other job in its place yet.
     fn free_slot(&mut self);
 }
 

@@ -38,6 +38,9 @@ impl Router {
             Err(Stop::Postponed(reason)) if self.returns(attempt).await >= QUICK_RETURNS_MAX => {
                 Err(Stop::Blocked(reason))
             }
+            Err(Stop::Returned(reason)) if self.returns(attempt).await >= QUICK_RETURNS_MAX => {
+                Err(Stop::Postponed(reason))
+            }
             result => result,
         }
     }

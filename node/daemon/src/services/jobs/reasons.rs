@@ -22,14 +22,19 @@ async fn mark_unstarted(node: &Node, jobs: &mut [Job]) {
     for job in jobs.iter_mut().filter(is_new) {
         let ids = match unstarted.entry(job.node) {
             Entry::Occupied(ids) => ids.into_mut(),
-            Entry::Vacant(entry) => entry.insert(HashSet::from_iter(match job.node == node.replica.id() {
-                true => node.router.pools.unstarted_jobs(),
-                false => node.router.peers.unstarted_jobs(job.node).await,
-            })),
+            Entry::Vacant(entry) => {
+                entry.insert(HashSet::from_iter(match job.node == node.replica.id() {
+                    true => node.router.pools.unstarted_jobs(),
+                    false => node.router.peers.unstarted_jobs(job.node).await,
+                }))
+            }
         };
         if ids.contains(&format!("{}@{}", job.name, job.session_id)) {
             JobState::Ready.name().clone_into(&mut job.state);
-            job.reason = format!("node {} has claimed it, and it is waiting for a slot", job.node);
+            job.reason = format!(
+                "node {} has claimed it, and it is waiting for a slot",
+                job.node
+            );
         }
     }
 }

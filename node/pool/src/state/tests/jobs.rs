@@ -167,13 +167,26 @@ fn a_job_behind_a_slow_one_is_recalled_and_then_returned() {
 #[test]
 fn a_job_that_waits_inside_its_worker_does_not_use_up_its_timeout() {
     let mut bench = Bench::new(1, 1, 4);
-    let (key, mut answer, _) = bench.job(false);
+    let (key, _answer, job) = bench.job(false);
     bench.next_calls(1).unwrap();
     bench.now += TIMEOUT / 10;
     bench.update(|state, now| state.check_timeouts(key, now));
     assert_eq!(bench.next_cancel(1), [key]);
     bench.return_call(1, key);
-    assert!(!answer.try_recv().unwrap().unwrap_err().maybe_done());
+    assert_eq!(job.deadline(), Some(bench.now + TIMEOUT));
+}
+
+#[test]
+fn a_job_that_waits_inside_its_worker_tries_the_free_ones_in_turn() {
+    let mut bench = Bench::new(3, 1, 4);
+    let (key, _answer, _) = bench.job(false);
+    for worker in [1, 2, 3, 1] {
+        assert_eq!(bench.next_calls(worker), Some(vec![key]));
+        bench.now += JOB_WAIT_MAX;
+        bench.update(|state, now| state.check_timeouts(key, now));
+        assert_eq!(bench.next_cancel(worker), [key]);
+        bench.return_call(worker, key);
+    }
 }
 
 #[test]

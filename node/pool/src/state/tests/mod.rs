@@ -23,7 +23,9 @@ use crate::error::CallError;
 use crate::reasons::{KillReason, RetireReason};
 use crate::settings::{Affinity, Concurrency, PoolSettings};
 use crate::state::ticket::token;
-use crate::state::{CancelResult, ResultSender, STALL, State, Ticket, Timer, Worker, split_token};
+use crate::state::{
+    CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker, split_token,
+};
 use crate::stream::connection::{Connection, WorkerKey};
 
 /// The secret of all calls.
@@ -65,7 +67,7 @@ impl Bench {
         let mut bench = Self {
             state: State::new(Arc::new(settings())),
             now: Instant::now(),
-            next: 100,
+            next: FIRST_KEY,
         };
         for key in 1..=workers {
             bench.add_worker(key, slots, credits);

@@ -86,7 +86,7 @@ impl World {
         };
         let (tools, before) = (self.state.job_tools(self.now), capacity.shares);
         for id in 0..self.jobs.len() {
-            let (job, key) = (&self.jobs[id], self.next_key + 1);
+            let (job, key) = (&self.jobs[id], self.state.key_for_job(self.next_key + 1));
             if capacity.shares == 0 || !is_ready(job) {
                 continue;
             }

@@ -91,7 +91,7 @@ impl World {
             import_time: ms(random.random_range(20..3_000)),
             random,
             events: BTreeMap::new(),
-            next_key: 0,
+            next_key: FIRST_KEY,
             is_asyncio,
             processes: BTreeMap::new(),
             crashes: 0,
@@ -347,5 +347,30 @@ fn long_jobs_stay_parallel_while_the_guilty_one_is_found() {
         let longest = ends.max().unwrap();
         assert!(longest < 3 * long.duration, "{longest:?}");
         assert!(world.crashes <= 14, "{} crashes", world.crashes);
+    }
+}
+
+#[test]
+fn a_backlog_of_calls_does_not_starve_jobs() {
+    for (seed, call_ms) in [(1, 100), (2, 900), (3, 2_300)] {
+        let mut world = World::new(seed, 1, 1, false);
+        let work = |duration| Work {
+            tool: Tool::Slow,
+            duration,
+            crashes: false,
+        };
+        // Slightly more calls than the worker can serve, for two minutes.
+        for number in 0..120_000 / call_ms {
+            let delay =
+                world.import_time + ms(number * call_ms * 95 / 100).saturating_sub(ms(3_000));
+            world.add_call(delay, "bob", work(ms(call_ms)), None);
+        }
+        let submitted = world.now + ms(10_000);
+        world.add_job(ms(10_000), work(ms(10)), FOREVER);
+        world.run();
+        let JobState::Ended(ended) = world.jobs[0].state else {
+            unreachable!()
+        };
+        assert!(ended - submitted < ms(20_000), "{:?}", ended - submitted);
     }
 }

@@ -99,7 +99,9 @@ def test_a_prefetched_job_is_not_shown_as_running(nodes: Nodes, client: Client, 
     opened = outside.beside("opened")
     opened.open()
     for _ in range(10):
-        client.submit("hold", pool="single", outside=opened.path, text="quick", idempotent=True).result(WAIT_S)
+        client.submit("hold", pool="single", outside=opened.path, text="quick", idempotent=True).result(
+            WAIT_S
+        )
     session = client.create_session("prefetched")
     with session.transaction() as draft:
         for _ in range(4):

@@ -13,6 +13,7 @@ MODULES = {
     "compare": "several builds or settings, in turn",
     "flood": "a client beside a flood of requests",
     "operations": "changes of members, a new node with data, backups and restores",
+    "scheduling": "one user beside the faults of another, and quick calls and jobs",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "web": "calls over HTTP and MCP, and the pages of the console",
 }

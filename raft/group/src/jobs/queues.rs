@@ -1,5 +1,5 @@
-//! Chooses ready jobs. The tools of a pool take turns, and within a tool the principals do. So a backlog delays others by
-//! one job in each round.
+//! Chooses ready jobs. The tools of a pool take turns, within a tool the users do, and within a user its principals. So a
+//! backlog delays others by one job in each round, however many principals its user declares.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -41,11 +41,43 @@ struct Lane {
     /// For each queue that may have jobs, a position before which it has none. Searches begin there, and so skip the
     /// deleted keys. `None` if there are too many queues.
     starts: Option<BTreeMap<String, u64>>,
-    /// The principal and the number of its last turn.
-    last_principal: Option<String>,
+    round: Round,
+    /// For each user, the principal that has had its last turn, unless that was the user's own name.
+    last_principals: BTreeMap<String, String>,
+    /// The number of its last turn.
     last_turn: u64,
     /// When the reservation of each suggested job ends, by principal and place.
     reserved: BTreeMap<(String, Place), Instant>,
+}
+
+/// How far the users of a lane have taken their turns. Queues are sorted by principal, which is `USER` or `USER/DECLARED`.
+#[derive(Clone, Default)]
+struct Round {
+    /// The round goes on with the first queue after this.
+    after: Option<String>,
+    /// The users that have had their turn, and may have later queues: `ann-2` lies between `ann` and `ann/web`.
+    served: Vec<String>,
+}
+
+impl Round {
+    /// Move past a queue, and those of its user that follow it. Returns the user, unless it has had its turn.
+    fn pass<'a>(&mut self, principal: &'a str) -> Option<&'a str> {
+        let (user, after) = match principal.split_once('/') {
+            Some((user, declared)) if !declared.is_empty() => (
+                user,
+                format!("{user}/{}", char::MAX).max(principal.to_owned()),
+            ),
+            _ => (principal, principal.to_owned()),
+        };
+        self.after = Some(after);
+        self.served
+            .retain(|name| principal.starts_with(name.as_str()));
+        if self.served.iter().any(|name| name == user) {
+            return None;
+        }
+        self.served.push(user.to_owned());
+        Some(user)
+    }
 }
 
 /// A lane while it gives jobs to one request.
@@ -126,7 +158,7 @@ impl Queues {
                 name: place.2.clone(),
             });
             self.turns += 1;
-            (lane.last_principal, lane.last_turn) = (Some(principal.clone()), self.turns);
+            lane.last_turn = self.turns;
             lane.reserved.insert((principal, place), now + RESERVATION);
             *allowed -= 1;
             room = room.saturating_sub(source.shares);
@@ -196,38 +228,94 @@ impl Queues {
 }
 
 impl Lane {
-    /// The first job that is not reserved, from the queue whose turn it is. The request may take `wanted` more.
+    /// The first job that is not reserved, from the user whose turn it is. The request may take `wanted` more.
     fn next_job(
         &mut self,
         store: &impl StateStorage,
         source: &mut Source<'_>,
         wanted: usize,
     ) -> io::Result<Option<(String, Place)>> {
-        let mut after = self.last_principal.clone();
-        let mut is_from_start = after.is_none();
+        let mut round = self.round.clone();
+        let mut is_from_start = round.after.is_none();
         loop {
-            let Some((principal, start)) = self.next_queue(store, &source.id, after.as_deref())?
-            else {
+            let next = self.next_queue(store, &source.id, round.after.as_deref())?;
+            let Some((principal, start)) = next else {
                 if is_from_start {
                     return Ok(None);
                 }
                 if self.starts.is_none() {
                     self.starts = list_queues(store, &source.id)?;
                 }
-                (after, is_from_start) = (None, true);
+                (round, is_from_start) = (Round::default(), true);
                 continue;
             };
-            let read = source.read.entry(principal.clone());
-            let read = read.or_insert_with(|| Some(VecDeque::new()));
-            if read.as_ref().is_some_and(VecDeque::is_empty) {
-                let jobs = self.read(store, &source.id, &principal, start, wanted)?;
-                *read = (!jobs.is_empty()).then_some(jobs);
+            let Some(user) = round.pass(&principal) else {
+                continue;
+            };
+            let own_start = (user == principal).then_some(start);
+            if let Some(job) = self.next_of_user(store, source, user, own_start, wanted)? {
+                self.round = round;
+                return Ok(Some(job));
             }
-            if let Some(place) = read.as_mut().and_then(VecDeque::pop_front) {
-                return Ok(Some((principal, place)));
-            }
-            after = Some(principal);
         }
+    }
+
+    /// The first job that is not reserved, from the principal of a user whose turn it is. The queue under the user's own
+    /// name comes last, and begins at `own_start` if it exists.
+    fn next_of_user(
+        &mut self,
+        store: &impl StateStorage,
+        source: &mut Source<'_>,
+        user: &str,
+        mut own_start: Option<u64>,
+        wanted: usize,
+    ) -> io::Result<Option<(String, Place)>> {
+        let prefix = format!("{user}/");
+        let mut after = self.last_principals.remove(user);
+        let mut is_from_start = after.is_none();
+        loop {
+            let from = after.as_deref().unwrap_or(&prefix);
+            let next = self.next_queue(store, &source.id, Some(from))?;
+            if let Some((principal, start)) = next.filter(|(name, _)| name.starts_with(&prefix)) {
+                if let Some(place) = self.take(store, source, &principal, start, wanted)? {
+                    if self.last_principals.len() == QUEUES_MAX {
+                        self.last_principals.pop_first();
+                    }
+                    self.last_principals
+                        .insert(user.to_owned(), principal.clone());
+                    return Ok(Some((principal, place)));
+                }
+                after = Some(principal);
+                continue;
+            }
+            if let Some(start) = own_start.take()
+                && let Some(place) = self.take(store, source, user, start, wanted)?
+            {
+                return Ok(Some((user.to_owned(), place)));
+            }
+            if is_from_start {
+                return Ok(None);
+            }
+            (after, is_from_start) = (None, true);
+        }
+    }
+
+    /// The first job of a queue that is not reserved.
+    fn take(
+        &mut self,
+        store: &impl StateStorage,
+        source: &mut Source<'_>,
+        principal: &str,
+        start: u64,
+        wanted: usize,
+    ) -> io::Result<Option<Place>> {
+        let read = source.read.entry(principal.to_owned());
+        let read = read.or_insert_with(|| Some(VecDeque::new()));
+        if read.as_ref().is_some_and(VecDeque::is_empty) {
+            let jobs = self.read(store, &source.id, principal, start, wanted)?;
+            *read = (!jobs.is_empty()).then_some(jobs);
+        }
+        Ok(read.as_mut().and_then(VecDeque::pop_front))
     }
 
     /// The principal of the next queue, and its start.

@@ -174,8 +174,35 @@ async fn tools_take_turns_and_then_principals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_outcome_of_a_worker_reaches_the_log() {
+async fn users_take_turns_however_many_principals_they_declare() {
     let (cluster, tools) = (form(no_timeouts()).await, Arc::<Tools>::default());
+    // The queue of `ann-2` lies between those of `ann`.
+    for (principal, names) in [
+        ("ann", &["a"][..]),
+        ("ann/x", &["x1", "x2"]),
+        ("ann/y", &["y"]),
+        ("ann-2", &["b1", "b2"]),
+        ("cid/z", &["z1", "z2"]),
+    ] {
+        submit_as(&cluster, principal, names.iter().map(|name| once(name))).await;
+    }
+    cluster.wait_until_equal().await;
+    tools.start(&cluster, cluster.leader().await, 1, NEVER);
+    eventually("all jobs have begun", || tools.begun().len() == 8).await;
+    assert_eq!(
+        tools.begun(),
+        ["x1", "b1", "z1", "y", "b2", "z2", "a", "x2"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_outcome_of_a_worker_reaches_the_log() {
+    // In this version, five losses take no time.
+    let options = RaftOptions {
+        machine_version_max: JOBS_SINCE,
+        ..no_timeouts()
+    };
+    let (cluster, tools) = (form(options).await, Arc::<Tools>::default());
     let node = cluster.follower().await;
     tools.start(&cluster, node, 2, NEVER);
     cluster.write(node, pause(node, true)).await;

@@ -35,7 +35,7 @@ impl Caller {
     }
 
     /// A new user. `words` are those after `snakepit user add`.
-    async fn user(cluster: &Cluster, words: &str) -> Self {
+    pub async fn user(cluster: &Cluster, words: &str) -> Self {
         let token = cluster.token(&format!("add {words}"));
         let caller = Self::of(cluster, 1).await;
         caller.with(AUTHORIZATION, &format!("Bearer {token}"))
@@ -188,7 +188,7 @@ fn held(name: &str, gate: &Path) -> Submit {
 }
 
 /// Whether the secret is in a job: in its arguments, progress, result and history.
-fn secrets_in(job: &Job) -> [bool; 4] {
+pub(super) fn secrets_in(job: &Job) -> [bool; 4] {
     let has = |part: &dyn std::fmt::Debug| format!("{part:?}").contains(SECRET);
     let text = |any: Option<&prost_types::Any>| any.is_some_and(|any| contains(&any.value, SECRET));
     let result = job.result.as_ref();
@@ -204,7 +204,7 @@ fn secrets_in(job: &Job) -> [bool; 4] {
     ]
 }
 
-async fn start(spec: Spec, nodes: &[u64]) -> Cluster {
+pub(super) async fn start(spec: Spec, nodes: &[u64]) -> Cluster {
     let cluster = Cluster::start(spec.adapter("private_jobs")).await;
     for node in nodes {
         cluster

@@ -3,6 +3,7 @@
 mod encryption;
 mod erasure;
 mod hidden_values;
+mod job_owners;
 mod job_repeats;
 mod job_requests;
 mod jobs;

@@ -14,7 +14,7 @@ import pytest
 
 from snakepit import Client, Session, errors
 from tests.jobs import new_tools, old_tools, tools
-from tests.jobs.nodes import ROUNDS, Nodes, running, state_at_end, wait_for_state
+from tests.jobs.nodes import ROUNDS, Nodes, pool_of, running, state_at_end, wait_for_state
 from tests.jobs.outside import Outside
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, wait_until
@@ -58,11 +58,14 @@ def test_a_killed_worker_loses_no_job_silently(session: Session, outside: Outsid
     assert once.retry().result(WAIT_S) == "once"
 
 
-def test_a_job_that_kills_its_workers_fails_after_five(session: Session, outside: Outside) -> None:
+def test_a_job_that_kills_its_workers_backs_off(client: Client, session: Session, outside: Outside) -> None:
     job = session.submit("crash", outside=outside.path, retries=100)
-    with pytest.raises(errors.Lost, match="5 times"):
-        job.result(WAIT_S)
-    assert len(outside.visits()) == 5
+    wait_until(lambda: len(outside.visits()) >= 3)
+    assert job.cancel()
+    events = client.log(session=session, events=["JobPostponed", "JobDue"])
+    steps = [event.fields.get("why", "due") for event in events]
+    first, second = [number for number, step in enumerate(steps) if step == "lost"][:2]
+    assert (steps[first + 1] == "due", steps[second + 1] == "due") == (False, True)
 
 
 def test_a_stuck_job_does_not_block_its_session(session: Session, outside: Outside) -> None:
@@ -197,3 +200,21 @@ def test_new_code_neither_breaks_nor_strands_jobs(
     results = [job.result(WAIT_S) for job in (first, second, early)]
     assert results == ["old running", "new waiting", "added"]
     assert outside.texts() == ["running"]
+
+
+def test_a_job_of_an_unknown_tool_is_serial_only_until_the_tool_appears(
+    nodes: Nodes, client: Client, session: Session
+) -> None:
+    failing = session.submit("fail", job_name="guessed", pool="later", retries=1, retry_delay_s=FOREVER_S)
+    serial = session.submit("turn", pool="later", text="first")
+    with pytest.raises(errors.SnakepitError, match="which job guessed has"):
+        client.call("turn", session, text="second", timeout_s=2)
+    client.put_pool("later", pool_of(tools, 1))
+    try:
+        session.submit("turn", text="third").result(WAIT_S)
+        assert session["turns"] == ["first", "second", "third"]
+        assert failing.cancel()
+        released = [event.fields["name"] for event in client.log(session=session, events=["JobDue"])]
+        assert serial.name not in released
+    finally:
+        client.remove_pool("later")

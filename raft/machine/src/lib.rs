@@ -48,7 +48,8 @@ pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Past, Payload, Pr
 pub use job::{
     ATTEMPT_PREFIX, AttemptRow, Dependent, JobEnding, JobOptions, JobOutcome, JobPlace, JobQueue,
     JobRow, JobRows, JobRules, JobState, JobWait, LineLinks, PausesRow, Postponement, ReadyKey,
-    SessionJobsRow, ToolJobsRow, attempt_id, attempt_node, attempt_of, check_job_name,
+    SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow, attempt_id, attempt_node, attempt_of,
+    check_job_name, submit_digest,
 };
 pub use kept::Kept;
 pub use lifetime::Lifetime;

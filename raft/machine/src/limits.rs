@@ -67,7 +67,8 @@ pub const JOB_NAME_BYTES_MAX: usize = 128;
 pub const JOB_REASON_BYTES_MAX: usize = 1_024;
 /// Maximum number of retries of a job.
 pub const JOB_RETRIES_MAX: u32 = 1_000;
-/// Number of lost attempts with which a repeatable job fails.
+/// Number of lost attempts with which a repeatable job fails, unless it has more retries: see
+/// [`JobRules::losses_max`](crate::JobRules::losses_max).
 pub const JOB_LOSSES_MAX: u32 = 5;
 /// Maximum number of jobs for whose end one job waits.
 pub const JOBS_AWAITED_MAX: usize = 2_000;

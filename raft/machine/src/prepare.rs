@@ -108,6 +108,7 @@ pub fn prepare<R: Rows>(
         | Body::StartJob(_)
         | Body::StopJobs(_)
         | Body::WakeJob(_)
+        | Body::ReleaseJob(_)
         | Body::PauseJobs(_)
         | Body::SetTtl(_) => Ok(Prepared::Fully),
     }

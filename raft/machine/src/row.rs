@@ -64,6 +64,8 @@ pub enum RowKey {
     ToolJobs(String),
     /// Where no jobs start. It exists only while something is paused.
     Pauses,
+    /// An open job that is only guessed to be serial. Its row is [`Row::Deadline`].
+    SerialGuess(Box<crate::SerialGuess>),
 }
 
 /// Key for a request among the answers that outlive sessions.

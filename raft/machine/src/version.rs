@@ -13,6 +13,7 @@
 //! | 7 | Lists drop their oldest items; incomplete imports refuse other requests, and can be replaced; stored answers are marked, so that nodes can check whose they are |
 //! | 8 | A commit can depend on a value that an earlier link of its chain writes |
 //! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
+//! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
 
 use std::ops::RangeInclusive;
 
@@ -33,7 +34,7 @@ pub const CHAINS_SINCE: u32 = 8;
 /// The first version with jobs.
 pub const JOBS_SINCE: u32 = 9;
 
-/// The first version in which lost jobs back off, and jobs of different users are kept apart.
+/// The first version in which lost jobs back off, jobs remember their submitter, and serial guesses can be released.
 pub const ISOLATION_SINCE: u32 = 10;
 
 /// The first version in which a request id belongs to one principal.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rocksdb::ReadOptions;
-use snakepit_machine::{JobRow, Row, RowKey, ToolJobsRow};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, Row, RowKey, SerialGuess, ToolJobsRow};
 
 use super::db::StateDb;
 use super::view::StateView;
@@ -67,6 +67,24 @@ impl StateView<'_> {
         let rows = self.job_range(RowKey::ToolJobs(String::new())..RowKey::Pauses)?;
         Ok(rows.map(|row| match row? {
             (RowKey::ToolJobs(tool), Row::ToolJobs(jobs)) => Ok((tool, jobs)),
+            (key, _) => Err(wrong_type(&key)),
+        }))
+    }
+
+    /// The open jobs that are only guessed to be serial, in the order of their keys, from `first` on.
+    pub fn serial_guesses(
+        &self,
+        first: SerialGuess,
+    ) -> io::Result<impl Iterator<Item = io::Result<SerialGuess>> + use<'_>> {
+        // No tool has so long a name.
+        let end = SerialGuess {
+            tool: char::MAX.to_string().repeat(ID_BYTES_MAX),
+            ..SerialGuess::default()
+        };
+        let rows =
+            self.job_range(RowKey::SerialGuess(first.into())..RowKey::SerialGuess(end.into()))?;
+        Ok(rows.map(|row| match row? {
+            (RowKey::SerialGuess(guess), _) => Ok(*guess),
             (key, _) => Err(wrong_type(&key)),
         }))
     }

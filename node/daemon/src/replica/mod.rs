@@ -69,7 +69,9 @@ use tokio_util::sync::CancellationToken;
 pub use self::disk_space::{DiskSpace, too_full};
 pub use self::integrity::{Integrity, Standing};
 use self::jobs::effects::JobEffect;
-pub(crate) use self::jobs::{MarkedSubmit, cron, job_state, response_of, submit_of};
+pub(crate) use self::jobs::{
+    MarkedSubmit, Serial, cron, job_state, lasting_hash, response_of, submit_of,
+};
 pub use self::options::VerifiedUser;
 pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
 pub use self::request::RequestContext;

@@ -25,7 +25,7 @@ pub(super) fn has_callers_id(body: &Body) -> bool {
         Body::StartCall(_) | Body::EndCall(_) | Body::PutChunks(_) | Body::HoldCallKey(_) => false,
         Body::Commit(commit) => commit.call.is_none(),
         Body::CommitJobs(body) => body.commit.call.is_none() && body.end.is_none(),
-        Body::StartJob(_) | Body::WakeJob(_) => false,
+        Body::StartJob(_) | Body::WakeJob(_) | Body::ReleaseJob(_) => false,
         _ => true,
     }
 }

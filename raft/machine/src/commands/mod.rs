@@ -257,6 +257,7 @@ commands! {
         session jobs::StopJobs,
         session jobs::WakeJob,
         cluster jobs::PauseJobs,
+        session jobs::ReleaseJob,
     }
 }
 

@@ -11,9 +11,11 @@ mod waiters;
 
 pub use self::ids::{ATTEMPT_PREFIX, attempt_id, attempt_node, attempt_of, check_job_name};
 pub use self::read::{JobRows, JobWait};
+pub(crate) use self::rows::stored_digest;
 pub use self::rows::{
     AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, LineLinks,
-    PausesRow, Postponement, ReadyKey, SessionJobsRow, ToolJobsRow,
+    PausesRow, Postponement, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow,
+    submit_digest,
 };
 pub(crate) use self::waiters::Waiters;
 // Commands and rows contain these two, so they cannot get fields.

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::ids::attempt_of;
 use super::rows::{AttemptRow, JobPlace, JobRow, PausesRow, SessionJobsRow, ToolJobsRow};
 use crate::rows::read;
-use crate::{Row, RowKey, Rows, RowsError};
+use crate::{ID_BYTES_MAX, Row, RowKey, Rows, RowsError};
 
 /// Reads the rows of jobs by type.
 pub trait JobRows: Rows {
@@ -53,6 +54,23 @@ pub trait JobRows: Rows {
     /// An attempt, while it runs. For the call that an attempt has made, use [`crate::attempt_of`] first.
     fn attempt(&self, call_id: &str) -> Result<Option<Arc<AttemptRow>>, RowsError> {
         Ok(read!(self, Attempt, RowKey::Attempt(call_id.to_owned())))
+    }
+
+    /// The job whose running attempt is this call, or has made it.
+    fn job_of_call(&self, call_id: &str) -> Result<Option<Arc<JobRow>>, RowsError> {
+        let id = attempt_of(call_id).filter(|id| id.len() <= ID_BYTES_MAX);
+        match id.map_or(Ok(None), |id| self.attempt(id))? {
+            Some(attempt) => self.open_job(&attempt.session_id, &attempt.name),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether an open job is only guessed to be serial.
+    fn is_serial_guess(&self, job: &JobRow) -> Result<bool, RowsError> {
+        Ok(job.serial
+            && self
+                .get(&RowKey::SerialGuess(job.serial_guess().into()))?
+                .is_some())
     }
 
     /// The numbers of open jobs of a tool.

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::stored::{JobOptions, JobRules};
-use crate::{Kept, Principal};
+use crate::{DIGEST_BYTES, Kept, Principal};
+
+/// A key in the metadata of a serial submit. It says that its tool was not known, and may turn out not to be serial.
+pub const SERIAL_GUESS: &str = "snakepit.serial_guess";
 
 /// A job, open or ended. All times are milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +27,8 @@ pub struct JobRow {
     pub user: String,
     /// See [`Self::idempotency_key`].
     pub key: String,
-    /// [`SubmitJob::digest`](crate::SubmitJob).
+    /// [`SubmitJob::digest`](crate::SubmitJob). If its [`Self::submitter`] is not `user`, a slash and that name follow,
+    /// because rows cannot get fields. [`submit_digest`] leaves them out.
     pub digest: Vec<u8>,
     /// What the submit overrides.
     pub options: JobOptions,
@@ -102,6 +106,29 @@ impl JobRow {
         }
     }
 
+    /// The user who has first submitted it, or the job that has submitted it; empty if none. This differs from `user` after
+    /// somebody else has retried that job.
+    pub fn submitter(&self) -> &str {
+        let name = self.digest.get(DIGEST_BYTES + 1..);
+        name.and_then(|name| str::from_utf8(name).ok())
+            .unwrap_or(&self.user)
+    }
+
+    /// Whether it acts for this user, or has this submitter.
+    pub fn belongs_to(&self, user: &str) -> bool {
+        self.user == user || self.submitter() == user
+    }
+
+    /// Its key among the guesses, while it is only guessed to be serial.
+    pub fn serial_guess(&self) -> SerialGuess {
+        SerialGuess {
+            tool: self.tool.clone(),
+            pool: self.pool.clone(),
+            session_id: self.session_id.clone(),
+            name: self.name.clone(),
+        }
+    }
+
     /// Its key in its queue, while it is ready.
     pub fn ready_key(&self) -> ReadyKey {
         ReadyKey {
@@ -114,6 +141,19 @@ impl JobRow {
             session_id: self.session_id.clone(),
             name: self.name.clone(),
         }
+    }
+}
+
+/// The part of a stored digest that its submit has given. See [`JobRow::digest`].
+pub fn submit_digest(stored: &[u8]) -> &[u8] {
+    stored.get(..DIGEST_BYTES).unwrap_or(stored)
+}
+
+/// The digest to store for a job of `user`. See [`JobRow::digest`].
+pub(crate) fn stored_digest(digest: &[u8], user: &str, submitter: &str) -> Vec<u8> {
+    match user == submitter {
+        true => digest.to_vec(),
+        false => [digest, b"/", submitter.as_bytes()].concat(),
     }
 }
 
@@ -227,7 +267,7 @@ named! {
         Retry = "retry",
         /// Its worker or its node is gone, which counts as a loss.
         Lost = "lost",
-        /// Its node has stopped in order.
+        /// It was not to blame for its loss: its node has stopped in order, for example.
         Interrupted = "interrupted",
         /// The tool has not begun.
         Returned = "returned",
@@ -300,6 +340,19 @@ pub struct ReadyKey {
     pub queue: JobQueue,
     /// [`JobRow::order`]. Jobs that one event has made ready have the same. A job that returns has an old one.
     pub order: u64,
+    /// Its session.
+    pub session_id: String,
+    /// Its name.
+    pub name: String,
+}
+
+/// Key of an open job that is serial only because its tool was not known at its submit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SerialGuess {
+    /// Its tool.
+    pub tool: String,
+    /// The pool that its submit has named; empty if none.
+    pub pool: String,
     /// Its session.
     pub session_id: String,
     /// Its name.

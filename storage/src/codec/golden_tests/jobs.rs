@@ -102,6 +102,12 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         session_id: SESSION.into(),
         name: "second".into(),
     });
+    let release = Body::ReleaseJob(ReleaseJob {
+        session_id: SESSION.into(),
+        name: "second".into(),
+        tool: "train".into(),
+        pool: "pool-1".into(),
+    });
     let pause = Body::PauseJobs(PauseJobs {
         node: 2,
         paused: true,
@@ -121,6 +127,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("stop_jobs_returned", stop(returned)),
         ("wake_job", wake),
         ("pause_jobs", pause),
+        ("release_job", release),
     ]
 }
 
@@ -233,6 +240,12 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         session_id: id(),
         name: name(),
     };
+    let guess = SerialGuess {
+        tool: "train".into(),
+        pool: "pool-1".into(),
+        session_id: id(),
+        name: name(),
+    };
     vec![
         ("job", RowKey::Job(id(), name())),
         ("ended_job", RowKey::EndedJob(id(), 258, name())),
@@ -242,5 +255,6 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         ("attempt", RowKey::Attempt(ATTEMPT.into())),
         ("tool_jobs", RowKey::ToolJobs("train".into())),
         ("pauses", RowKey::Pauses),
+        ("serial_guess", RowKey::SerialGuess(guess.into())),
     ]
 }

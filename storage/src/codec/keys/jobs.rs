@@ -7,7 +7,7 @@
 //! In each column, the bytes have the same order as the [`RowKey`]s. So a range has the same rows on disk and in memory.
 //! For this, a text that is followed by more data has no length, but ends with [`END`].
 
-use snakepit_machine::{JobQueue, ReadyKey, RowKey};
+use snakepit_machine::{JobQueue, ReadyKey, RowKey, SerialGuess};
 
 use super::{KeyReader, RowColumn, number};
 use crate::error::CodecError;
@@ -28,6 +28,7 @@ const TIMER: u8 = 5;
 const ATTEMPT: u8 = 6;
 const OF_TOOL: u8 = 7;
 const PAUSES: u8 = 8;
+const SERIAL_GUESS: u8 = 9;
 
 /// Enough for most keys, in bytes.
 const USUAL_BYTES: usize = 128;
@@ -84,6 +85,14 @@ pub(super) fn pauses() -> Key {
     KeyWriter::new(PAUSES).last("")
 }
 
+pub(super) fn serial_guess(key: &SerialGuess) -> Key {
+    KeyWriter::new(SERIAL_GUESS)
+        .text(&key.tool)
+        .text(&key.pool)
+        .text(&key.session_id)
+        .last(&key.name)
+}
+
 /// Decode a key that begins with [`PREFIX`].
 pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
     let [_, _, kind] = key.array()?;
@@ -105,6 +114,12 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
         Some(ATTEMPT) => RowKey::Attempt(key.text()?),
         Some(OF_TOOL) => RowKey::ToolJobs(key.text()?),
         Some(PAUSES) => RowKey::Pauses,
+        Some(SERIAL_GUESS) => RowKey::SerialGuess(Box::new(SerialGuess {
+            tool: inner_text(key)?,
+            pool: inner_text(key)?,
+            session_id: inner_text(key)?,
+            name: key.text()?,
+        })),
         _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
     })
 }

@@ -122,6 +122,7 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::Attempt(call_id) => jobs::attempt(call_id),
         RowKey::ToolJobs(tool) => jobs::of_tool(tool),
         RowKey::Pauses => jobs::pauses(),
+        RowKey::SerialGuess(key) => jobs::serial_guess(key),
     })
 }
 

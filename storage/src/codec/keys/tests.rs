@@ -60,6 +60,14 @@ fn job_key() -> impl Strategy<Value = RowKey> {
         short().prop_map(RowKey::Attempt),
         short().prop_map(RowKey::ToolJobs),
         Just(RowKey::Pauses),
+        (short(), short(), short(), short()).prop_map(|(tool, pool, session_id, name)| {
+            RowKey::SerialGuess(Box::new(snakepit_machine::SerialGuess {
+                tool,
+                pool,
+                session_id,
+                name,
+            }))
+        }),
     ]
 }
 

@@ -6,6 +6,7 @@ use std::io;
 
 use snakepit_machine::{
     Answer, Body, Event, JobRows as _, Origin, Payload, Replace, RowsExt as _, SubmitJob,
+    submit_digest,
 };
 use snakepit_storage::StateStore;
 
@@ -33,6 +34,12 @@ enum Action {
     Submit(String, Vec<u8>),
     Retry,
     Cancel,
+}
+
+impl Action {
+    fn submit(tool: &str, digest: &[u8]) -> Self {
+        Self::Submit(tool.to_owned(), submit_digest(digest).to_vec())
+    }
 }
 
 /// With which existing job a request succeeds without changing it.
@@ -73,7 +80,7 @@ impl JobEffect {
             Replace::Always if job.cron.is_empty() => Unless::Never,
             Replace::Always => Unless::EqualAndOpen,
         };
-        let action = Action::Submit(job.tool.clone(), job.digest.clone());
+        let action = Action::submit(&job.tool, &job.digest);
         Self {
             change: (job.name.clone(), action),
             unless,
@@ -150,7 +157,7 @@ fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change
         let is_own = event.raft_index == last.raft_index && event.cause == last.cause;
         if is_own && let Payload::JobSubmitted(job) = &event.payload {
             let action = match job.retried {
-                0 => Action::Submit(job.tool.clone(), job.digest.clone()),
+                0 => Action::submit(&job.tool, &job.digest),
                 _ => Action::Retry,
             };
             changes.insert((job.name.clone(), action));
@@ -176,7 +183,7 @@ fn jobs_at<'a>(
         {
             Some(row) if row.submitted <= last.position => {
                 let job = Found {
-                    submit: Action::Submit(row.tool.clone(), row.digest.clone()),
+                    submit: Action::submit(&row.tool, &row.digest),
                     position: row.submitted,
                     is_open: row.state().is_open() || row.position > last.position,
                 };
@@ -204,7 +211,7 @@ fn jobs_at<'a>(
             Payload::JobSubmitted(submitted) => {
                 if let Some(is_open) = wanted.remove(&*submitted.name) {
                     let job = Found {
-                        submit: Action::Submit(submitted.tool.clone(), submitted.digest.clone()),
+                        submit: Action::submit(&submitted.tool, &submitted.digest),
                         position: event.position,
                         is_open,
                     };

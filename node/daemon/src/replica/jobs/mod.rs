@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `rights` | whose a job is, and who sees its values |
 //! | `submit` | checks new jobs, and proposes them |
+//! | `keys` | the idempotency keys of the jobs that a job submits |
 //! | `cron` | the times of cron jobs |
 //! | `cancel` | ends open jobs |
 //! | `read` | reads a job from its row and its events |
+//! | `expired` | reads the jobs of expired sessions from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
 //! | `retry` | submits an ended job again |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
@@ -15,6 +17,8 @@ mod cancel;
 pub(crate) mod cron;
 pub(super) mod effects;
 mod ends;
+mod expired;
+mod keys;
 mod read;
 mod retry;
 mod rights;
@@ -22,6 +26,7 @@ mod submit;
 mod wait;
 
 pub(super) use self::ends::JobEnds;
+pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::read::job_state;
-pub(crate) use self::submit::{MarkedSubmit, submit_of};
+pub(crate) use self::submit::{MarkedSubmit, Serial, submit_of};
 pub(crate) use self::wait::response_of;

@@ -7,7 +7,7 @@ use prost::Message as _;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
     JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection, Rows,
-    RowsError, RowsExt as _, SessionRow, attempt_node, stored,
+    RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
@@ -191,13 +191,24 @@ impl Replica {
         &self,
         context: &RequestContext,
         request: &GetJobRequest,
-        (row, mut job): (Arc<JobRow>, Job),
+        (row, job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
         let key = async {
             self.check_sees_values(context, &row)?;
             self.session_key(context, &row.session_id).await
         };
-        let values = match key.await {
+        let key = key.await;
+        self.add_values_with(key, request, (row, job)).await
+    }
+
+    /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values.
+    pub(super) async fn add_values_with(
+        &self,
+        key: Result<Option<Arc<Key>>, Failure>,
+        request: &GetJobRequest,
+        (row, mut job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let values = match key {
             Ok(key) => Some(Values { key }),
             Err(Failure::Rejected(rejection)) => {
                 job.refusal_kind = rejection.kind.name().to_owned();
@@ -245,7 +256,10 @@ impl Replica {
         let key = self.session_key(&context, session_id).await?;
         let mut request = Values { key }.arguments(session_id, name, submitted)?;
         request.tool_name.clone_from(&submitted.tool);
-        request.metadata.extend(submitted.metadata.clone());
+        let metadata = submitted.metadata.clone().into_iter();
+        request
+            .metadata
+            .extend(metadata.filter(|(key, _)| key != SERIAL_GUESS));
         if !submitted.without_session {
             session_id.clone_into(&mut request.session_id);
         }

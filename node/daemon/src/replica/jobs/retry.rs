@@ -1,8 +1,8 @@
 //! Submits an ended job again.
 
 use snakepit_machine::{
-    Commit, CommitJobs, JobRow, JobRows as _, JobState, Rejection, RejectionKind, Replace,
-    SubmitJob, check_job_name,
+    Commit, CommitJobs, ISOLATION_SINCE, JobRow, JobRows as _, JobState, Rejection, RejectionKind,
+    Replace, SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
 };
 
 use super::cron;
@@ -13,7 +13,8 @@ use crate::failure::Failure;
 use crate::replica::{Replica, RequestContext};
 
 impl Replica {
-    /// Submit a failed or cancelled job again, for the caller. Unless `position` is 0, it must be the job of this event.
+    /// Submit a failed or cancelled job again, for the caller. Its submitter keeps access. Unless `position` is 0,
+    /// it must be the job of this event.
     pub(crate) async fn retry_job(
         &self,
         context: &RequestContext,
@@ -63,11 +64,17 @@ impl Replica {
             .into());
         }
         check_can_retry(&job)?;
-        let (common, principal) = (
+        let (mut common, principal) = (
             self.common_fields(context, session_id).await?,
             &context.origin.principal.name,
         );
         let is_same_caller = common.user == job.user && *principal == job.principal.name;
+        let digest = submit_digest(&submitted.digest);
+        if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
+            common
+                .metadata
+                .insert(SERIAL_GUESS.to_owned(), String::new());
+        }
         let again = SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
@@ -76,8 +83,8 @@ impl Replica {
             key: submitted.key,
             arguments: submitted.arguments,
             digest: match job.cron.is_empty() || is_same_caller {
-                true => submitted.digest,
-                false => digest_for(&submitted.digest, &common.user, principal),
+                true => digest.to_vec(),
+                false => digest_for(digest, &common.user, principal),
             },
             options: job.options,
             serial: job.serial,
@@ -87,6 +94,11 @@ impl Replica {
                 text => cron::next_ms(text, self.now_ms(context).await?)?,
             },
             cron: submitted.cron,
+            // Earlier versions would refuse the retry if one of these jobs is no longer stored.
+            when_ended: match self.machine_version() {
+                ISOLATION_SINCE.. => submitted.when_ended,
+                _ => Vec::new(),
+            },
             ..common
         };
         let body = CommitJobs {

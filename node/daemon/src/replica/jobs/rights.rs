@@ -1,6 +1,6 @@
 //! Whose a job is, who sees its values, and whether it may still run.
 
-use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _, attempt_of};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _};
 
 use crate::failure::{Failure, check_length};
 use crate::gate::{roles_may_audit, roles_may_call};
@@ -21,10 +21,7 @@ impl Replica {
         let rows = self.state.rows();
         let is_user = if call_id.is_empty() {
             context.user.is_some()
-        } else if let Some(id) = attempt_of(call_id)
-            && let Some(attempt) = rows.attempt(id)?
-            && let Some(job) = rows.open_job(&attempt.session_id, &attempt.name)?
-        {
+        } else if let Some(job) = rows.job_of_call(call_id)? {
             !job.user.is_empty()
         } else {
             // An ordinary call has only its principal. If in doubt, the job gets the limits of the user.
@@ -83,8 +80,13 @@ impl Replica {
         // A caller that needs no token can read the log, as auditors can. A tool has none of these rights.
         let reads_log = |user: &VerifiedUser| roles_may_audit(&user.roles);
         if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
-            || self.user_of(context)? == job.user
+            || job.belongs_to(&self.user_of(context)?)
         {
+            return Ok(());
+        }
+        // A job that somebody else has retried still needs the results of its submitter's other jobs.
+        let reader = self.state.rows().job_of_call(&context.origin.call_id)?;
+        if reader.is_some_and(|reader| job.belongs_to(reader.submitter())) {
             return Ok(());
         }
         Err(Failure::denied(format!(

@@ -5,9 +5,9 @@ use std::mem::take;
 
 use prost::Message as _;
 use snakepit_machine::{
-    Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession, JOBS_SINCE,
-    JobOptions, JobRows as _, Origin, Rejection, Replace, RowsExt as _, SubmitJob, TouchSession,
-    attempt_of, check_job_name,
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession,
+    ISOLATION_SINCE, JOBS_SINCE, JobOptions, JobRows as _, Origin, Rejection, Replace,
+    RowsExt as _, SERIAL_GUESS, SubmitJob, TouchSession, attempt_of, check_job_name,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -32,8 +32,16 @@ const REPLAY_MARK: &str = "snakepit.replay";
 #[derive(Debug)]
 pub(crate) struct MarkedSubmit {
     pub submit: Submit,
-    /// Whether the job waits for its turn in its session.
-    pub serial: bool,
+    pub serial: Serial,
+}
+
+/// Whether a job waits for its turn in its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Serial {
+    No,
+    Yes,
+    /// Its tool is not known yet. It is serial until the tool turns out not to be.
+    Guessed,
 }
 
 /// The job for the call of a durable tool. It lacks what can differ if the call is repeated.
@@ -169,7 +177,12 @@ impl Replica {
         let common = self.common_fields(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
         let new_job = |marked| self.new_job(context, marked, common.clone(), now_ms);
-        submits.into_iter().map(new_job).collect()
+        let mut jobs = submits
+            .into_iter()
+            .map(new_job)
+            .collect::<Result<Vec<_>, _>>()?;
+        self.derive_keys(context, session_id, &mut jobs).await?;
+        Ok(jobs)
     }
 
     /// Fails if a job submits its own name, which would add no job, or would cancel it before its remaining writes. Only
@@ -269,6 +282,10 @@ impl Replica {
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
+        // Earlier versions would make other rows of this.
+        if serial == Serial::Guessed && self.machine_version() >= ISOLATION_SINCE {
+            job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
+        }
         let arguments = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
@@ -315,7 +332,7 @@ impl Replica {
                 retry_delay_ms: submit.retry_delay_ms,
                 timeout_ms: submit.timeout_ms,
             },
-            serial,
+            serial: serial != Serial::No,
             delay_ms: submit.delay_ms,
             start_ms: match submit.cron.as_str() {
                 "" => submit.start_at_ms,

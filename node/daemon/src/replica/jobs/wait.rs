@@ -26,7 +26,16 @@ impl Replica {
     ) -> Result<(u64, Job), Failure> {
         check_job_name(&request.name)?;
         let barrier = self.barrier(context).await?;
-        let mut read = self.read_job(context, request, barrier.time_ms).await?;
+        let mut read = match self.read_job(context, request, barrier.time_ms).await {
+            // Programs that wait for a job must still learn that it is gone.
+            Err(Failure::Rejected(missing))
+                if request.with_history && missing.kind == RejectionKind::NotFound =>
+            {
+                let job = Box::pin(self.expired_job(context, request, barrier.time_ms)).await?;
+                return Ok((barrier.index, job.ok_or(missing)?));
+            }
+            read => read?,
+        };
         if request.wait_ms > 0 && read.0.state().is_open() {
             context.check_may_wait()?;
             // Waiting requests must not use up the permits of those that would let their jobs end.
@@ -122,8 +131,9 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             Code::DeadlineExceeded,
             ErrorKind::Deadline,
             format!(
-                "the call timed out, but its job {id} continues and is {}; hint: `snakepit job wait {id}` gets its result",
-                job.state
+                "the call timed out, but its job {id} continues and is {}{}{reason}; hint: `snakepit job wait {id}` gets its result",
+                job.state,
+                if reason.is_empty() { "" } else { ": " }
             ),
         ),
         _ if state == Some(JobState::Cancelled) => (

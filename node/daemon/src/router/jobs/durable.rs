@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use snakepit_machine::{JobRows as _, RejectionKind};
+use snakepit_machine::{JobRow, JobRows as _, RejectionKind};
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
 
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::event_at;
-use crate::replica::{JOBS_PREFIX, RequestContext, submit_of};
+use crate::replica::{JOBS_PREFIX, RequestContext, lasting_hash, submit_of};
 use crate::router::Router;
 use crate::router::idempotency::key_reused;
 use crate::router::journal::start_id;
@@ -42,9 +42,14 @@ impl Router {
         }
         // These sessions can keep the jobs of this principal.
         let user = call.principal.name.split('/').next().unwrap_or_default();
+        let is_own = |job: &JobRow| {
+            // Somebody else may have retried it.
+            job.principal == call.principal
+                || (call.principal.verified && job.user != user && job.submitter() == user)
+        };
         for keeper in ["local", if user == "local" { "local_" } else { user }] {
             let job = rows.job(&format!("{JOBS_PREFIX}{keeper}"), &name)?;
-            if job.is_some_and(|job| job.without_session && job.principal == call.principal) {
+            if job.is_some_and(|job| job.without_session && is_own(&job)) {
                 return Ok(true);
             }
         }
@@ -127,7 +132,7 @@ impl Router {
         let (principal, id) = (&call.principal.name, &call.request_id);
         let digest = digest.await?;
         let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
-        Ok(Some(name_of(&parts)))
+        Ok(Some(lasting_hash(&parts)))
     }
 
     /// Runs a call with an idempotency key whose tool may be durable. It does not wait for the tool first, because the log
@@ -164,17 +169,7 @@ impl Router {
 /// The name of the job for an idempotency key. The calls of different principals never share one.
 fn name_for_key(call: &ToolCall) -> String {
     let (principal, key) = (&call.principal.name, &call.idempotency_key);
-    name_of(&[b"key", principal.as_bytes(), key.as_bytes()])
-}
-
-/// The log keeps these names, so they must stay the same in all releases.
-fn name_of(parts: &[&[u8]]) -> String {
-    let mut hasher = blake3::Hasher::new();
-    for part in parts {
-        hasher.update(&(part.len() as u64).to_le_bytes());
-        hasher.update(part);
-    }
-    hasher.finalize().to_hex()[..32].to_owned()
+    lasting_hash(&[b"key", principal.as_bytes(), key.as_bytes()])
 }
 
 #[cfg(test)]

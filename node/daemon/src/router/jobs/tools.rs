@@ -12,7 +12,7 @@ use snakepit_proto::worker::Progress;
 
 use super::arguments::{self, Parameters};
 use crate::failure::Failure;
-use crate::replica::MarkedSubmit;
+use crate::replica::{MarkedSubmit, Serial};
 use crate::router::Router;
 use crate::router::placement::{WorkerDirectory as _, candidates};
 
@@ -59,21 +59,26 @@ impl Router {
         let mut marked = Vec::with_capacity(submits.len());
         for submit in submits {
             let key = (submit.tool.clone(), submit.pool.clone());
-            let is_serial = match known.get(&key) {
-                Some(is_serial) => *is_serial,
-                None => self.is_serial(&submit.tool, &submit.pool, deadline).await?,
+            let serial = match known.get(&key) {
+                Some(serial) => *serial,
+                None => self.serial_of(&submit.tool, &submit.pool, deadline).await?,
             };
-            known.insert(key, is_serial);
+            known.insert(key, serial);
             marked.push(MarkedSubmit {
                 submit,
-                serial: is_serial && has_session,
+                serial: if has_session { serial } else { Serial::No },
             });
         }
         Ok(marked)
     }
 
-    /// Whether the jobs of a tool must take turns. For a tool that is not known yet, this is the safe answer.
-    async fn is_serial(&self, tool: &str, pool: &str, deadline: Instant) -> Result<bool, Failure> {
+    /// Whether the jobs of a tool must take turns.
+    async fn serial_of(
+        &self,
+        tool: &str,
+        pool: &str,
+        deadline: Instant,
+    ) -> Result<Serial, Failure> {
         // It fails only if a pool is still starting.
         let may_come = self
             .wait_for_tool(tool, pool, Some(deadline))
@@ -81,14 +86,14 @@ impl Router {
             .is_err();
         if let Some(serial) = self.is_marked_serial(tool, pool) {
             self.check_affinity(tool, pool)?;
-            return Ok(serial);
+            return Ok(if serial { Serial::Yes } else { Serial::No });
         }
         if may_come
             || !pool.is_empty()
             || self.peers.is_late_with(tool, pool)
             || self.has_pool_without_workers().await?
         {
-            return Ok(true);
+            return Ok(Serial::Guessed);
         }
         Err(self.no_such_tool(tool))
     }
@@ -137,6 +142,24 @@ impl Router {
         let is_serial = |provider: Provider<'_>| provider.durable().is_some_and(|it| it.serial);
         let marks = self.read_providers(tool, pool, is_serial);
         marks.reduce(|one, other| one || other)
+    }
+
+    /// Whether a tool has turned out not to be serial. An adapter that accepts any name says nothing about a tool that another
+    /// pool may still bring.
+    pub(super) async fn is_known_not_serial(
+        &self,
+        tool: &str,
+        pool: &str,
+    ) -> Result<bool, Failure> {
+        if self.is_marked_serial(tool, pool) != Some(false) {
+            return Ok(false);
+        }
+        let is_declared = self
+            .read_providers(tool, pool, |provider| provider.spec.is_some())
+            .any(|has_spec| has_spec);
+        Ok(is_declared
+            || !pool.is_empty()
+            || !(self.peers.is_late_with(tool, pool) || self.has_pool_without_workers().await?))
     }
 
     fn check_affinity(&self, tool: &str, pool: &str) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use snakepit_proto::session::{CommitJobsResponse, CommitRequest};
 
 use crate::failure::Failure;
 use crate::messages::requests;
-use crate::replica::MarkedSubmit;
+use crate::replica::{MarkedSubmit, Serial};
 use crate::services::sessions::commit::respond;
 use crate::services::{Reply, Scope};
 
@@ -30,7 +30,11 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
                 .stored_answer(context, &session_id)
                 .await?
                 .ok_or(refusal)?;
-            let serial = has_session;
+            let serial = if has_session {
+                Serial::Guessed
+            } else {
+                Serial::No
+            };
             Vec::from_iter(
                 submits
                     .into_iter()

@@ -7,7 +7,7 @@ use crate::commands::call::check_outcome;
 use crate::commands::checks::check_id;
 use crate::commands::commit::Draft;
 use crate::commands::{CommandBody, Context, DecideError, Decision, Work};
-use crate::{Answer, Commit, CommittedCall, JOBS_SINCE, Limits, Rejection, Rows};
+use crate::{Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, Rejection, Rows};
 
 /// Change variables, end an attempt and submit jobs, in this order and in one step. If one part is refused, nothing
 /// changes. The end comes before the submits, so that a job can succeed and give its name to its successor.
@@ -90,8 +90,13 @@ impl CommandBody for CommitJobs {
             }
             draft.push_other(ending.of_attempt(&attempt, end.retry_after_ms));
         }
+        // In the draft, its attempt may have ended.
+        let parent = match self.submit.is_empty() {
+            true => None,
+            false => rows.job_of_call(&context.origin.call_id)?,
+        };
         for job in &self.submit {
-            job.decide(&mut draft, session_id, &mut work)?;
+            job.decide(&mut draft, session_id, parent.as_deref(), &mut work)?;
         }
         decision.events.extend(draft.into_events());
         Ok(decision)

@@ -5,9 +5,21 @@ use std::sync::Arc;
 use super::short_reason;
 use crate::commands::Context;
 use crate::{
-    AttemptRow, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, Payload, Postponement, Rows,
-    RowsError, stored,
+    AttemptRow, ISOLATION_SINCE, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, JobRules,
+    Payload, Postponement, Rows, RowsError, stored,
 };
+
+/// The pause after the second loss, in milliseconds. It doubles with each further one.
+const LOSS_PAUSE_MS: u64 = 1_000;
+/// The pause doubles up to this, before its jitter.
+const LOSS_PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
+
+impl JobRules {
+    /// Number of lost attempts with which a repeatable job fails. Before [`ISOLATION_SINCE`], it is [`JOB_LOSSES_MAX`].
+    pub fn losses_max(&self) -> u32 {
+        JOB_LOSSES_MAX.max(self.retries.saturating_add(1))
+    }
+}
 
 /// A job and its attempt.
 pub(super) type Running = (Arc<JobRow>, Arc<AttemptRow>);
@@ -58,15 +70,25 @@ impl<'a> Ending<'a> {
         let rules = &attempt.rules;
         match (self.call_outcome, retry_after_ms) {
             ("ok", _) => self.of_run(attempt, JobOutcome::Succeeded),
-            ("lost", _) if rules.repeatable && self.job.losses + 1 < JOB_LOSSES_MAX => {
-                self.paused(Postponement::Lost, 0)
-            }
-            ("lost", _) => self.of_run(attempt, JobOutcome::Failed),
+            ("lost", _) => match self.pause_after_loss(rules) {
+                Some(pause_ms) => self.paused(Postponement::Lost, pause_ms),
+                None => self.of_run(attempt, JobOutcome::Failed),
+            },
             (_, Some(pause_ms)) if self.job.failures < rules.retries => {
                 self.paused(Postponement::Retry, pause_ms)
             }
             _ => self.of_run(attempt, JobOutcome::Failed),
         }
+    }
+
+    /// The pause before a lost job starts again, in milliseconds; `None` if it does not.
+    fn pause_after_loss(&self, rules: &JobRules) -> Option<u64> {
+        let earlier = self.job.losses;
+        let (losses_max, pause_ms) = match self.context.version {
+            ISOLATION_SINCE.. => (rules.losses_max(), loss_pause_ms(self.job)),
+            _ => (JOB_LOSSES_MAX, 0),
+        };
+        (rules.repeatable && earlier + 1 < losses_max).then_some(pause_ms)
     }
 
     /// The event for the last attempt of a run.
@@ -112,6 +134,17 @@ impl<'a> Ending<'a> {
             reason: short_reason(self.reason),
         })
     }
+}
+
+/// No pause after the first loss, and then exponential backoff. Up to 10% of jitter separates jobs that were lost together.
+fn loss_pause_ms(job: &JobRow) -> u64 {
+    let Some(doublings) = job.losses.checked_sub(1) else {
+        return 0;
+    };
+    let pause_ms = (LOSS_PAUSE_MS << doublings.min(20)).min(LOSS_PAUSE_MS_MAX);
+    // Fibonacci hashing spreads the positions of attempts that have begun one after another.
+    let random = job.position.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    pause_ms + ((pause_ms / 10 * random) >> 32)
 }
 
 /// The event that cancels a job.

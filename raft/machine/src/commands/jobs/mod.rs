@@ -1,10 +1,11 @@
 //! The commands of jobs, and what jobs forbid to other commands.
 //!
-//! All five are rejected with `Refused` before [`JOBS_SINCE`].
+//! The first five are rejected with `Refused` before [`JOBS_SINCE`].
 
 mod commit;
 mod ending;
 mod pause;
+mod release;
 mod start;
 mod stop;
 mod submit;
@@ -12,6 +13,7 @@ mod wake;
 
 pub use self::commit::{CommitJobs, EndAttempt};
 pub use self::pause::PauseJobs;
+pub use self::release::ReleaseJob;
 pub use self::start::StartJob;
 pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
 pub use self::submit::{Replace, SubmitJob};

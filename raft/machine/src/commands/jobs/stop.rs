@@ -51,10 +51,12 @@ pub enum StopOutcome {
     Cancelled,
     /// The job can never run, and ends as failed, also a cron job. The outcome of its call is `refused`.
     Failed,
-    /// The tool may have begun. A repeatable job is ready again at its old rank, but its fifth loss fails it. Any other job
-    /// fails. The outcome of the call is `lost`.
+    /// The tool may have begun. After its first loss, a repeatable job is ready again at its old rank. After later ones it
+    /// backs off, until [`JobRules::losses_max`](crate::JobRules::losses_max) fail it. Any other job fails. The outcome of
+    /// the call is `lost`.
     Lost,
-    /// The node stops in order. This is like `Lost`, but does not count among the five.
+    /// The job is not to blame, for example because its node stops in order. This is like `Lost`, but does not count, and
+    /// has no pause.
     Interrupted,
     /// The tool has certainly not begun. Any job gets another attempt, and nothing counts.
     Returned {

@@ -10,10 +10,10 @@ use crate::commands::call::{CALL_BYTES, check_size, check_texts};
 use crate::commands::checks::{check_id, check_metadata, metadata_bytes};
 use crate::commands::commit::Draft;
 use crate::commands::{Context, DecideError, Work};
-use crate::job::Waiters;
+use crate::job::{Waiters, stored_digest};
 use crate::{
-    DIGEST_BYTES, EVENT_BYTES, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions, JobRow,
-    JobRows as _, Limits, Payload, Rejection, Rows, check_job_name, stored,
+    DIGEST_BYTES, EVENT_BYTES, ISOLATION_SINCE, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
+    JobRow, JobRows as _, Limits, Payload, Rejection, Rows, check_job_name, stored, submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -41,7 +41,8 @@ pub struct SubmitJob {
     /// 32 bytes, keyed in a sealed session. Submits with the same tool and digest are equal. So it covers the arguments and
     /// the options as the caller gave them, but nothing that the node adds, such as `key` or the first time of `cron`.
     pub digest: Vec<u8>,
-    /// Metadata for its calls, never encrypted: at most `metadata_bytes_max`. Only the event has it.
+    /// Metadata for its calls, never encrypted: at most `metadata_bytes_max`. Only the event has it. From
+    /// [`ISOLATION_SINCE`], a serial job can have [`SERIAL_GUESS`](crate::SERIAL_GUESS) here.
     pub metadata: BTreeMap<String, String>,
     /// What the submit overrides: at most [`crate::JOB_RETRIES_MAX`] retries.
     pub options: JobOptions,
@@ -55,6 +56,7 @@ pub struct SubmitJob {
     /// `ttl_max_ms`.
     pub start_ms: u64,
     /// Jobs of the session that must end first: at most [`JOBS_AWAITED_MAX`], and no open cron job. A delay runs meanwhile.
+    /// A retry leaves out those that are no longer stored, or are cron jobs now.
     pub when_ended: Vec<String>,
     /// The times of its runs, or empty: at most 256 bytes, which only nodes read. A cron job needs its first time in
     /// `start_ms`, and has neither `delay_ms` nor `when_ended`.
@@ -66,7 +68,7 @@ pub struct SubmitJob {
 /// What a submit does if its name is in use, by an open job or by an ended one that is still stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Replace {
-    /// Nothing, if that job is equal. Otherwise the rejection is `AlreadyExists`.
+    /// Nothing, if that job is equal and [belongs to](JobRow::belongs_to) the same user. Otherwise the rejection is `AlreadyExists`.
     #[default]
     Never,
     /// It takes the name, and cancels that job if it is open. But an equal, open cron job is left alone.
@@ -82,11 +84,12 @@ impl SubmitJob {
         self.arguments.len() + metadata_bytes(&self.metadata) + awaited + 2 * CALL_BYTES
     }
 
-    /// Add the events of this submit to the draft.
+    /// Add the events of this submit to the draft. `parent` is the job that submits it, if any.
     pub(super) fn decide<R: Rows>(
         &self,
         draft: &mut Draft<'_, R>,
         session_id: &str,
+        parent: Option<&JobRow>,
         work: &mut Work,
     ) -> Result<(), DecideError> {
         let context = draft.context();
@@ -94,9 +97,23 @@ impl SubmitJob {
         let due_ms = self.due_ms(context)?;
         work.change(self.size_bytes() as u64)?;
         let existing = draft.job(session_id, &self.name)?;
+        let is_isolated = context.version >= ISOLATION_SINCE;
+        let is_retry = is_isolated && matches!(self.replace, Replace::EndedAt(_));
+        let origin = if is_retry {
+            existing.as_deref()
+        } else {
+            parent
+        };
+        let submitter = origin
+            .filter(|_| is_isolated)
+            .map_or(&*self.user, JobRow::submitter);
         if !self.takes_name(session_id, existing.as_deref())? {
-            return Ok(());
+            return match existing.as_deref().filter(|_| is_isolated) {
+                Some(job) => Ok(self.check_same_user(job, submitter)?),
+                None => Ok(()),
+            };
         }
+        let digest = stored_digest(&self.digest, &self.user, submitter);
         if let Some(replaced) = existing.filter(|job| job.state().is_open()) {
             work.change(replaced.dependents.len() as u64 * EVENT_BYTES)?;
             draft.push_other(cancelled(context, &replaced, "it was replaced"));
@@ -106,7 +123,7 @@ impl SubmitJob {
             session_id,
             context.limits,
         )?;
-        let when_ended = self.check_awaited(draft, session_id, work)?;
+        let when_ended = self.check_awaited(draft, session_id, is_retry, work)?;
         let submitted = draft.context().position;
         draft.push_other(Payload::JobSubmitted(stored::JobSubmitted {
             name: self.name.clone(),
@@ -115,7 +132,7 @@ impl SubmitJob {
             user: self.user.clone(),
             key: self.key.clone(),
             arguments: self.arguments.clone(),
-            digest: self.digest.clone(),
+            digest,
             metadata: self.metadata.clone(),
             options: Some(self.options).filter(|options| *options != JobOptions::default()),
             serial: self.serial,
@@ -202,7 +219,7 @@ impl SubmitJob {
                 Replace::Never | Replace::Always => Ok(true),
             };
         };
-        let is_equal = job.digest == self.digest && job.tool == self.tool;
+        let is_equal = submit_digest(&job.digest) == self.digest && job.tool == self.tool;
         let is_open = job.state().is_open();
         match self.replace {
             Replace::Never if is_equal => Ok(false),
@@ -219,11 +236,23 @@ impl SubmitJob {
         }
     }
 
+    /// The equal job of another user must not stand for this submit, whose caller could neither read nor retry it.
+    fn check_same_user(&self, job: &JobRow, submitter: &str) -> Result<(), Rejection> {
+        if job.belongs_to(&self.user) || job.belongs_to(submitter) {
+            return Ok(());
+        }
+        Err(Rejection::already_exists(format!(
+            "job {} exists, and belongs to another user; hint: choose another name, or replace the job",
+            job.id()
+        )))
+    }
+
     /// Check the jobs that this one waits for. Returns each name once.
     fn check_awaited<R: Rows>(
         &self,
         rows: &R,
         session_id: &str,
+        is_retry: bool,
         work: &mut Work,
     ) -> Result<Vec<String>, DecideError> {
         let mut waiters = Waiters::default();
@@ -235,10 +264,14 @@ impl SubmitJob {
             if !seen.insert(name) {
                 continue;
             }
-            names.push(name.clone());
             let job = rows.job(session_id, name)?;
+            let never_ends = |job: &JobRow| job.state().is_open() && !job.cron.is_empty();
+            if is_retry && job.as_deref().is_none_or(never_ends) {
+                continue;
+            }
+            names.push(name.clone());
             let job = job.ok_or_else(|| Rejection::no_job(session_id, name))?;
-            if job.state().is_open() && !job.cron.is_empty() {
+            if never_ends(&job) {
                 return Err(Rejection::invalid(format!(
                     "job {} is a cron job, which does not end by itself; hint: let its tool submit the next step",
                     job.id()

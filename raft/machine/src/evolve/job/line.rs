@@ -1,7 +1,7 @@
 //! The line of a session: its serial jobs that are due, as a linked list. The first one has the turn.
 
 use super::Jobs;
-use crate::{JobPlace, JobRow, LineLinks, RowsError, RowsMut};
+use crate::{JobPlace, JobRow, JobRows as _, LineLinks, RowKey, RowsError, RowsMut};
 
 impl<R: RowsMut> Jobs<'_, R> {
     /// The job is due. A serial one joins the line, unless it has kept its turn since an attempt.
@@ -47,6 +47,29 @@ impl<R: RowsMut> Jobs<'_, R> {
             return self.make_ready(behind);
         }
         self.put(behind);
+        Ok(())
+    }
+
+    /// The job was only guessed to be serial. Unless it has waited for its turn, it keeps its place, so that a claim which
+    /// is on its way still holds.
+    pub(super) fn stop_being_serial(&mut self, mut job: JobRow) -> Result<(), RowsError> {
+        self.forget_guess(&job)?;
+        job.serial = false;
+        self.leave_line(&mut job)?;
+        if job.place == JobPlace::Line {
+            self.leave(&job)?;
+            return self.make_ready(job);
+        }
+        self.put(job);
+        Ok(())
+    }
+
+    /// Take a job out of the index of guesses, if it is there.
+    pub(super) fn forget_guess(&mut self, job: &JobRow) -> Result<(), RowsError> {
+        if self.rows.is_serial_guess(job)? {
+            self.rows
+                .delete(RowKey::SerialGuess(job.serial_guess().into()));
+        }
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use crate::job::Waiters;
 use crate::rows::wrong_type;
 use crate::{
     AttemptRow, Dependent, Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _, PausesRow,
-    Postponement, Row, RowKey, RowPrefix, RowsError, RowsMut, SessionJobsRow, stored,
+    Postponement, Row, RowKey, RowPrefix, RowsError, RowsMut, SERIAL_GUESS, SessionJobsRow, stored,
 };
 
 pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
@@ -133,6 +133,12 @@ impl<R: RowsMut> Jobs<'_, R> {
             due_ms: body.due_ms,
             ..JobRow::default()
         };
+        if body.serial && body.metadata.contains_key(SERIAL_GUESS) {
+            self.rows.put(
+                RowKey::SerialGuess(job.serial_guess().into()),
+                Row::Deadline,
+            );
+        }
         match awaited {
             0 => self.wait_until_due(job),
             jobs => self.enter(job, JobPlace::Awaiting { jobs }),
@@ -140,8 +146,17 @@ impl<R: RowsMut> Jobs<'_, R> {
     }
 
     pub(super) fn due(&mut self, body: &stored::JobDue) -> Result<(), RowsError> {
-        let is_possible = |job: &JobRow| matches!(job.place, JobPlace::Timer { .. });
-        let job = self.take_subject(&body.name, body.previous, is_possible)?;
+        let event = self.event;
+        let mut job = self.take(&body.name)?;
+        let is_time = matches!(job.place, JobPlace::Timer { wake_ms } if wake_ms <= event.time_ms);
+        if job.last_event != body.previous || !(is_time || self.rows.is_serial_guess(&job)?) {
+            return Err(invalid_event(event, "its job is in another state"));
+        }
+        job.last_event = event.position;
+        if !is_time {
+            return self.stop_being_serial(job);
+        }
+        self.leave(&job)?;
         self.wait_for_turn(job)
     }
 
@@ -217,6 +232,7 @@ impl<R: RowsMut> Jobs<'_, R> {
             reason: body.reason.clone(),
             time_ms: event.time_ms,
         });
+        self.forget_guess(&job)?;
         self.leave_line(&mut job)?;
         let dependents = std::mem::take(&mut job.dependents);
         self.enter(job, JobPlace::Ended(outcome))?;

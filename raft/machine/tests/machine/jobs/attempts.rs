@@ -1,8 +1,8 @@
 //! Starts, retries, losses and pauses.
 
 use snakepit_machine::{
-    Body, CommittedCall, JOB_LOSSES_MAX, JOBS_STOPPED_MAX, JobRows as _, JobRules, JobWait,
-    NODES_MAX, StartJob, StopJobs, StopOutcome, attempt_node, attempt_of,
+    Body, CommittedCall, JOB_LOSSES_MAX, JOBS_SINCE, JOBS_STOPPED_MAX, JobRows as _, JobRules,
+    JobWait, NODES_MAX, StartJob, StopJobs, StopOutcome, attempt_node, attempt_of,
 };
 
 use super::*;
@@ -157,8 +157,61 @@ fn a_failure_can_forbid_a_retry_and_a_pause_has_a_limit() {
 }
 
 #[test]
-fn the_fifth_loss_fails_a_job_and_orderly_stops_do_not_count() {
+fn losses_back_off_up_to_their_limit_and_interruptions_do_not_count() {
+    let long = [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600];
+    for (retries, pauses_s) in [(0, &long[..4]), (4, &long[..4]), (13, &long[..])] {
+        let (mut machine, mut now) = (with_jobs(vec![job("a")]), T0);
+        let rules = JobRules {
+            retries,
+            ..REPEATABLE
+        };
+        assert_eq!(rules.losses_max() as usize, pauses_s.len() + 1);
+        for pause_s in pauses_s {
+            let order = machine.job("a").order;
+            machine.start(now, "a", rules);
+            machine.stop(now, "a", StopOutcome::Interrupted);
+            assert_eq!(
+                (machine.place("a"), machine.job("a").order),
+                (JobPlace::Ready, order)
+            );
+            machine.start(now, "a", rules);
+            machine.stop(now, "a", StopOutcome::Lost);
+            let JobPlace::Timer { wake_ms } = machine.place("a") else {
+                assert_eq!((*pause_s, machine.job("a").order), (0, order));
+                continue;
+            };
+            assert!((pause_s * 1_000..=pause_s * 1_100).contains(&(wake_ms - now)));
+            now = wake_ms;
+            machine.accept(now, wake("a"));
+        }
+        machine.start(now, "a", rules);
+        machine.end(now, "a", "lost", None);
+        assert_eq!(machine.place("a"), FAILED);
+        machine.check_replay();
+    }
+}
+
+#[test]
+fn jobs_that_are_lost_together_return_apart() {
+    let names = ["a", "b", "c", "d"];
+    let mut machine = with_jobs(names.map(job).into());
+    for _ in 0..2 {
+        let attempts = names.map(|name| machine.start(T0, name, REPEATABLE));
+        let jobs = Vec::from_iter(names.into_iter().zip(attempts.iter().map(String::as_str)));
+        machine.accept(T0, Body::StopJobs(stop_jobs(&jobs, StopOutcome::Lost)));
+    }
+    let places = names.map(|name| format!("{:?}", machine.place(name)));
+    assert_eq!(std::collections::BTreeSet::from(places).len(), names.len());
+}
+
+#[test]
+fn in_the_first_version_of_jobs_the_fifth_loss_fails_a_job_without_pauses() {
     let mut machine = with_jobs(vec![job("a")]);
+    machine.version = Some(JOBS_SINCE);
+    let rules = JobRules {
+        retries: 20,
+        ..REPEATABLE
+    };
     for _ in 0..JOB_LOSSES_MAX {
         for outcome in [
             StopOutcome::Interrupted,
@@ -166,7 +219,7 @@ fn the_fifth_loss_fails_a_job_and_orderly_stops_do_not_count() {
             StopOutcome::Lost,
         ] {
             assert_eq!(machine.job("a").order, 2);
-            machine.start(T0, "a", REPEATABLE);
+            machine.start(T0, "a", rules);
             machine.stop(T0, "a", outcome);
         }
     }

@@ -5,6 +5,7 @@ mod exact;
 mod fence;
 mod lifetimes;
 mod submits;
+mod users;
 mod waiting;
 
 use snakepit_machine::{Answer, Changes, JobOutcome, JobPlace, RejectionKind, SubmitJob};

@@ -1,7 +1,7 @@
 //! Jobs that wait for their turn, for other jobs, or for the times of cron.
 
 use snakepit_machine::{
-    Body, JOB_DEPENDENTS_MAX, JobRows as _, JobRules, Replace, StartJob, StopOutcome,
+    Body, JOB_DEPENDENTS_MAX, JobRows as _, JobRules, Replace, SERIAL_GUESS, StartJob, StopOutcome,
 };
 
 use super::*;
@@ -10,6 +10,13 @@ fn serial(name: &str) -> SubmitJob {
     SubmitJob {
         serial: true,
         ..job(name)
+    }
+}
+
+fn guessed(name: &str) -> SubmitJob {
+    SubmitJob {
+        metadata: [(SERIAL_GUESS.into(), String::new())].into(),
+        ..serial(name)
     }
 }
 
@@ -284,4 +291,73 @@ fn a_replacement_leaves_an_equal_open_cron_job_alone() {
     );
     machine.accept(T0, cancel("c"));
     assert_eq!(event_names(&machine.run(T0, changed)), ["JobSubmitted"]);
+}
+
+#[test]
+fn a_released_guess_leaves_the_line_and_keeps_its_place() {
+    let late = SubmitJob {
+        delay_ms: 100,
+        ..guessed("e")
+    };
+    let mut machine = with_jobs(vec![
+        guessed("a"),
+        guessed("b"),
+        serial("c"),
+        guessed("d"),
+        late,
+    ]);
+    let release = |machine: &mut Machine, time_ms, name| {
+        let body = release_job(&machine.job(name));
+        machine.accept(time_ms, body).events.len() == 1
+    };
+    assert!(release(&mut machine, T0, "d") && !release(&mut machine, T0, "d"));
+    assert!(!release(&mut machine, T0, "c"), "its tool is serial");
+    assert_eq!(
+        (&*line(&machine), machine.place("d")),
+        ("abc", JobPlace::Ready)
+    );
+
+    let rules = JobRules {
+        retries: 1,
+        ..REPEATABLE
+    };
+    machine.start(T0, "a", rules);
+    machine.end(T0, "a", "raised", Some(500));
+    assert!(release(&mut machine, T0, "a"));
+    assert_eq!(machine.place("a"), JobPlace::Timer { wake_ms: T0 + 500 });
+
+    let claim = machine.claim("b", ONCE);
+    assert!(release(&mut machine, T0, "b"));
+    machine.accept(T0, Body::StartJob(claim));
+    assert_eq!(
+        (&*line(&machine), machine.place("c")),
+        ("c", JobPlace::Ready)
+    );
+
+    assert!(
+        !release(&mut machine, T0 + 100, "e"),
+        "it must be woken first"
+    );
+    machine.accept(T0 + 100, wake("e"));
+    assert!(release(&mut machine, T0 + 100, "e"));
+    assert_eq!(
+        (&*line(&machine), machine.place("e")),
+        ("c", JobPlace::Ready)
+    );
+    machine.check_replay();
+}
+
+#[test]
+fn a_retry_awaits_the_dependencies_that_are_open_again() {
+    let mut machine = with_jobs(vec![job("open"), job("ended"), cron("c"), job("sum")]);
+    machine.accept(T0, cancel("ended"));
+    machine.accept(T0, cancel("sum"));
+    let again = SubmitJob {
+        replace: Replace::EndedAt(machine.job("sum").position),
+        ..after("sum", &["open", "ended", "c", "gone"])
+    };
+    machine.accept(T0, submit(vec![again]));
+    assert_eq!(machine.place("sum"), JobPlace::Awaiting { jobs: 1 });
+    machine.accept(T0, cancel("open"));
+    assert_eq!(machine.place("sum"), JobPlace::Ready);
 }

@@ -212,7 +212,7 @@ pub(super) fn check_rows(rows: &MemoryRows) {
             (RowKey::Job(..) | RowKey::EndedJob(..), Row::Job(_))
             | (RowKey::SessionJobs(_), Row::SessionJobs(_))
             | (RowKey::Ready(_), Row::Ready(_))
-            | (RowKey::JobTimer(..), Row::Deadline)
+            | (RowKey::JobTimer(..) | RowKey::SerialGuess(_), Row::Deadline)
             | (RowKey::Attempt(_), Row::Attempt(_))
             | (RowKey::ToolJobs(_), Row::ToolJobs(_))
             | (RowKey::Pauses, Row::Pauses(_)) => {}

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use snakepit_machine::{
     Dependent, Event, JOB_DEPENDENTS_MAX, JOB_LOSSES_MAX, JobPlace, JobRow, JobRows as _, JobRules,
-    JobState, MemoryRows, PausesRow, Payload, Row, RowKey, RowsExt as _, ToolJobsRow, attempt_node,
-    attempt_of,
+    JobState, MemoryRows, PausesRow, Payload, Row, RowKey, RowsExt as _, SERIAL_GUESS, ToolJobsRow,
+    attempt_node, attempt_of,
 };
 
 /// Check that each open job is in exactly one place, that all counts match, and that no row is an orphan.
@@ -51,6 +51,13 @@ pub(super) fn check_job_rows(rows: &MemoryRows) {
             }
             (RowKey::Ready(_) | RowKey::JobTimer(..) | RowKey::ToolJobs(_), _) => {
                 indexes.insert(key.clone(), row.clone());
+            }
+            (RowKey::SerialGuess(guess), _) => {
+                let job = rows
+                    .open_job(&guess.session_id, &guess.name)
+                    .unwrap()
+                    .unwrap();
+                assert!(job.serial && job.serial_guess() == **guess);
             }
             (RowKey::Pauses, Row::Pauses(pauses)) => assert_ne!(*pauses, PausesRow::default()),
             _ => {}
@@ -195,7 +202,8 @@ pub(super) fn check_job_events(events: &[Event]) {
                 let life = Life {
                     not_before_ms: body.due_ms,
                     tool: &body.tool,
-                    serial: body.serial,
+                    // A guess can be released at any time.
+                    serial: body.serial && !body.metadata.contains_key(SERIAL_GUESS),
                     awaited: awaited.collect(),
                     ..Life::default()
                 };

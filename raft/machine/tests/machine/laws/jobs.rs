@@ -8,8 +8,8 @@ use proptest::test_runner::TestRunner;
 use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
 use snakepit_machine::{
     Body, CALL_OUTCOMES, Command, CommittedCall, JobPlace, JobRow, JobRules, JobState, Payload,
-    Replace, Row, RowKey, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, WakeJob,
-    attempt_id,
+    Replace, Row, RowKey, SERIAL_GUESS, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob,
+    WakeJob, attempt_id,
 };
 
 use super::acts::any_text;
@@ -63,6 +63,9 @@ impl World {
             pool: dice.of(&["", "p"]).into(),
             replace: dice.of(&[Replace::Never, Replace::Always, Replace::Always]),
             serial: dice.one_in(2),
+            metadata: BTreeMap::from_iter(
+                dice.one_in(2).then(|| (SERIAL_GUESS.into(), String::new())),
+            ),
             cancel_reason: if dice.one_in(20) { "fork" } else { "" }.into(),
             ..job(dice.of(&NAMES))
         };
@@ -181,6 +184,7 @@ impl World {
             30 => delete(session_id),
             31 => expire(session_id),
             32..34 => create(session_id, TTL_MS),
+            34..36 => release_job(dice.pick(&self.jobs(|job| job.serial))?),
             _ => return dice.pick(&self.sent[self.sent.len().saturating_sub(20)..]),
         };
         let mut command = command(&request_id, body);

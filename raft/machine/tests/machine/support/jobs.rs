@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use snakepit_machine::{
     Body, Command, CommitJobs, EndAttempt, JobPlace, JobRow, JobRows as _, JobRules, PauseJobs,
-    StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, WakeJob, attempt_id,
+    ReleaseJob, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, WakeJob, attempt_id,
 };
 
 use super::{Effects, Machine, command, commit};
@@ -80,6 +80,16 @@ pub fn wake(name: &str) -> Body {
     Body::WakeJob(WakeJob {
         session_id: "s".into(),
         name: name.into(),
+    })
+}
+
+/// The tool of this job has turned out not to be serial.
+pub fn release_job(job: &JobRow) -> Body {
+    Body::ReleaseJob(ReleaseJob {
+        session_id: job.session_id.clone(),
+        name: job.name.clone(),
+        tool: job.tool.clone(),
+        pool: job.pool.clone(),
     })
 }
 

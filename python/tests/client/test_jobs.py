@@ -179,6 +179,15 @@ def test_retries_have_the_same_key(client: Any, session: Any) -> None:
     assert session.get("keys") == [session.get("keys")[0]] * 3
 
 
+def test_a_retry_waits_for_dependencies_that_are_open_again(session: Any) -> None:
+    part = session.submit("echo", job_name="part", delay_s=FOREVER_S)
+    total = session.submit("collect", when_ended=[part], names=["part"])
+    assert total.cancel()
+    assert total.retry().status().state == "waiting"
+    assert part.cancel()
+    assert total.result(WAIT_S) == ["cancelled"]
+
+
 def test_a_submit_overrides_the_decorator(client: Any, session: Any) -> None:
     assert client.call("stubborn", session, times=2).value == 3
     with pytest.raises(errors.ToolError):

@@ -159,6 +159,14 @@ impl Node {
             }
         };
         let reply = match reply {
+            Err(failure)
+                if matches!(
+                    method.name,
+                    "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs"
+                ) =>
+            {
+                Err(self.replica.explain_for_jobs(failure).await)
+            }
             Err(failure) => Err(self.replica.explain(failure).await),
             reply => reply,
         };

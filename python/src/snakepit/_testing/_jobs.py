@@ -203,7 +203,9 @@ class Jobs:
         if job.shown.state not in ("failed", "cancelled"):
             hint = "only failed and cancelled jobs can be retried"
             raise errors.Refused(f"the job {job.id} is {self._show(job).state}", hint=hint)
-        self._add(job.shown.session_id, job.submit, cause, job.key, self._now_ms)
+        session_id = job.shown.session_id
+        awaited = [self._jobs[session_id, name] for name in job.submit.when_ended]
+        self._add(session_id, job.submit, cause, job.key, self._now_ms).awaited = awaited
 
     def _cancel(self, job: Stored, reason: str) -> bool:
         was_open = job.is_open

@@ -5,6 +5,7 @@
 //! | `tools` | what the tools mean for a submit, and why a job does not start |
 //! | `arguments` | compares the arguments of a submit with the parameters of its tool |
 //! | `durable` | turns the call of a durable tool into a job |
+//! | `guesses` | releases jobs that were serial only because their tool was not known |
 //! | `start` | which jobs this node takes, and the rules of their attempts |
 //! | `attempt` | runs an attempt on the workers of this node |
 //! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
@@ -14,6 +15,7 @@ mod arguments;
 mod attempt;
 mod durable;
 mod end;
+mod guesses;
 mod meters;
 mod start;
 mod tools;
@@ -44,6 +46,8 @@ impl Router {
         });
         let meters = workers.clone().run_meters();
         tokio::spawn(stop.clone().run_until_cancelled_owned(meters));
+        let guesses = self.clone().release_guesses();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(guesses));
         let node_timeout = Duration::from_millis(self.replica.settings.jobs.node_timeout_ms);
         self.replica.group.run_jobs(workers, node_timeout)
     }

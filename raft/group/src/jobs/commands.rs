@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, Command, JOB_LOSSES_MAX, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs,
+    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs,
     StopOutcome, StoppedJob,
 };
 
@@ -72,9 +72,10 @@ pub(super) fn loss_reason(cause: &str, rules: &JobRules, earlier_losses: u32) ->
         format!(
             "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
         )
-    } else if earlier_losses + 1 >= JOB_LOSSES_MAX {
+    } else if earlier_losses + 1 >= rules.losses_max() {
+        let losses = earlier_losses + 1;
         format!(
-            "the job was lost {JOB_LOSSES_MAX} times: {cause}; hint: see snakepit cluster status, and then use snakepit job retry"
+            "the job was lost {losses} times: {cause}; hint: see snakepit cluster status, and then use snakepit job retry"
         )
     } else {
         cause.to_owned()

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, JOB_LOSSES_MAX, Rejection,
+    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, Rejection,
     RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
@@ -294,13 +294,14 @@ async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
 pub(super) fn loss(failure: &Failure, attempt: &Attempt) -> Stop {
     let message = failure.to_string();
     let cause = without_hint(&message);
-    let is_last = attempt.job.row.losses + 1 >= JOB_LOSSES_MAX;
+    let losses = attempt.job.row.losses + 1;
+    let is_last = losses >= attempt.rules.losses_max();
     Stop::Lost(match (attempt.rules.repeatable, is_last) {
         (false, _) => format!(
             "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
         ),
         (true, true) => format!(
-            "the job was lost {JOB_LOSSES_MAX} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry"
+            "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry"
         ),
         (true, false) => cause.to_owned(),
     })

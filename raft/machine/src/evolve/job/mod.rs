@@ -148,8 +148,9 @@ impl<R: RowsMut> Jobs<'_, R> {
     pub(super) fn due(&mut self, body: &stored::JobDue) -> Result<(), RowsError> {
         let event = self.event;
         let mut job = self.take(&body.name)?;
-        let is_time = matches!(job.place, JobPlace::Timer { wake_ms } if wake_ms <= event.time_ms);
-        if job.last_event != body.previous || !(is_time || self.rows.is_serial_guess(&job)?) {
+        let is_guess = self.rows.is_serial_guess(&job)?;
+        let is_time = matches!(job.place, JobPlace::Timer { wake_ms } if !is_guess || wake_ms <= event.time_ms);
+        if job.last_event != body.previous || !(is_time || is_guess) {
             return Err(invalid_event(event, "its job is in another state"));
         }
         job.last_event = event.position;

@@ -1,5 +1,5 @@
 //! Replays the log of each node. The result must equal the current state of the node, and all nodes must have the same
-//! history.
+//! history. Events of a newer release cannot be replayed, so from the first one on only their hashes are checked.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,12 @@ use futures_util::future::join_all;
 use snakepit_client::{Client, EventQuery};
 use snakepit_proto::hex;
 use snakepit_storage::backup::is_backup;
-use snakepit_storage::replay::{Replayed, in_threads};
-use snakepit_storage::{Backup, Replay};
+use snakepit_storage::replay::{Replayed, VerifiedHead, in_threads};
+use snakepit_storage::{Backup, Replay, ReplayError, StoredEvent};
 use tokio::runtime::Handle;
 
 use crate::checkpoint::{Checkpoint, VerifyingKey};
+use crate::export::unknown_field;
 use crate::format::{short_hash, without_byte_order_mark};
 use crate::source::{Events, for_replay};
 use crate::{Error, Notes, Result, failed, source, tell};
@@ -54,6 +55,8 @@ pub struct NodeLog {
     common_hash: Option<[u8; 32]>,
     /// The first problem found. It has the kind `Unavailable` if the node did not respond.
     pub fault: Option<Error>,
+    /// Whether the only problem is an event with a field that this release does not know.
+    pub needs_newer_verifier: bool,
 }
 
 /// Read a signed checkpoint. `key` is the text of the public key, or the path of a file with it.
@@ -218,22 +221,34 @@ pub async fn verify_all(nodes: &mut [NodeLog], checkpoint: Option<&Checkpoint>) 
     let with_events = nodes.iter().filter(|node| node.events.is_some());
     let common = with_events.map(|node| node.state.position).min();
     let common = common.unwrap_or(0);
-    for node in nodes.iter_mut() {
+    let mut unknown_fields = Vec::new();
+    for (index, node) in nodes.iter_mut().enumerate() {
         if let Some(events) = node.events.take() {
-            let verified = verify(node, events, common, checkpoint).await;
-            node.fault = verified.err();
+            match verify(node, events, common, checkpoint).await {
+                Ok(unknown) => unknown_fields.extend(unknown.map(|unknown| (index, unknown))),
+                Err(fault) => node.fault = Some(fault),
+            }
         }
     }
     compare(nodes, common);
+    // This comes last, so that a forged field cannot hide the proof of its forgery.
+    for (index, unknown) in unknown_fields {
+        let node = &mut nodes[index];
+        if node.fault.is_none() {
+            node.fault = Some(failed!("needs a newer verifier: {unknown}"));
+            node.needs_newer_verifier = true;
+        }
+    }
 }
 
-/// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`.
+/// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`. Returns the
+/// first unknown field, if there is one. Then the rows were not compared.
 async fn verify(
     node: &mut NodeLog,
     events: Events,
     common: u64,
     checkpoint: Option<&Checkpoint>,
-) -> Result {
+) -> Result<Option<String>> {
     let mut positions = vec![common];
     if let Some(checkpoint) = checkpoint {
         let (size, position) = (checkpoint.size, node.state.position);
@@ -244,7 +259,7 @@ async fn verify(
         }
         positions.push(size);
     }
-    let (replayed, read_error) = replay(events, positions).await?;
+    let (replayed, read_error, unknown) = replay(events, positions).await?;
     let head_at = |position| {
         let mut heads = replayed.checked.iter();
         heads.find(|head| head.position == position)
@@ -265,33 +280,81 @@ async fn verify(
     if let Some(error) = read_error {
         return Err(error);
     }
+    compare_heads(&replay, &node.state)?;
+    if unknown.is_some() {
+        return Ok(unknown);
+    }
     if node.state.rows_digest.is_empty() {
         // Show the rows that a restore gives.
         let digest = replay.rows_digest().map_err(Error::failed)?;
         (node.state.rows, node.state.rows_digest) = (digest.rows, digest.hash.to_vec());
     }
-    compare_with_state(&replay, &node.state)
+    compare_rows(&replay, &node.state).map(|()| None)
 }
 
-/// Replay events in other threads. The result includes the hash and the root at `positions`, and the error that ended the
-/// log early, if any.
-async fn replay(events: Events, positions: Vec<u64>) -> Result<(Replayed, Option<Error>)> {
+/// Replay events in other threads. The result includes the hash and the root at `positions`, the error that ended the
+/// log early, and the first unknown field.
+async fn replay(
+    events: Events,
+    positions: Vec<u64>,
+) -> Result<(Replayed, Option<Error>, Option<String>)> {
     let runtime = Handle::current();
     let task = tokio::task::spawn_blocking(move || {
         let mut batches = events.ready_chunks(BATCH_EVENTS);
         let mut read_error = None;
-        let next_batch = || {
+        let mut next_batch = || {
             let batch = runtime.block_on(batches.next())?.into_iter();
-            let batch: Result<_> = batch.map(|event| for_replay(event?)).collect();
+            let batch: Result<Vec<_>> = batch.map(|event| for_replay(event?)).collect();
             batch.map_err(|error| read_error = Some(error)).ok()
         };
-        let replayed = in_threads(next_batch, &positions);
-        (replayed, read_error)
+        let (mut unknown, mut rest) = (None, Vec::new());
+        let next_known_batch = || {
+            let mut batch = unknown.is_none().then(&mut next_batch)??;
+            let mut indexed = batch.iter().enumerate();
+            let found =
+                indexed.find_map(|(index, event)| Some((index, unknown_field(&event.bytes)?)));
+            if let Some((index, field)) = found {
+                unknown = Some(format!("in event {}, {field}", batch[index].position));
+                rest = batch.split_off(index);
+            }
+            Some(batch)
+        };
+        let Replayed {
+            mut checked,
+            mut end,
+        } = in_threads(next_known_batch, &positions);
+        if unknown.is_some() {
+            let rest = rest
+                .into_iter()
+                .chain(std::iter::from_fn(next_batch).flatten());
+            end = end.and_then(|replay| check_hashes(replay, rest, &positions, &mut checked));
+        }
+        (Replayed { checked, end }, read_error, unknown)
     });
     task.await.map_err(Error::failed)
 }
 
-fn compare_with_state(replay: &Replay, state: &NodeState) -> Result {
+/// Continue the chain and the tree of a replay without applying the events.
+fn check_hashes(
+    mut replay: Replay,
+    events: impl Iterator<Item = StoredEvent>,
+    positions: &[u64],
+    checked: &mut Vec<VerifiedHead>,
+) -> Result<Replay, ReplayError> {
+    for event in events {
+        replay.skip(&event)?;
+        if positions.contains(&event.position) {
+            checked.push(VerifiedHead {
+                position: event.position,
+                chain_head: replay.chain_head(),
+                root: replay.tree_root(),
+            });
+        }
+    }
+    Ok(replay)
+}
+
+fn compare_heads(replay: &Replay, state: &NodeState) -> Result {
     let (position, expected) = (replay.position(), state.position);
     if position != expected {
         return Err(failed!(
@@ -306,6 +369,10 @@ fn compare_with_state(replay: &Replay, state: &NodeState) -> Result {
     if replay.tree_root()[..] != state.root {
         return Err(failed!("the tree root of the node differs from the replay"));
     }
+    Ok(())
+}
+
+fn compare_rows(replay: &Replay, state: &NodeState) -> Result {
     let digest = replay.rows_digest().map_err(Error::failed)?;
     if digest.hash[..] != state.rows_digest || digest.rows != state.rows {
         return Err(failed!(

@@ -27,8 +27,8 @@ pub enum ReplayError {
         /// The stored hash, hexadecimal.
         actual: String,
     },
-    /// The bytes are not an event.
-    #[error("event {position} is damaged: {reason}")]
+    /// The bytes are not an event, or a newer release wrote it.
+    #[error("event {position} cannot be replayed: {reason}")]
     Undecodable {
         /// Its position.
         position: u64,

@@ -41,6 +41,14 @@ impl Replay {
         Ok(event)
     }
 
+    /// Check the next event, and add it to the chain and the tree without applying it. The rows are incomplete from then
+    /// on.
+    pub fn skip(&mut self, stored: &StoredEvent) -> Result<(), ReplayError> {
+        check_next(&self.chain, stored)?;
+        self.chain.push(stored, |_, _| {});
+        Ok(())
+    }
+
     /// Position of the last event; 0 before the first.
     pub fn position(&self) -> u64 {
         self.chain.position

@@ -9,19 +9,10 @@ use snakepit_proto::events::schema::{Content, Type, Wire, shapes};
 use super::form::Form;
 
 const PACKAGE: &str = ".snakepit.events.v1.";
+const EVENT: &str = ".snakepit.events.v1.Event";
 
-/// The numbers of the fields that verifiers of the first format know, by message. This never changes.
-static FIRST_FIELDS: LazyLock<BTreeMap<&str, Vec<RangeInclusive<u32>>>> = LazyLock::new(|| {
-    let range = |text: &str| {
-        let (first, last) = text.split_once('-')?;
-        Some(first.parse().ok()?..=last.parse().ok()?)
-    };
-    let messages = include_str!("first_format.txt").lines().filter_map(|line| {
-        let mut words = line.split(' ');
-        Some((words.next()?, words.filter_map(range).collect()))
-    });
-    messages.collect()
-});
+/// The numbers of fields, by message.
+type Fields = BTreeMap<&'static str, Vec<RangeInclusive<u32>>>;
 
 snakepit_machine::text_enum! {
     /// The format of an export and of its manifest. The lines are the same in both. The text is the name in manifests.
@@ -29,6 +20,28 @@ snakepit_machine::text_enum! {
         First = "snakepit-export/1",
         Second = "snakepit-export/2",
     }
+}
+
+/// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
+const FORMATS: [(ExportFormat, &str); 2] = [
+    (ExportFormat::First, include_str!("first_format.txt")),
+    (ExportFormat::Second, include_str!("second_format.txt")),
+];
+const LATEST: usize = FORMATS.len() - 1;
+
+static FIELDS: LazyLock<[Fields; FORMATS.len()]> =
+    LazyLock::new(|| FORMATS.map(|(_, text)| parse(text)));
+
+fn parse(text: &'static str) -> Fields {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-')?;
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    let messages = text.lines().filter_map(|line| {
+        let mut words = line.split(' ');
+        Some((words.next()?, words.filter_map(range).collect()))
+    });
+    messages.collect()
 }
 
 impl ExportFormat {
@@ -42,43 +55,81 @@ impl ExportFormat {
 
     /// The format after one more stored event.
     pub fn with(self, event: &[u8]) -> Self {
-        match self {
-            Self::First if is_known(&format!("{PACKAGE}Event"), event) => Self::First,
-            _ => Self::Second,
-        }
+        let own = FORMATS.iter().position(|(format, _)| *format == self);
+        let mut older = own.unwrap_or(LATEST)..LATEST;
+        let fitting = older.find(|index| first_unknown(&FIELDS[*index], EVENT, event).is_none());
+        FORMATS[fitting.unwrap_or(LATEST)].0
     }
 }
 
-/// Whether verifiers of the first format know all fields of a message, and of the messages in it.
-fn is_known(message: &str, bytes: &[u8]) -> bool {
+/// Describes the first field of a stored event that this release does not know.
+pub(crate) fn unknown_field(event: &[u8]) -> Option<String> {
+    let (message, number) = first_unknown(&FIELDS[LATEST], EVENT, event)?;
+    Some(format!("{message} has an unknown field {number}"))
+}
+
+/// The first field of a message, or of the messages in it, that is not one of `known`: its message and its number.
+fn first_unknown(
+    known: &Fields,
+    message: &'static str,
+    bytes: &[u8],
+) -> Option<(&'static str, u32)> {
     let name = message.strip_prefix(PACKAGE).unwrap_or(message);
-    let (Some(known), Some(shape)) = (FIRST_FIELDS.get(name), shapes().get(message)) else {
-        return false;
-    };
+    let (ranges, shape) = (known.get(name), shapes().get(message)?);
     let mut rest = Wire(bytes);
-    std::iter::from_fn(|| rest.field()).all(|(number, content)| {
-        known.iter().any(|range| range.contains(&number))
-            && match (shape.fields.get(&number), content) {
-                // Maps contain only texts and bytes.
-                (Some(field), Content::Bytes(inner))
-                    if field.kind == Type::Message && !field.is_map =>
-                {
-                    is_known(&field.message, inner)
-                }
-                (field, _) => field.is_some(),
+    std::iter::from_fn(|| rest.field()).find_map(|(number, content)| {
+        if !ranges.is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number))) {
+            return Some((name, number));
+        }
+        match (shape.fields.get(&number)?, content) {
+            // Maps contain only texts and bytes.
+            (field, Content::Bytes(inner)) if field.kind == Type::Message && !field.is_map => {
+                first_unknown(known, &field.message, inner)
             }
+            _ => None,
+        }
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
+
+    const ADVICE: &str = "released verifiers would call exports with a new field damaged, so add a format: a file \
+        with all fields, its lines in `ExportFormat` and `FORMATS`, and its name in python/src/snakepit/verify/_forms.py";
 
     /// A field with a message or a text.
     fn field(number: u32, content: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
         bytes
+    }
+
+    #[test]
+    fn the_latest_export_format_has_exactly_the_fields_of_the_schema() {
+        let messages = shapes().iter().filter_map(|(name, shape)| {
+            // Nested messages are the entries of maps.
+            let name = name
+                .strip_prefix(PACKAGE)
+                .filter(|name| !name.contains('.'))?;
+            Some((name, Vec::from_iter(shape.fields.keys().copied())))
+        });
+        let listed = FIELDS[LATEST]
+            .iter()
+            .map(|(name, ranges)| (*name, Vec::from_iter(ranges.iter().cloned().flatten())));
+        assert_eq!(Vec::from_iter(messages), Vec::from_iter(listed), "{ADVICE}");
+    }
+
+    #[test]
+    fn the_fields_of_an_export_format_never_change() {
+        let digests = FORMATS.map(|(_, text)| snakepit_proto::hex(&Sha256::digest(text)[..8]));
+        assert_eq!(
+            digests,
+            ["5d7731d8a52d21fb", "cb79dcc809a7d52c"],
+            "{ADVICE}"
+        );
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::source::LogSource;
 use crate::{Error, Result, failed, file};
 
 pub use self::form::{Form, Line};
+pub(crate) use self::format::unknown_field;
 pub use self::raw::write_raw;
 pub use self::writer::decode_whole;
 

@@ -93,6 +93,67 @@ async fn every_difference_is_found() {
     }
 }
 
+/// A consistent node whose first event is replaced.
+fn node_beginning_with(first: &[u8]) -> (Vec<StoredEvent>, NodeState) {
+    let (mut events, mut state) = log();
+    events[0].event = first.to_vec().into();
+    let mut replay = Replay::new();
+    for event in &mut events {
+        event.hash = chain(&replay.chain_head(), &event.event).to_vec().into();
+        replay.skip(&for_replay(event.clone()).unwrap()).unwrap();
+    }
+    (state.chain_head, state.root) = (replay.chain_head().to_vec(), replay.tree_root().to_vec());
+    (events, state)
+}
+
+/// For each node: whether it needs a newer verifier, and its fault.
+async fn verdicts(
+    logs: &[(Vec<StoredEvent>, NodeState)],
+    checkpoint: Option<&Checkpoint>,
+) -> Vec<(bool, String)> {
+    let nodes = logs.iter().cloned().map(|(events, state)| NodeLog {
+        state,
+        events: Some(Box::pin(futures_util::stream::iter(events).map(Ok))),
+        ..Default::default()
+    });
+    let mut nodes: Vec<_> = nodes.collect();
+    verify_all(&mut nodes, checkpoint).await;
+    let verdict = |node: NodeLog| {
+        let fault = node.fault.map(|fault| fault.message);
+        (node.needs_newer_verifier, fault.unwrap_or_default())
+    };
+    nodes.into_iter().map(verdict).collect()
+}
+
+#[tokio::test]
+async fn unknown_fields_need_a_newer_verifier_unless_hashes_prove_tampering() {
+    let original = log();
+    let checkpoint = Checkpoint {
+        origin: String::new(),
+        size: 2,
+        root: original.1.root.clone().try_into().unwrap(),
+    };
+    let new_field = [&original.0[0].event[..], &[0xf8, 0x3f, 1]].concat();
+    let new_kind = vec![8, 1, 0xfa, 0x3f, 0];
+    for first in [new_field, new_kind] {
+        let newer = [node_beginning_with(&first)];
+        let fault = "needs a newer verifier: in event 1, Event has an unknown field 1023";
+        assert_eq!(verdicts(&newer, None).await, [(true, fault.to_owned())]);
+
+        let mut damaged = newer.clone();
+        damaged[0].0[1].hash = vec![0; 32].into();
+        let both = [original.clone(), newer[0].clone()];
+        for (logs, checkpoint, expected) in [
+            (&damaged[..], None, "event 2 is damaged"),
+            (&newer[..], Some(&checkpoint), "differ from the checkpoint"),
+            (&both[..], None, "its history up to event 2 differs"),
+        ] {
+            let (is_newer, fault) = verdicts(logs, checkpoint).await.pop().unwrap();
+            assert!(!is_newer && fault.contains(expected), "{fault}");
+        }
+    }
+}
+
 #[test]
 fn a_node_with_a_different_history_is_reported() {
     let node = |name: &str, hash: u8| NodeLog {

@@ -14,7 +14,7 @@ from typing import Final, NoReturn, TextIO
 
 from . import _key, _manifest
 from ._export import Verified, verify
-from ._fault import Fault, Unusable
+from ._fault import Fault, Newer, Unusable
 from ._processes import jobs_for
 
 VERIFIED: Final = 0
@@ -22,7 +22,7 @@ FAILED: Final = 1
 USAGE: Final = 2
 
 ABOUT: Final = "Verify an export of the log without trusting its author."
-CODES: Final = "exit codes: 0 verified, 1 does not verify, 2 wrong usage"
+CODES: Final = "exit codes: 0 verified, 1 does not verify or needs a newer verifier, 2 wrong usage"
 # An export comes from others, and can have any text.
 _CONTROL: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 # The maximum size of a checkpoint, a manifest and a key.
@@ -42,10 +42,10 @@ def main(arguments: Sequence[str]) -> int:
     try:
         verified = _verify(_flags(arguments))
     except Unusable as error:
-        _print_error(error.message, error.hint, None, is_json)
+        _print_error(error, None, is_json)
         return USAGE
     except Fault as fault:
-        _print_error(fault.message, fault.hint, fault.position, is_json)
+        _print_error(fault, fault.position, is_json)
         return FAILED
     finally:
         gc.enable()
@@ -174,9 +174,16 @@ def _print_result(verified: Verified, is_json: bool) -> None:
         _write(sys.stdout, f"{name:<11}{_one_line(value)}")
 
 
-def _print_error(message: str, hint: str, position: int | None, is_json: bool) -> None:
+def _print_error(error: Fault | Unusable, position: int | None, is_json: bool) -> None:
+    message, hint = error.message, error.hint
     if is_json:
-        report = {"verified": False, "error": message, "hint": hint, "position": position}
+        report = {
+            "verified": False,
+            "needs_newer_verifier": isinstance(error, Newer),
+            "error": message,
+            "hint": hint,
+            "position": position,
+        }
         _write(sys.stdout, json.dumps(report, indent=2))
         return
     location = "" if position is None else f"event {position}: "

@@ -10,8 +10,8 @@ from typing import BinaryIO, Final
 
 from . import _note, _parquet
 from ._documents import format_json
-from ._fault import Fault
-from ._forms import CLOUDEVENTS, FIRST_FORMAT, PARQUET, Form
+from ._fault import Fault, Newer
+from ._forms import CLOUDEVENTS, FIRST_FORMAT, PARQUET, Form, is_newer
 from ._key import Key
 from ._line import Batch
 from ._manifest import Manifest
@@ -53,7 +53,10 @@ def verify(
     old_checkpoint: str | None = None,
     jobs: int = 1,
 ) -> Verified:
-    """Verify an export with its manifest, and both with checkpoints. Raises Fault or Unusable."""
+    """Verify an export with its manifest, and both with checkpoints. Raises Fault or Unusable.
+
+    Newer is raised last, so that an unknown field or format cannot hide a wrong hash or signature.
+    """
     if manifest.form == PARQUET:
         _parquet.require_lines(file)
     expected = []
@@ -72,10 +75,24 @@ def verify(
         )
     for item in expected:
         _check_checkpoint(item, manifest, key)
-    _Reader(file, manifest, expected, jobs).run()
-    if key is None:
-        return Verified(manifest, tuple(expected), None, 0)
-    return Verified(manifest, tuple(expected), key.name, max(item.checkpoint.size for item in expected))
+    signed_to = 0 if key is None else max(item.checkpoint.size for item in expected)
+    reader = _Reader(file, manifest, expected, jobs, signed_to)
+    reader.run()
+    if is_newer(manifest.format):
+        checked = _checked_so_far(manifest, signed_to)
+        raise Newer(f"the export has the newer format {manifest.format}; {checked}")
+    if reader.unknown is not None:
+        position, problem = reader.unknown
+        checked = _checked_so_far(manifest, signed_to)
+        raise Newer(f"{problem}, so a newer release wrote it; {checked}", position)
+    return Verified(manifest, tuple(expected), None if key is None else key.name, signed_to)
+
+
+def _checked_so_far(manifest: Manifest, signed_to: int) -> str:
+    """What is known about an export that cannot be read completely."""
+    if signed_to < manifest.first:
+        return "its hashes are consistent, but no signature was checked for its events, so it may be forged"
+    return f"the stored bytes up to event {signed_to} are signed, but not all readable fields were checked"
 
 
 def _check_checkpoint(expected: ExpectedCheckpoint, manifest: Manifest, key: Key | None) -> None:
@@ -107,8 +124,16 @@ class _Reader:
     """Reads the file once."""
 
     def __init__(
-        self, file: BinaryIO, manifest: Manifest, expected: Sequence[ExpectedCheckpoint], jobs: int
+        self,
+        file: BinaryIO,
+        manifest: Manifest,
+        expected: Sequence[ExpectedCheckpoint],
+        jobs: int,
+        signed_to: int,
     ) -> None:
+        # The position and the description of the first unknown field.
+        self.unknown: tuple[int, str] | None = None
+        self._signed_to = signed_to
         self._file = file
         self._manifest = manifest
         self._jobs = jobs
@@ -157,7 +182,7 @@ class _Reader:
         manifest = self._manifest
         contents, size = sha256(), 0
         source = "/" + manifest.origin if manifest.form == CLOUDEVENTS else None
-        form = Form(source, manifest.format == FIRST_FORMAT)
+        form = Form(source, manifest.format == FIRST_FORMAT, is_newer(manifest.format))
 
         def batches() -> Iterator[list[bytes]]:
             nonlocal size
@@ -180,8 +205,13 @@ class _Reader:
 
     def _add_all(self, position: int, batch: Batch) -> int:
         """Check the events from `position` on. Returns the position after the last one."""
-        for data, shown_hash in batch.events:
+        for data, shown_hash, unknown in batch.events:
             self._add(position, data, shown_hash)
+            if unknown:
+                # A newer release would name a newer format, so only a signature can vouch for this field.
+                if position > self._signed_to:
+                    raise Fault(f"{unknown}, which {self._manifest.format} lacks", position=position)
+                self.unknown = self.unknown or (position, unknown)
             position += 1
         if batch.error is not None:
             raise Fault(batch.error, position=position)

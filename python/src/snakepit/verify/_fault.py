@@ -17,6 +17,14 @@ class Fault(Exception):
         self.position = position
 
 
+class Newer(Fault):
+    """The export needs a newer verifier. No check has failed, but not all could be made."""
+
+    def __init__(self, message: str, position: int | None = None) -> None:
+        hint = "verify it with a release at least as new as the cluster, and don't rely on it until then"
+        super().__init__(message, hint, position)
+
+
 class Unusable(Exception):
     """The command cannot run: wrong arguments, or files that cannot be read."""
 

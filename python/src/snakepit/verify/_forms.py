@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final, NamedTuple, cast
 
 from ._change import show_time
@@ -18,11 +19,19 @@ FORMS: Final = (JSONL, CLOUDEVENTS, PARQUET)
 _WITHOUT_TYPE: Final = frozenset({"VariableSet", "VariableRolledBack", "VariableDeleted"})
 
 
+def is_newer(name: object) -> bool:
+    """Whether this is the name of a format that comes after all known ones."""
+    found = re.fullmatch(r"snakepit-export/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None
+    return found is not None and int(found[1]) > len(FORMATS)
+
+
 class Form(NamedTuple):
     """How the lines of an export show events. `source` is the field of CloudEvents; None for other lines."""
 
     source: str | None = None
     is_first_format: bool = False
+    # In a newer format, only the hash and the stored bytes have a known meaning.
+    is_newer_format: bool = False
 
     @property
     def names(self) -> tuple[str, str]:

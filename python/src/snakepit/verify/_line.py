@@ -14,10 +14,18 @@ from ._schema import EVENT
 from ._text import from_base64
 
 
-class Batch(NamedTuple):
-    """The stored bytes and the hash of each line before the first invalid one, and the error of that line."""
+class Event(NamedTuple):
+    """The stored bytes and the hash of a line. If `unknown` names a field, the rest was not compared."""
 
-    events: list[tuple[bytes, str]]
+    data: bytes
+    shown_hash: str
+    unknown: str = ""
+
+
+class Batch(NamedTuple):
+    """The events before the first invalid line, and the error of that line."""
+
+    events: list[Event]
     error: str | None
 
 
@@ -32,7 +40,7 @@ def read(lines: Sequence[bytes], first: int, form: Form) -> Batch:
     return Batch(events, None)
 
 
-def _read(line: bytes, position: int, form: Form) -> tuple[bytes, str]:
+def _read(line: bytes, position: int, form: Form) -> Event:
     fields = _parse(line)
     hash_name, bytes_name = form.names
     encoded, shown_hash = fields.get(bytes_name), fields.get(hash_name)
@@ -41,13 +49,18 @@ def _read(line: bytes, position: int, form: Form) -> tuple[bytes, str]:
         raise Fault(f"{bytes_name} is missing or not in base64")
     if not isinstance(shown_hash, str):
         raise Fault(f"{hash_name} is missing or not a string")
-    event = readable(_wire.decode(EVENT, data))
+    if form.is_newer_format:
+        return Event(data, shown_hash)
+    try:
+        event = readable(_wire.decode(EVENT, data))
+    except _wire.UnknownField as error:
+        return Event(data, shown_hash, str(error))
     if event["position"] != number(position):
         raise Fault(f"its bytes have position {cast(bytes, event['position']).decode()}")
     expected = {**form.show(event, fields), hash_name: shown_hash, bytes_name: encoded}
     if expected != fields:
         raise Fault(difference(expected, fields))
-    return data, shown_hash
+    return Event(data, shown_hash)
 
 
 def _parse(line: bytes) -> dict[str, Json]:

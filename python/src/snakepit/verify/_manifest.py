@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from ._documents import Json, NotJson, format_json, has_surrogate, parse
-from ._fault import Fault
-from ._forms import FORMATS, FORMS
+from ._fault import Fault, Newer
+from ._forms import FORMATS, FORMS, is_newer
 from ._note import SIZE_MAX
 from ._text import from_hash
 
@@ -63,14 +63,18 @@ def read(data: bytes) -> Manifest:
     for name in FIELDS:
         if name not in fields:
             raise Fault(f"the manifest has no {name}")
+    if is_newer(fields["format"]):
+        if fields["form"] not in FORMS:
+            raise Newer(
+                f"the export has the newer format {fields['format']!s} and the unknown form "
+                f"{format_json(fields['form'])}, so nothing was checked"
+            )
+        return _validate(fields)
     for name in fields:
         if name not in FIELDS and name != "checkpoint":
             raise Fault(f"the manifest has the unknown field {format_json(name)}")
     if fields["format"] not in FORMATS:
-        raise Fault(
-            f"the manifest's format is {format_json(fields['format'])}, not {' or '.join(FORMATS)}",
-            "check it with a release that knows the format",
-        )
+        raise Fault(f"the manifest's format is {format_json(fields['format'])}, not {' or '.join(FORMATS)}")
     return _validate(fields)
 
 

@@ -31,6 +31,10 @@ class Damaged(ValueError):
     """The bytes are not a message of the schema."""
 
 
+class UnknownField(Damaged):
+    """A message has a field that the schema lacks. A newer release may have added it."""
+
+
 class Shape(NamedTuple):
     """A message type: its fields by tag, and their default values."""
 
@@ -59,7 +63,7 @@ def _read(shape: Shape, data: bytes, offset: int, end: int) -> Fields:  # noqa: 
         if tag > 127:
             tag, offset = _varint(data, offset - 1)
         if tag not in table:
-            raise Damaged(_unknown(shape, tag))
+            raise _unknown(shape, tag)
         encoding, key, member, content_shape = table[tag]
         value: Any
         if encoding >= TEXT:
@@ -151,9 +155,9 @@ def _convert_integer(shape: Shape, key: str, encoding: int, value: int) -> int |
     return bool(value) if encoding == BOOL else value
 
 
-def _unknown(shape: Shape, tag: int) -> str:
+def _unknown(shape: Shape, tag: int) -> Damaged:
     field, wire_type = tag >> 3, tag & 7
     known = next((entry[1] for known_tag, entry in shape.table.items() if known_tag >> 3 == field), None)
     if known is None:
-        return f"{shape.name} has an unknown field {field}"
-    return f"{shape.name}.{known} has the wire type {wire_type}"
+        return UnknownField(f"{shape.name} has an unknown field {field}")
+    return Damaged(f"{shape.name}.{known} has the wire type {wire_type}")

@@ -45,6 +45,9 @@ const COLUMNS: &[Column<NodeLog>] = &[
         Some(fault) => Cell::toned(&fault.message, Tone::Bad),
     }),
     ("", "ok", |n| Cell::json(n.fault.is_none())),
+    ("", "needs_newer_verifier", |n| {
+        Cell::json(n.needs_newer_verifier)
+    }),
 ];
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
@@ -68,12 +71,23 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     };
     verify_all(&mut nodes, checkpoint.as_ref()).await;
     context.table(COLUMNS, &nodes)?;
-    let faults = nodes.iter().filter_map(|node| node.fault.as_ref());
+    let (newer, readable): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| node.needs_newer_verifier);
+    let faults = readable.iter().filter_map(|node| node.fault.as_ref());
     let (unreachable, faulty): (Vec<_>, Vec<_>) =
         faults.partition(|fault| fault.kind == Kind::Unavailable);
     if !faulty.is_empty() {
         if !context.is_json() {
             note!("error: {} of {} logs are faulty", faulty.len(), nodes.len());
+        }
+        return Err(Error::silent(FAILED));
+    }
+    if !newer.is_empty() {
+        if !context.is_json() {
+            note!("error: the hashes are consistent, but this release cannot replay all events");
+            note!(
+                "hint: verify with a release at least as new as the cluster, and don't rely on the log until then"
+            );
         }
         return Err(Error::silent(FAILED));
     }

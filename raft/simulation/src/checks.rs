@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use simulated_raft::{GroupStatus, Role};
-use snakepit_machine::{Payload, Value, stored};
+use snakepit_machine::{Event, Payload, Value, stored};
 use snakepit_storage::{MemoryStateStore, Replay};
 
 /// Maximum difference between the cluster's time and the true time, in milliseconds.
 pub const TIME_DIFFERENCE_MAX_MS: i64 = 5_000;
+/// Maximum time by which an event may precede its request, in milliseconds. Until most clocks agree after an outage, the
+/// earliest one counts, and that can be a wrong one. Outages are much longer.
+const EARLY_MAX_MS: u64 = 3 * 3_600_000;
 
 /// The name of a register. Registers are variables of the permanent session.
 pub type Key = String;
@@ -35,6 +38,8 @@ struct Observations {
     versions_seen: BTreeMap<Key, u64>,
     /// Whether each write to the temporary session was done.
     temporary_writes: BTreeMap<String, bool>,
+    /// The true time at which each request id was first sent, milliseconds since 1970.
+    sent_ms: BTreeMap<String, u64>,
 }
 
 impl Checks {
@@ -188,7 +193,25 @@ impl Checks {
         observations.temporary_writes.insert(value, is_done);
     }
 
-    /// Check that the log contains each write once, and no refused write.
+    /// Record the true time at which a client sends a request.
+    pub fn record_request(&self, request_id: &str, true_ms: u64) {
+        let sent_ms = &mut self.observations().sent_ms;
+        sent_ms.entry(request_id.to_owned()).or_insert(true_ms);
+    }
+
+    /// Delays and deadlines count from the time of an event, so it must not be earlier than its request.
+    fn check_time(&self, event: &Event) {
+        let request_id = &event.cause.request_id;
+        let sent_ms = self.observations().sent_ms.get(request_id).copied();
+        let early_ms = sent_ms.unwrap_or(0).saturating_sub(event.time_ms);
+        if early_ms > EARLY_MAX_MS {
+            self.violate(format!(
+                "the log has {request_id} {early_ms} ms before it was sent"
+            ));
+        }
+    }
+
+    /// Check that the log contains each write once and with its true time, and no refused write.
     pub fn check_log(&self, state: &MemoryStateStore) {
         let mut counts: BTreeMap<String, u32> = BTreeMap::new();
         let mut replay = Replay::new();
@@ -197,6 +220,7 @@ impl Checks {
                 Ok(event) => event,
                 Err(error) => return self.violate(error.to_string()),
             };
+            self.check_time(&event);
             if let Payload::VariableRegistered(stored::VariableRegistered {
                 value: Some(Value::String(value)),
                 ..

@@ -72,10 +72,11 @@ pub async fn propose(
             origin,
             body: body.clone(),
         };
-        let state = world
+        let (state, true_ms) = world
             .machines()
             .get(node)
-            .map(|machine| machine.state.clone())?;
+            .map(|machine| (machine.state.clone(), machine.clocks.true_ms()))?;
+        world.checks.record_request(request_id, true_ms);
         let limits = Limits::default();
         if state
             .read(|rows| prepare(rows, &limits, &mut command, Time::Any))

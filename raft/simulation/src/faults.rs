@@ -82,6 +82,8 @@ async fn cut_power(world: &World, count: usize) -> Result<(), String> {
         }
     }
     world.pause(FAULT_DURATION_MAX).await;
+    // No message is on its way for the whole outage.
+    sleep(Duration::from_millis(5)).await;
     world.extend_outage(OUTAGE);
     for id in ids {
         world.start(id).await?;

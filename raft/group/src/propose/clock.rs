@@ -8,11 +8,12 @@
 //!
 //! The time stands still while no majority of the voters is connected, because clients cannot use their sessions then.
 //! After such an outage it must jump forward. Before that, the leader writes the end of the outage to the log, so that
-//! sessions do not end because of it (see `expiry`). Until then, the time continues from before the outage.
+//! sessions do not end because of it (see `proposer`). Until then, the time continues from before the outage, and the
+//! leader stamps no commands with it.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -178,15 +179,31 @@ impl ClusterClock {
     /// Milliseconds since 1970. Never earlier than the last event.
     pub(crate) fn now_ms(&self) -> u64 {
         planted!(TrustWallClock => return self.clocks.wall_ms());
+        let (state, now) = self.corrected_state();
+        state.visible_ms(now)
+    }
+
+    /// The time for a new log entry. `None` during an outage and until its end is in the log, because the time is behind
+    /// then, and delays that count from it would end early.
+    pub(crate) fn stamp_ms(&self) -> Option<u64> {
+        planted!(TrustWallClock => return Some(self.clocks.wall_ms()));
+        let (state, now) = self.corrected_state();
+        let is_behind = state.is_outage(now) || state.outage_ms.is_some();
+        (!is_behind).then(|| state.time_ms(now))
+    }
+
+    /// The state after any correction that is due, and the reading of the monotonic clock.
+    fn corrected_state(&self) -> (MutexGuard<'_, State>, Duration) {
         let now = self.clocks.elapsed();
         let last_event_ms = (self.last_event_ms)();
         let mut state = lock(&self.state);
         state.raise(last_event_ms, now);
         let is_due = |at: Duration| now.saturating_sub(at) >= CORRECTION_INTERVAL;
-        if state.corrected.is_none_or(is_due) {
+        // Writes wait for the end of an outage, so each reading looks for the majority.
+        if state.corrected.is_none_or(is_due) || state.is_outage(now) {
             self.correct(&mut state, now, last_event_ms);
         }
-        state.visible_ms(now)
+        (state, now)
     }
 
     /// The wall clock of this machine, which is reported to the leader.
@@ -244,7 +261,8 @@ impl ClusterClock {
         };
         state.raise(leader_ms, now);
         state.set(time_ms.max(leader_ms), now, speed);
-        state.corrected.get_or_insert(now);
+        // The leader's time may be behind, so a correction is due as soon as this node leads.
+        state.corrected.get_or_insert(Duration::ZERO);
         (state.term, state.leader_ms, state.outage_ms) = (term, leader_ms, None);
     }
 
@@ -287,6 +305,9 @@ impl ClusterClock {
             } else {
                 state.outage_ms = Some(end_ms.saturating_sub(time_ms));
             }
+            return;
+        }
+        if state.is_outage(now) {
             return;
         }
         state.corrected = Some(now);
@@ -452,6 +473,21 @@ mod tests {
         assert_eq!(test.clock.outage_end_ms(), Some(test.true_ms));
         test.others = others;
         assert_eq!(test.advance(1), 0);
+    }
+
+    #[test]
+    fn nothing_is_stamped_from_the_start_of_an_outage_until_its_end_is_in_the_log() {
+        let mut test = TestClock::new(3, &[(2, 0), (3, 0)]);
+        assert_eq!(test.clock.stamp_ms(), Some(START_MS));
+        test.others.clear();
+        test.advance(30);
+        assert_eq!(test.clock.stamp_ms(), None);
+        // The majority returns between two corrections.
+        test.clock.record_wall_clock(2, test.true_ms);
+        assert_eq!(test.clock.stamp_ms(), None);
+        assert_eq!(test.clock.outage_end_ms(), Some(test.true_ms));
+        test.clock.end_outage(test.true_ms);
+        assert_eq!(test.clock.stamp_ms(), Some(test.true_ms));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Deletes sessions and global programs whose deadline has passed. The leader proposes the deletions. Their exact time
 //! does not matter, because reads and commands treat expired sessions and programs as deleted.
 //!
-//! After an outage, the leader first proposes [`EndOutage`]: sessions and global programs get their whole time
-//! to live again. Deadlines that have passed but no longer count are then moved by the same commands.
+//! After an outage, nothing is deleted until the proposer has written its end to the log. Deadlines that have passed but
+//! no longer count are then moved by the same commands.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Body, Command, EndOutage, ExpireProgram, ExpireSession, Origin};
+use snakepit_machine::{Body, Command, ExpireProgram, ExpireSession, Origin};
 use snakepit_storage::StateStorage;
 use tokio_util::sync::CancellationToken;
 
@@ -16,16 +16,13 @@ use crate::ProposeError;
 use crate::members::leadership::Leadership;
 use crate::propose::clock::ClusterClock;
 use crate::propose::intake::Intake;
-use crate::runtime::{self, Instant, StateBackend};
+use crate::runtime::{self, StateBackend};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of sessions, and of programs, that one sweep deletes.
 const SWEEP_MAX: usize = 512;
 /// Approximate size of a command that deletes one of them, in bytes.
 const COMMAND_BYTES: usize = 128;
-/// How long the leader waits until all members support [`EndOutage`]. A member that has just started has not reported its
-/// release yet.
-const SUPPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Expires sessions and global programs while this node is the leader.
 pub(crate) struct Sweeper {
@@ -38,33 +35,16 @@ pub(crate) struct Sweeper {
 
 impl Sweeper {
     pub(crate) async fn run(self) {
-        let mut unsupported_since: Option<Instant> = None;
         while runtime::next_interval(SWEEP_INTERVAL, &self.stop).await {
-            if self.leadership.leader() != Some(self.leadership.local) {
-                unsupported_since = None;
-                continue;
-            }
             // Without a majority, sessions that end now might be deleted after the outage.
-            if !self.clock.has_majority() {
+            if self.leadership.leader() != Some(self.leadership.local) || !self.clock.has_majority()
+            {
                 continue;
             }
-            let Some(time_ms) = self.clock.outage_end_ms() else {
-                self.expire().await;
-                continue;
-            };
-            let end = vec![Body::EndOutage(EndOutage { time_ms })];
-            match self.propose(end).await {
-                Ok(()) => self.clock.end_outage(time_ms),
-                // If it stays so, a node of an earlier release is a member. Then sessions end as in that release.
-                Err(ProposeError::Unsupported(reason)) => {
-                    let since = *unsupported_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= SUPPORT_TIMEOUT {
-                        tracing::warn!(reason, "sessions may have expired during the outage");
-                        self.clock.end_outage(time_ms);
-                    }
-                }
-                // The next sweep tries again.
-                Err(_) => {}
+            match self.clock.outage_end_ms() {
+                None => self.expire().await,
+                // The proposer ends an outage before its next entry, and an idle cluster has none.
+                Some(_) => drop(self.propose(Vec::new()).await),
             }
         }
     }

@@ -1,14 +1,18 @@
 //! Combines commands into log entries. There is no timer: commands that arrive while earlier entries are in flight go
 //! into the next entry. The leader proposes entries, and any other node forwards the commands to the leader.
+//!
+//! After an outage, the leader first writes [`EndOutage`]: the time jumps forward, and sessions and global programs get
+//! their whole time to live again. Other commands wait for this, so that they get the true time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::error::{ClientWriteError, RaftError};
 use snakepit_machine::wording::NO_SPACE;
-use snakepit_machine::{Body, EndOutage, Outcome, Proposal, VERSIONS};
+use snakepit_machine::{Body, Command, EndOutage, Origin, Outcome, Proposal, VERSIONS};
 use snakepit_storage::{NodeAddress, StateStorage, codec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +30,9 @@ use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
+/// How long the leader waits until all members support [`EndOutage`]. A member that has just started has not reported its
+/// release yet.
+const SUPPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The batches of one log entry, and the result of proposing them.
 struct Attempt {
@@ -69,9 +76,14 @@ impl Proposer {
         let mut in_flight: FuturesUnordered<BoxFuture<'static, Attempt>> = FuturesUnordered::new();
         let mut retries: VecDeque<CommandBatch> = VecDeque::new();
         let mut retry_at: Option<runtime::Instant> = None;
+        let mut unsupported_since: Option<runtime::Instant> = None;
         loop {
             let has_capacity = in_flight.len() < self.options.proposals_in_flight_max;
             if has_capacity && retry_at.is_none() && !retries.is_empty() {
+                match self.outage_to_end() {
+                    Some(end_ms) => self.end_outage(end_ms, &mut unsupported_since).await,
+                    None => unsupported_since = None,
+                }
                 let batches = self.next_batches(&mut retries);
                 in_flight.extend(self.start_attempt(batches));
                 continue;
@@ -167,15 +179,48 @@ impl Proposer {
             .collect()
     }
 
-    /// After an outage of all nodes, jump to the end of the outage before the first write, if a member cannot know
-    /// [`EndOutage`]. Otherwise sessions that begin now could end at the later jump.
-    fn end_outage_as_before(&self) {
+    /// The end of an outage, if this leader must write it to the log now.
+    fn outage_to_end(&self) -> Option<u64> {
+        if self.leadership.leader() != Some(self.leadership.local) {
+            return None;
+        }
         let clock = &self.reports.clock;
-        let members = self.leadership.members();
-        let version = Body::EndOutage(EndOutage { time_ms: 0 }).since();
-        if self.reports.is_too_old(&members, version)
-            && let Some(end_ms) = clock.outage_end_ms()
-        {
+        clock.outage_end_ms().filter(|_| clock.has_majority())
+    }
+
+    /// Write the end of an outage to the log, and let the time jump. After a failure, the next attempt tries again.
+    async fn end_outage(&self, end_ms: u64, unsupported_since: &mut Option<runtime::Instant>) {
+        let (clock, local) = (&self.reports.clock, self.leadership.local);
+        let (version, since) = (self.machine_version(), end_outage_since());
+        if version < since {
+            // With a member of an earlier release, sessions end as in that release.
+            let first = *unsupported_since.get_or_insert_with(runtime::Instant::now);
+            let is_too_old = self.reports.is_too_old(&self.leadership.members(), since);
+            if is_too_old || first.elapsed() >= SUPPORT_TIMEOUT {
+                tracing::warn!(version, "sessions may have expired during the outage");
+                clock.end_outage(end_ms);
+            }
+            return;
+        }
+        let command = Command {
+            origin: Origin {
+                node: local,
+                ..Origin::default()
+            },
+            body: Body::EndOutage(EndOutage { time_ms: end_ms }),
+        };
+        let proposal = Proposal {
+            time_ms: clock.now_ms(),
+            version,
+            limits: self.options.limits,
+            commands: vec![command],
+        };
+        let Ok(bytes) = codec::payload::encode(&proposal) else {
+            return;
+        };
+        let write = self.raft.client_write(EncodedProposal(bytes.into()));
+        let write = self.leadership.while_led_by(local, write);
+        if let Some(Some(Ok(_))) = self.stop.run_until_cancelled(write).await {
             clock.end_outage(end_ms);
         }
     }
@@ -196,8 +241,13 @@ impl Proposer {
         batches.retain(|batch| !batch.is_abandoned());
         let leader = self.leadership.leader();
         if leader == Some(self.leadership.local) {
-            self.end_outage_as_before();
-            let version = self.machine_version();
+            let (clock, version) = (&self.reports.clock, self.machine_version());
+            let time_ms = match clock.stamp_ms() {
+                Some(time_ms) => time_ms,
+                // This version has no timers, and the wait for the reports of all members can be long.
+                None if version < end_outage_since() => clock.now_ms(),
+                None => return Some(Box::pin(std::future::ready(Attempt::not_done(batches)))),
+            };
             let batches = refuse_unsupported(self.refuse_without_space(batches), version);
             let mut batches = mark_sent(batches);
             if batches.is_empty() {
@@ -212,7 +262,7 @@ impl Proposer {
                 }
             });
             let proposal = Proposal {
-                time_ms: self.reports.clock.now_ms(),
+                time_ms,
                 version,
                 limits: self.options.limits,
                 commands: Vec::new(),
@@ -238,6 +288,11 @@ impl Proposer {
             forwarder, options, leadership, leader, address, own,
         )))
     }
+}
+
+/// The first version of the state machine with [`EndOutage`].
+fn end_outage_since() -> u32 {
+    Body::EndOutage(EndOutage { time_ms: 0 }).since()
 }
 
 /// The batches that may be proposed with this version of the state machine. A member that does not know a command

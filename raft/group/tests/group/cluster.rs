@@ -10,8 +10,8 @@ use snakepit_machine::{
     Answer, Body, Command, CreateSession, Origin, RegisterVariable, RowsExt, Value,
 };
 use snakepit_raft::{
-    Consistency, Group, LocalNode, PeerChannel, ProposeError, Proposed, RaftOptions, Role, Stores,
-    SystemClocks, copies,
+    Clocks, Consistency, Group, LocalNode, PeerChannel, ProposeError, Proposed, RaftOptions, Role,
+    Stores, SystemClocks, copies,
 };
 use snakepit_storage::{Identity, LogStore, NodeAddress, StateStore};
 use tempfile::TempDir;
@@ -70,6 +70,8 @@ struct Node {
 pub struct Cluster {
     nodes: BTreeMap<u64, Node>,
     options: RaftOptions,
+    /// The clocks of the nodes that start from now on.
+    pub clocks: Arc<dyn Clocks>,
 }
 
 impl Drop for Cluster {
@@ -108,6 +110,7 @@ impl Cluster {
         let mut this = Self {
             nodes: BTreeMap::new(),
             options,
+            clocks: Arc::new(SystemClocks),
         };
         for id in IDS {
             this.add(id).await;
@@ -180,6 +183,7 @@ impl Cluster {
             .unwrap();
         let path = node.dir.path().to_owned();
         let peer = node.proxy.address.to_string();
+        let clocks = self.clocks.clone();
         let started = runtime.spawn(async move {
             let (log, state) = open(&path, id).await;
             let store = state.clone();
@@ -193,7 +197,7 @@ impl Cluster {
             let local = LocalNode::with_run(identity, run).with_address(address);
             let stores = Stores { log, state };
             let (log, state) = (stores.log.clone(), stores.state.clone());
-            let group = Group::start(local, options, log, state, Arc::new(SystemClocks))
+            let group = Group::start(local, options, log, state, clocks)
                 .await
                 .unwrap();
             let services = group.services().add_service(copies(&group, &stores));

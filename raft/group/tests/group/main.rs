@@ -9,6 +9,7 @@ mod life;
 mod limits;
 mod members;
 mod openraft_suite;
+mod outages;
 mod proxy;
 mod reads;
 mod snapshots;

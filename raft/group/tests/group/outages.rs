@@ -1,0 +1,63 @@
+//! The time of the writes that have waited for the end of an outage.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use snakepit_raft::{Clocks, SystemClocks};
+
+use crate::cluster::{Cluster, IDS, create, eventually, options, others};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// The clocks of this machine, plus the time that the test has skipped.
+#[derive(Debug, Default)]
+struct SkippingClocks(AtomicU64);
+
+impl Clocks for SkippingClocks {
+    fn wall_ms(&self) -> u64 {
+        SystemClocks.wall_ms() + self.0.load(Ordering::Relaxed)
+    }
+
+    fn elapsed(&self) -> Duration {
+        SystemClocks.elapsed() + Duration::from_millis(self.0.load(Ordering::Relaxed))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_write_after_an_outage_has_the_true_time() {
+    let clocks = Arc::new(SkippingClocks::default());
+    let mut cluster = Cluster::start_nodes(options()).await;
+    cluster.clocks = clocks.clone();
+    for id in IDS {
+        cluster.kill(id);
+        cluster.start(id).await;
+    }
+    cluster.initialize().await;
+    cluster.write(1, create("before")).await;
+    for (session, restarts_leader) in [("lost-majority", false), ("all-down", true)] {
+        let leader = cluster.leader().await;
+        let mut down = others(leader).to_vec();
+        down.extend(restarts_leader.then_some(leader));
+        down.iter().for_each(|id| cluster.kill(*id));
+        // A killed node may still finish a response, whose reading of the clock must not count as recent.
+        for id in &down {
+            drop(crate::cluster::open(cluster.dir(*id), *id).await);
+        }
+        clocks.0.fetch_add(HOUR_MS, Ordering::Relaxed);
+        if restarts_leader {
+            cluster.start(leader).await;
+        }
+        let (sent_ms, store) = (clocks.wall_ms(), cluster.store(leader));
+        let write = tokio::spawn(cluster.write(leader, create(session)));
+        for id in others(leader) {
+            cluster.start(id).await;
+        }
+        write.await.unwrap();
+        let events = || store.session_events(session, 0, 1, usize::MAX).unwrap();
+        eventually("the write is applied", || !events().is_empty()).await;
+        let event = snakepit_proto::events::decode(&events()[0].bytes).unwrap();
+        let early_ms = sent_ms.saturating_sub(event.time_ms);
+        assert!(early_ms < HOUR_MS / 2, "{session}: {early_ms} ms early");
+    }
+}

@@ -18,7 +18,17 @@ const ALLOWED: [(&str, &str); FIELDS] = [
     ("month", "1 to 12 or JAN to DEC"),
     ("weekday", "0 to 7 or SUN to SAT"),
 ];
-/// Names that other programs accept, and their fields.
+/// The first and the last value of each field. Sunday is also 7, but that is no further day.
+const BOUNDS: [(usize, usize); FIELDS] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
+/// The names of the values of each field, from its first value on.
+const NAMES: [&str; FIELDS] = [
+    "",
+    "",
+    "",
+    "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC",
+    "SUN MON TUE WED THU FRI SAT",
+];
+/// Names of common schedules, and their fields.
 const SHORT_FORMS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
@@ -31,7 +41,78 @@ const SHORT_FORMS: [(&str, &str); 7] = [
 /// Maximum length of a text, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The first time of a cron text after `after_ms`. Both are milliseconds since 1970.
+/// Spells out `@daily`, `0/5` and `22-6`. Jobs store this form, because nodes of earlier releases compute their times too,
+/// and know only it. Any other text stays as it is.
+pub(super) fn standard_form(text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
+        return text;
+    }
+    let words: Vec<_> = text.split_whitespace().collect();
+    let first = words.first().copied().unwrap_or_default();
+    let mut short_forms = SHORT_FORMS.iter();
+    if let Some((_, fields)) = short_forms.find(|(name, _)| name.eq_ignore_ascii_case(first)) {
+        return [&[*fields], &words[1..]].concat().join(" ");
+    }
+    let standard = words.iter().enumerate().map(|(index, word)| {
+        if index >= FIELDS || is_field(index, word) {
+            return (*word).to_owned();
+        }
+        let parts = word.split(',').map(|part| {
+            let standard = standard_range(index, part).filter(|_| !is_field(index, part));
+            standard.unwrap_or_else(|| part.to_owned())
+        });
+        parts.collect::<Vec<_>>().join(",")
+    });
+    let standard: Vec<_> = standard.collect();
+    if standard == words {
+        text
+    } else {
+        standard.join(" ")
+    }
+}
+
+/// The ranges for a start with a step, or for a range that wraps around. Its step continues across the wrap.
+fn standard_range(index: usize, part: &str) -> Option<String> {
+    let (first, last) = BOUNDS[index];
+    let (range, step_text) = part.split_at(part.find('/').unwrap_or(part.len()));
+    let step = match step_text.strip_prefix('/') {
+        Some(digits) => number(digits).filter(|step| *step > 0)?,
+        None => 1,
+    };
+    let Some((start, end)) = range.split_once('-') else {
+        let start = value(index, range)?;
+        return (!step_text.is_empty()).then(|| format!("{start}-{last}{step_text}"));
+    };
+    let (start, end) = (value(index, start)?, value(index, end)?);
+    if start <= end {
+        return Some(format!("{start}-{end}{step_text}"));
+    }
+    let resume = first + (step - (last + 1 - start) % step) % step;
+    let rest = (resume <= end).then(|| format!(",{resume}-{end}{step_text}"));
+    Some(format!(
+        "{start}-{last}{step_text}{}",
+        rest.unwrap_or_default()
+    ))
+}
+
+/// The value of a number or a name in a field.
+fn value(index: usize, text: &str) -> Option<usize> {
+    let (first, last) = BOUNDS[index];
+    let mut names = NAMES[index].split_whitespace();
+    match names.position(|name| name.eq_ignore_ascii_case(text)) {
+        Some(position) => Some(first + position),
+        None if index == FIELDS - 1 && text == "7" => Some(0),
+        None => number(text).filter(|value| (first..=last).contains(value)),
+    }
+}
+
+/// A number without a sign. `+` has a meaning of its own before a weekday.
+fn number(text: &str) -> Option<usize> {
+    let number = text.parse::<u16>().ok().filter(|_| !text.starts_with('+'));
+    number.map(usize::from)
+}
+
+/// The first time of a cron text in its [`standard_form`] after `after_ms`. Both are milliseconds since 1970.
 pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     check_length("cron", text, TEXT_BYTES_MAX)?;
     let invalid = |problem: &dyn Display| {
@@ -83,16 +164,15 @@ pub(super) fn first_ms(text: &str, now_ms: u64) -> Result<u64, Failure> {
 
 fn wrong_count(words: &[&str]) -> String {
     let first = words.first().copied().unwrap_or_default();
-    let short = SHORT_FORMS.iter().find(|(name, _)| *name == first);
-    match short {
-        Some((name, fields)) => {
-            format!("it needs {FIELDS} fields, so write \"{fields}\" for {name}")
-        }
-        None if first.contains("TZ=") => "the time zone comes last, without TZ=".to_owned(),
-        None if words.len() > FIELDS => {
-            format!("it needs {FIELDS} fields, and has none for seconds or years")
-        }
-        None => format!("it needs {FIELDS} fields, but has {}", words.len()),
+    if first.starts_with('@') {
+        let names = SHORT_FORMS.map(|(name, _)| name);
+        format!("{first} is not one of {}", names.join(", "))
+    } else if first.contains("TZ=") {
+        "the time zone comes last, without TZ=".to_owned()
+    } else if words.len() > FIELDS {
+        format!("it needs {FIELDS} fields, and has none for seconds or years")
+    } else {
+        format!("it needs {FIELDS} fields, but has {}", words.len())
     }
 }
 
@@ -192,10 +272,47 @@ mod tests {
     }
 
     #[test]
+    fn other_cron_dialects_are_stored_in_the_standard_form() {
+        for (text, standard) in [
+            ("@daily", "0 0 * * *"),
+            ("@Weekly  Europe/Berlin", "0 0 * * 0 Europe/Berlin"),
+            ("0/5 * * * *", "0-59/5 * * * *"),
+            ("7,10/20 * * feb/3 1/2", "7,10-59/20 * * 2-12/3 1-6/2"),
+            ("0 22-6 * * * Etc/GMT-1", "0 22-23,0-6 * * * Etc/GMT-1"),
+            ("50-5/20 21-6/2 * * *", "50-59/20 21-23/2,1-6/2 * * *"),
+            (
+                "0 0 30-2 NOV-FEB FRI-MON",
+                "0 0 30-31,1-2 11-12,1-2 5-6,0-1",
+            ),
+            ("0 0 * * 7-2,6-0", "0 0 * * 0-2,6-6,0-0"),
+        ] {
+            assert_eq!(standard_form(text.into()), standard);
+            first_ms(standard, ms("2027-01-01T00:00Z")).unwrap();
+        }
+    }
+
+    #[test]
+    fn standard_cron_texts_stay_as_they_are() {
+        for text in [
+            "",
+            " 30  2 * * * ",
+            "*/5 1-5/2 L * SAT-SUN Asia/Kolkata",
+            "0 0 15W * 5-7",
+            "0 0 1 * +MON",
+        ] {
+            assert_eq!(standard_form(text.into()), text);
+        }
+    }
+
+    #[test]
     fn wrong_texts_are_explained() {
         for (text, problem) in [
             ("", "5 fields"),
-            ("@daily", "5 fields, so write \"0 0 * * *\" for @daily"),
+            ("@reboot", "@reboot is not one of @hourly, @daily"),
+            ("0/90 * * * *", "minute can be at most 60"),
+            ("0/0 * * * *", "the minute is 0/0"),
+            ("0 24-6 * * *", "the hour is 24-6"),
+            ("0 0 1 * +5-1", "the weekday is +5-1"),
             ("0 2 * *", "5 fields, but has 4"),
             ("0 30 2 * * * UTC", "5 fields"),
             ("0 30 2 * * *", "none for seconds"),
@@ -218,7 +335,8 @@ mod tests {
             ("é * * é é", "é"),
             (&"1,".repeat(200), "the limit is 256"),
         ] {
-            let failure = first_ms(text, ms("2027-01-01T00:00Z")).unwrap_err();
+            let failure =
+                first_ms(&standard_form(text.into()), ms("2027-01-01T00:00Z")).unwrap_err();
             let is_explained = failure.to_string().contains(problem);
             assert!(
                 matches!(failure, Failure::Invalid(_)) && is_explained,

@@ -265,6 +265,7 @@ impl Replica {
         let limits = &self.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
+        submit.cron = cron::standard_form(take(&mut submit.cron));
         // These ids differ between equal submits, so they are no arguments.
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata

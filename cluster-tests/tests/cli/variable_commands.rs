@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::{Value as Json, json};
-use snakepit_client::{ClientError, Commit};
+use snakepit_client::{ClientError, Commit, ListChange};
 use snakepit_cluster_tests::command::{output_of, run, snakepit};
 use snakepit_cluster_tests::{Cluster, Spec};
 
@@ -123,7 +123,7 @@ async fn a_session_is_rolled_back_in_one_step() {
             item("integer", json!(5), 1)
         ),
     ]);
-    let result = |dry_run: bool| json!({"id": "s", "position": unchanged["position"], "changes": changes, "dry_run": dry_run});
+    let result = |dry_run: bool| json!({"id": "s", "position": unchanged["position"], "changes": changes, "dry_run": dry_run, "open_jobs": [], "has_more_open_jobs": false});
     let dry = shell.json(&["session", "rollback", "s", "--at", &position, "--dry-run"]);
     assert_eq!(dry, result(true));
     assert_eq!(shell.value("n"), json!(7.5));
@@ -138,6 +138,46 @@ async fn a_session_is_rolled_back_in_one_step() {
     cluster.verify().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_with_a_long_list_and_open_jobs_is_rolled_back() {
+    let spec = Spec::nodes(1).set("limits.value_bytes_max", 4_096);
+    let cluster = Cluster::start(spec.set("limits.change_bytes_max", 16_384)).await;
+    let (shell, client) = (Shell::of(&cluster), cluster.client());
+    shell.say(&["session", "create", "s"]);
+    let chat =
+        Vec::from_iter((0..20).map(|number| json!({"n": number, "text": "x".repeat(1_000)})));
+    for items in chat.chunks(5) {
+        let append = ListChange {
+            items: items.to_vec(),
+            ..ListChange::default()
+        };
+        let commit = Commit::default().change_list("chat", append);
+        client.commit("s", commit).await.unwrap();
+    }
+    let unchanged = shell.json(&["session", "rollback", "s", "--at", "1ms"]);
+    let position = unchanged["position"].to_string();
+    let real = ["session", "rollback", "s", "--at", &position];
+    let dry = [&real[..], &["--dry-run"]].concat();
+    shell.say(&["var", "append", "chat", "bad", "-s", "s"]);
+    shell.say(&[
+        "job", "submit", "pay", "-s", "s", "--name", "payment", "--cron", "@yearly",
+    ]);
+
+    let jobs = json!([{"id": "payment@s", "tool": "pay", "state": "waiting"}]);
+    assert_eq!(shell.json(&dry)["open_jobs"], jobs);
+    assert_eq!(shell.value("chat")[20], "bad");
+    let (_, notes) = output_of(shell.command(&real));
+    assert!(notes.contains("payment@s (pay, waiting)"), "{notes}");
+    assert_eq!(shell.value("chat"), json!(chat));
+
+    // Items cannot be put back at the start, so all would have to be written.
+    shell.say(&["var", "append", "chat", "1", "--keep-last", "20", "-s", "s"]);
+    let refusal = shell.fail(&dry);
+    assert!(refusal.1.contains("change_bytes_max"), "{refusal:?}");
+    assert_eq!(shell.fail(&real), refusal);
+    cluster.verify().await;
+}
+
 async fn refusals_change_nothing(cluster: &Cluster, shell: &Shell, position: &str) {
     let roll_back = |at: &str| shell.fail(&["session", "rollback", "s", "--at", at]);
     for name in ["a", "b", "c", "d"] {
@@ -146,6 +186,8 @@ async fn refusals_change_nothing(cluster: &Cluster, shell: &Shell, position: &st
     let expected = "error: the commit changes 4 variables, the limit batch_variables_max is 3\n\
         hint: raise the limit, or create a copy of the earlier state with `snakepit session fork`\n";
     assert_eq!(roll_back(position), (Some(1), expected.to_owned()));
+    let dry = shell.fail(&["session", "rollback", "s", "--at", position, "--dry-run"]);
+    assert_eq!(dry, (Some(1), expected.to_owned()));
     assert_eq!(shell.value("d"), json!(1));
 
     // Without its access rules, everybody could read the value.

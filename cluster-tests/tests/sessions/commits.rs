@@ -285,7 +285,7 @@ async fn check_list(client: &Client, session: &str) {
     let part = client.read_list(session, "chat", 0, 1, true).await.unwrap();
     assert_eq!(part.items, [item]);
 
-    // Earlier versions can be restored, as long as they are values.
+    // Earlier versions can be restored, even those that are too large for one value.
     let rollback = |target_version| Rollback {
         target_version,
         ..Rollback::default()
@@ -295,8 +295,6 @@ async fn check_list(client: &Client, session: &str) {
         restored.unwrap().value.value,
         json!([{"n": 0}, 1, 2, "three"])
     );
-    let error = client.rollback_variable(session, "chat", rollback(5)).await;
-    assert!(error.unwrap_err().to_string().contains("value_bytes_max"));
     let history = client
         .variable_history(session, "chat", 10, None)
         .await
@@ -308,4 +306,23 @@ async fn check_list(client: &Client, session: &str) {
         _ => json!([{"n": 0}, 1, 2, "three"]),
     };
     assert_eq!((&*added.kind, &added.value), ("list_change", &new));
+
+    let restored = client.rollback_variable(session, "chat", rollback(5)).await;
+    assert_eq!(restored.unwrap().value.value, whole);
+    change(append(vec![json!("bad")])).await.unwrap();
+    let outdated = Rollback {
+        expected_version: Some(7),
+        ..rollback(7)
+    };
+    let error = client.rollback_variable(session, "chat", outdated).await;
+    assert!(matches!(error, Err(ClientError::Conflict(_))), "{error:?}");
+    // Only the end changes, if the start is untouched. A list that equals the target still gets a new version.
+    for (target, version, written) in [(7, 9, 0), (9, 10, 1)] {
+        let restored = client.rollback_variable(session, "chat", rollback(target));
+        let restored = restored.await.unwrap().value;
+        assert_eq!((restored.version, &restored.value), (version, &whole));
+        let history = client.variable_history(session, "chat", 1, None).await;
+        let newest = &history.unwrap().entries[0];
+        assert_eq!(newest.value.as_array().unwrap().len(), written);
+    }
 }

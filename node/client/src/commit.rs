@@ -126,6 +126,18 @@ impl Commit {
         self
     }
 
+    /// Remove items from the end of a list without returning them, and add others, which are given as stored JSON texts.
+    #[must_use]
+    pub fn replace_end(mut self, name: &str, remove_last: u64, items: &[String]) -> Self {
+        let list = session::ListChange {
+            remove_last,
+            items: items.iter().cloned().map(from_item_text).collect(),
+            ..session::ListChange::default()
+        };
+        self.changes.push(change(name, Action::List(list)));
+        self
+    }
+
     /// Delete a variable.
     #[must_use]
     pub fn delete(mut self, name: &str) -> Self {

@@ -116,7 +116,9 @@ impl Client {
         };
         let answer = self.write(request, rpc!(Bridge::rollback_variable)).await?;
         check_success(answer.success, &answer.error_message)?;
-        answer.try_map(|answer| answer.variable.unwrap_or_default().try_into())
+        let variable = answer.value.variable.clone().unwrap_or_default();
+        let variable = self.whole_variable(session, variable).await?;
+        Ok(answer.map(|_| variable))
     }
 }
 

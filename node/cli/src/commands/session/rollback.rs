@@ -3,9 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use snakepit_client::{ClientError, Commit, Consistency, SessionExport};
+use snakepit_client::{
+    Client, ClientError, Commit, Consistency, Job, JobQuery, Session, SessionExport,
+};
 use snakepit_evidence::state::{Change, differences};
+use snakepit_machine::wording::MissingObject;
+use snakepit_machine::{ListItems, Value};
 use snakepit_proto::bridge::Variable;
+use snakepit_proto::values::decode_exported;
 
 use crate::input::MomentArg;
 use crate::output::changes::CHANGES;
@@ -16,6 +21,8 @@ use crate::{Context, Error, Result, failed, note};
 const SHOWN: [&str; 4] = ["variable", "change", "from", "to"];
 /// Limits of one commit.
 const LIMITS: [&str; 3] = ["batch_variables_max", "change_bytes_max", "value_bytes_max"];
+/// Maximum number of open jobs that are listed.
+const JOBS_MAX: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -24,12 +31,26 @@ pub(crate) struct Args {
     /// Log position, or a time such as 2026-11-26T12:00:00Z
     #[arg(long, value_name = "POSITION|TIME")]
     at: MomentArg,
-    /// Print what would change without changing it
+    /// Print what would change, and check that it would be accepted, without changing anything
     #[arg(long)]
     dry_run: bool,
 }
 
 type Variables<'a> = BTreeMap<&'a str, &'a Variable>;
+
+/// The change of one variable.
+enum Step<'a> {
+    Delete(&'a str),
+    /// The variable as it was, and as it is now.
+    Restore(&'a Variable, Option<&'a Variable>),
+}
+
+/// Sends the steps of a rollback as one commit.
+struct Rollback<'a> {
+    client: &'a Client,
+    session: &'a Session,
+    args: &'a Args,
+}
 
 pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let Args { id, at, dry_run } = args;
@@ -41,22 +62,148 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     let now = client.export_session(id).await?.value;
     let past = client.export_session_at(id, at.0).await?.value;
     let changes = differences(&now, &past)?;
-    let commit = commit(&now, &past, &changes)?.if_session_unchanged(&session);
-    if !dry_run && !changes.is_empty() {
-        let request = client.commit(id, commit);
-        request.await.map_err(|error| refusal(id, error))?;
+    let steps = steps(&now, &past, &changes)?;
+    let rollback = Rollback {
+        client: &client,
+        session: &session,
+        args,
+    };
+    match rollback.send(&steps).await {
+        // An auditor may preview a rollback for somebody else.
+        Err(error @ ClientError::Denied(_)) if *dry_run => {
+            note!(
+                "warning: you may not make this rollback: {}",
+                error.reason()
+            );
+        }
+        sent => sent.map_err(|error| refusal(id, error))?,
     }
-    print(context, args, past.position, &changes)
+    let jobs = open_jobs(&client, id).await;
+    print(context, args, past.position, &changes, &jobs)
 }
 
-fn print(context: &Context, args: &Args, position: u64, changes: &[Change]) -> Result {
+impl Rollback<'_> {
+    /// Write whole values if they fit, and otherwise only the ends of lists.
+    async fn send(&self, steps: &[Step<'_>]) -> Result<(), ClientError> {
+        if steps.is_empty() {
+            return Ok(());
+        }
+        let has_list =
+            |step: &Step<'_>| matches!(step, Step::Restore(past, _) if items(past).is_some());
+        match self.send_as(steps, false).await {
+            Err(ClientError::Invalid(_) | ClientError::Exhausted(_))
+                if steps.iter().any(has_list) =>
+            {
+                self.send_as(steps, true).await
+            }
+            sent => sent,
+        }
+    }
+
+    async fn send_as(&self, steps: &[Step<'_>], only_ends: bool) -> Result<(), ClientError> {
+        let commit = |steps| commit(steps, only_ends).if_session_unchanged(self.session);
+        if !self.args.dry_run {
+            let request = self.client.commit(&self.args.id, commit(steps));
+            return request.await.map(drop);
+        }
+        match self.rehearse(commit(steps)).await {
+            // The rehearsal has one change more than the real commit.
+            Err(error) if error.limit() == Some("batch_variables_max") => {
+                self.rehearse(commit(&steps[..steps.len() - 1])).await
+            }
+            rehearsed => rehearsed,
+        }
+    }
+
+    /// Let the cluster decide a commit, but end it with a change that must fail. So nothing changes, in any release, and
+    /// every other error is one that the real commit would get.
+    async fn rehearse(&self, commit: Commit) -> Result<(), ClientError> {
+        let missing = format!("dry-run-{}", uuid::Uuid::now_v7());
+        let commit = commit.if_missing(&missing).delete(&missing);
+        match self.client.commit(&self.args.id, commit).await {
+            Err(error) if error.missing() != Some(MissingObject::Variable) => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn commit(steps: &[Step<'_>], only_ends: bool) -> Commit {
+    steps
+        .iter()
+        .fold(Commit::default(), |commit, step| match *step {
+            Step::Delete(name) => commit.delete(name),
+            Step::Restore(past, now) => match only_ends.then(|| list_change(past, now)).flatten() {
+                Some((removed, added)) => commit.replace_end(&past.name, removed as u64, &added),
+                None => commit.restore(past),
+            },
+        })
+}
+
+/// The number of items to remove from the end of a list, and those to add then. `None` unless the variable was a list
+/// with items, and is a list or is missing now.
+fn list_change(past: &Variable, now: Option<&Variable>) -> Option<(usize, Vec<String>)> {
+    let mut past = items(past).filter(|items| !items.is_empty())?;
+    let now = now.map_or(Some(Vec::new()), items)?;
+    let kept = items_to_keep(&now, &past);
+    Some((now.len() - kept, past.split_off(kept)))
+}
+
+/// The length of the common start of two lists, or 0 if that is cheaper. Removed items count for `change_bytes_max` like
+/// added ones, unless all are removed.
+fn items_to_keep(now: &[String], past: &[String]) -> usize {
+    let pairs = now.iter().zip(past);
+    let common = pairs.take_while(|(now, past)| now == past).count();
+    let bytes = |items: &[String]| items.iter().map(String::len).sum::<usize>();
+    match bytes(&now[common..]) > bytes(&now[..common]) {
+        true => 0,
+        false => common,
+    }
+}
+
+/// The items of an exported list as JSON texts; `None` for other values.
+fn items(variable: &Variable) -> Option<Vec<String>> {
+    match decode_exported(variable.value.as_ref()?, &variable.binary_value) {
+        Ok(Value::List(text)) => Some(ListItems::of_text(&text).json),
+        _ => None,
+    }
+}
+
+/// The open jobs of a session: at most one more than are listed. An error here must not hide a rollback that was made.
+async fn open_jobs(client: &Client, id: &str) -> Vec<Job> {
+    let query = JobQuery {
+        session: id.to_owned(),
+        states: Job::OPEN.map(str::to_owned).to_vec(),
+        ..JobQuery::default()
+    };
+    let listed = client.list_jobs(&query, JOBS_MAX + 1).await;
+    listed.unwrap_or_else(|error| {
+        note!(
+            "warning: cannot list the session's open jobs: {}",
+            error.reason()
+        );
+        Vec::new()
+    })
+}
+
+fn print(
+    context: &Context,
+    args: &Args,
+    position: u64,
+    changes: &[Change],
+    jobs: &[Job],
+) -> Result {
     let Args { id, dry_run, .. } = args;
+    let (jobs, more_jobs) = jobs.split_at(jobs.len().min(JOBS_MAX));
     if context.is_json() {
+        let job =
+            |job: &Job| json!({ "id": job.id().to_string(), "tool": job.tool, "state": job.state });
         return context.json(&json!({
             "id": id,
             "position": position,
             "changes": objects(CHANGES, changes),
             "dry_run": dry_run,
+            "open_jobs": jobs.iter().map(job).collect::<Vec<_>>(),
+            "has_more_open_jobs": !more_jobs.is_empty(),
         }));
     }
     if !changes.is_empty() {
@@ -66,22 +213,33 @@ fn print(context: &Context, args: &Args, position: u64, changes: &[Change]) -> R
         true => note!("dry run: nothing was changed"),
         false => note!("the variables of {id} are as they were after event {position}"),
     }
+    if !jobs.is_empty() {
+        note!("warning: a rollback does not cancel the session's open jobs:");
+        for job in jobs {
+            note!("  {} ({}, {})", job.id(), job.tool, job.state);
+        }
+        if !more_jobs.is_empty() {
+            note!("  and more, which `snakepit job ls` lists");
+        }
+        note!("hint: stop those that should not run with `snakepit job cancel`");
+    }
     Ok(())
 }
 
-/// The commit that makes these changes. New variables are deleted first, so that they do not count for the limit of
+/// The steps that make these changes. New variables are deleted first, so that they do not count for the limit of
 /// variables.
-fn commit(now: &SessionExport, past: &SessionExport, changes: &[Change]) -> Result<Commit> {
+fn steps<'a>(
+    now: &'a SessionExport,
+    past: &'a SessionExport,
+    changes: &[Change],
+) -> Result<Vec<Step<'a>>> {
     let changed: BTreeSet<_> = changes.iter().filter_map(Change::variable).collect();
     let id = &now.session_id;
     let now = select(now, &changed);
     let past = select(past, &changed);
-    let mut commit = Commit::default();
     let mut new = now.clone();
     new.retain(|name, _| !past.contains_key(name));
-    for name in in_order_of_deletion(new) {
-        commit = commit.delete(name);
-    }
+    let mut steps = Vec::from_iter(in_order_of_deletion(new).into_iter().map(Step::Delete));
     let mut simplified = Vec::new();
     for (name, variable) in past {
         if !now.contains_key(name) {
@@ -90,7 +248,7 @@ fn commit(now: &SessionExport, past: &SessionExport, changes: &[Change]) -> Resu
                 simplified.push(name);
             }
         }
-        commit = commit.restore(variable);
+        steps.push(Step::Restore(variable, now.get(name).copied()));
     }
     if !simplified.is_empty() {
         note!(
@@ -98,7 +256,7 @@ fn commit(now: &SessionExport, past: &SessionExport, changes: &[Change]) -> Resu
             simplified.join(", ")
         );
     }
-    Ok(commit)
+    Ok(steps)
 }
 
 /// The variables with these names.
@@ -197,6 +355,19 @@ mod tests {
         let variables = variables.map(|variable| (variable.name.as_str(), variable));
         let names = in_order_of_deletion(variables.collect());
         assert_eq!(names, ["c", "b", "a", "d"]);
+    }
+
+    #[test]
+    fn a_rollback_keeps_the_common_start_of_lists_unless_it_is_the_smaller_part() {
+        let list = |text: &str| Vec::from_iter(text.chars().map(String::from));
+        for (now, past, kept) in [
+            ("abcx", "abc", 3),
+            ("abx", "abcd", 2),
+            ("bcd", "abc", 0),
+            ("axyz", "ab", 0),
+        ] {
+            assert_eq!(items_to_keep(&list(now), &list(past)), kept, "{now}");
+        }
     }
 
     #[test]

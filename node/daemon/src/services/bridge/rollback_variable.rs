@@ -1,18 +1,33 @@
 use snakepit_machine::access::Action;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Answer, Body, Payload, RollbackVariable, Value};
+use snakepit_machine::{
+    Answer, Body, ChangeAction, Commit, ListChange, ListItems, Payload, Rejection, RejectionKind,
+    RollbackVariable, SeenVariable, Value, VariableChange, VariableRow,
+};
 use snakepit_proto::bridge::{self, RollbackVariableRequest, RollbackVariableResponse};
 use snakepit_proto::times;
+use snakepit_raft::ProposeError;
 use snakepit_storage::StateStore;
+use snakepit_storage::state_store::ListCursor;
 
 use crate::failure::{Failure, invalid_data, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
+use crate::messages::readable;
 use crate::messages::requests::expected_version;
-use crate::messages::{lists, readable};
 use crate::replica::history::{self, Version};
 use crate::replica::last_rules::LastRules;
 use crate::services::{Reply, Scope};
 use crate::subject_keys::Decryptor;
+
+/// What each version adds to the size of the changes since the target, in bytes. This limits the events that are read.
+const VERSION_BYTES: u64 = 64;
+
+/// How an earlier version is restored.
+enum Restore {
+    Value(Value),
+    /// It is a list that is too long for one value, so the end of the current list is replaced.
+    ListEnd(ListChange),
+}
 
 /// Reads the old value on this node and sends it with the command. This is safe because a version never changes.
 pub(crate) async fn handle(
@@ -39,36 +54,58 @@ pub(crate) async fn handle(
         }
         None => {
             let decryptor = replica.decryptor();
+            let change_bytes_max = replica.settings.limits.change_bytes_max;
             let read = scope.read_session(&session_id, move |state, session, view| {
-                old_value(
+                let row = readable::find(&state.rows(), &session.id, &identifier)?;
+                view.check(Action::Write, &row)?;
+                let reader = Reader {
                     state,
-                    &session.id,
-                    &identifier,
-                    target_version,
-                    view,
-                    &decryptor,
-                )
+                    session_id: &session.id,
+                    row: &row,
+                    decryptor: &decryptor,
+                };
+                let restore =
+                    reader.restore(target_version, view.value_bytes_max, change_bytes_max)?;
+                let seen = SeenVariable {
+                    name: row.name.clone(),
+                    id: row.id.clone(),
+                    version: row.version,
+                };
+                Ok((seen, restore))
             });
-            let (_, (id, value)) = read.await?;
-            let body = RollbackVariable {
-                session_id,
-                id,
-                target_version,
-                value,
-                rules_position: 0,
-                expected_version: expected_version(request.expected_version)?,
-                metadata: request.metadata,
+            let (_, (seen, restore)) = read.await?;
+            let expected_version = expected_version(request.expected_version)?;
+            let body = match restore {
+                Restore::Value(value) => Body::RollbackVariable(RollbackVariable {
+                    session_id: session_id.clone(),
+                    id: seen.id,
+                    target_version,
+                    value,
+                    rules_position: 0,
+                    expected_version,
+                    metadata: request.metadata,
+                }),
+                Restore::ListEnd(_) if !request.metadata.is_empty() => {
+                    return Err(Failure::Invalid(format!(
+                        "version {target_version} of {} is a list above value_bytes_max, whose rollback cannot add metadata; hint: omit the metadata",
+                        seen.name
+                    )));
+                }
+                Restore::ListEnd(change) => {
+                    Body::Commit(list_commit(&session_id, seen, expected_version, change)?)
+                }
             };
-            scope.propose(Body::RollbackVariable(body)).await?
+            scope.propose(body).await?
         }
     };
-    let (index, Answer::VariableRolledBack { position, .. }) = answer else {
-        return Err(request_id_reused());
-    };
+    let (index, answer) = answer;
     replica.wait_until_applied(context, index).await?;
     let view = context.view(0);
     let variable = replica
-        .read_blocking(move |state| Ok(restored_variable(state, position, &view)))
+        .read_blocking(move |state| {
+            let version = new_version(state, &session_id, &answer);
+            Ok(version.and_then(|version| restored_variable(state, &version, &view)))
+        })
         .await??;
     let response = RollbackVariableResponse {
         success: true,
@@ -78,72 +115,170 @@ pub(crate) async fn handle(
     Ok((index, response))
 }
 
-/// The id of the variable, and its value in the requested version.
-fn old_value(
-    state: &StateStore,
-    session_id: &str,
-    identifier: &str,
-    target_version: u64,
-    view: &ViewContext,
-    decryptor: &Decryptor,
-) -> Result<(String, Value), Failure> {
-    let row = readable::find(&state.rows(), session_id, identifier)?;
-    view.check(Action::Write, &row)?;
-    if target_version > row.version {
-        return Err(Failure::Invalid(format!(
-            "variable {} has versions 1 to {}, not {target_version}; hint: look at its history",
-            row.name, row.version
-        )));
+/// Reads the earlier versions of a variable.
+struct Reader<'a> {
+    state: &'a StateStore,
+    session_id: &'a str,
+    row: &'a VariableRow,
+    decryptor: &'a Decryptor,
+}
+
+impl Reader<'_> {
+    fn restore(
+        &self,
+        target_version: u64,
+        value_bytes_max: u64,
+        change_bytes_max: u64,
+    ) -> Result<Restore, Failure> {
+        let row = self.row;
+        if target_version > row.version {
+            return Err(Failure::Invalid(format!(
+                "variable {} has versions 1 to {}, not {target_version}; hint: look at its history",
+                row.name, row.version
+            )));
+        }
+        let version = history::find(self.state, row, target_version)?;
+        let Some(mut end) = version.list_end() else {
+            return Ok(Restore::Value(version.value));
+        };
+        if let Some(items) = self.items(end, value_bytes_max)? {
+            return Ok(Restore::Value(Value::List(readable::join_items(&items))));
+        }
+        // Without a change of at least one item, there would be no new version.
+        let kept = self.unchanged_items(target_version, change_bytes_max)?;
+        let length = row.value.list_span().map_or(u64::MAX, |span| span.length());
+        let kept = kept.min(length.saturating_sub(1)).min(end.remaining);
+        end.remaining -= kept;
+        let json = self.items(end, change_bytes_max)?.ok_or_else(|| {
+            Rejection::exhausted(format!(
+                "the rollback of list {} would write more than the limit change_bytes_max, {change_bytes_max} bytes; hint: raise the limit, or fork the session at that point instead",
+                row.name
+            ))
+        })?;
+        Ok(Restore::ListEnd(ListChange {
+            remove_last: length - kept,
+            items: Ok(ListItems {
+                json,
+                sealed: Vec::new(),
+            }),
+            expected_length: None,
+            return_removed: false,
+            opened: None,
+        }))
     }
-    let version = history::find(state, &row, target_version)?;
-    let Some(end) = version.list_end() else {
-        return Ok((row.id.clone(), version.value));
-    };
-    let items = state.list_items(end, view.value_bytes_max)?;
-    let items = items.ok_or_else(|| {
-        lists::too_long(
-            &row.name,
-            end.remaining,
-            view.value_bytes_max,
-            "fork the session at that point instead",
-        )
-    })?;
-    let items = decryptor.open_items(session_id, &row.name, items)?;
-    Ok((row.id.clone(), Value::List(readable::join_items(&items))))
+
+    /// The decrypted items before a cursor. `None` if they have more than `bytes_max` bytes.
+    fn items(&self, end: ListCursor, bytes_max: u64) -> Result<Option<Vec<String>>, Failure> {
+        let items = self.state.list_items(end, bytes_max)?;
+        let open = |items| {
+            self.decryptor
+                .open_items(self.session_id, &self.row.name, items)
+        };
+        items.map(open).transpose()
+    }
+
+    /// The number of items at the start of the list that no version after the target has touched. 0 if these versions
+    /// have added more than one commit may remove, because removing all items costs nothing.
+    fn unchanged_items(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
+        let (mut unchanged, mut bytes) = (u64::MAX, 0);
+        let mut version = Some(Version::read(self.state, self.row.position())?);
+        while let Some(later) = version.take().filter(|it| it.number > target_version) {
+            let Payload::ListChanged(change) = &later.event.payload else {
+                return Ok(0);
+            };
+            let added = history::new_items(change);
+            bytes += added.bytes() + VERSION_BYTES;
+            if change.dropped > 0 || bytes > bytes_max {
+                return Ok(0);
+            }
+            unchanged = unchanged.min(change.length.saturating_sub(added.len() as u64));
+            version = later.previous(self.state)?;
+        }
+        Ok(unchanged)
+    }
+}
+
+/// The commit that changes a list, unless somebody else has changed it since it was read.
+fn list_commit(
+    session_id: &str,
+    seen: SeenVariable,
+    expected_version: u64,
+    change: ListChange,
+) -> Result<Commit, Rejection> {
+    if expected_version != 0 && expected_version != seen.version {
+        let message = format!(
+            "variable {} is at version {}, not {expected_version}; hint: read it again and retry",
+            seen.name, seen.version
+        );
+        return Err(Rejection::new(RejectionKind::Conflict, message));
+    }
+    Ok(Commit {
+        session_id: session_id.to_owned(),
+        changes: vec![VariableChange {
+            name: seen.name.clone(),
+            action: ChangeAction::List(change),
+            rules_position: 0,
+            written_at: String::new(),
+        }],
+        seen: vec![seen],
+        ..Commit::default()
+    })
+}
+
+/// The version that a rollback has made.
+fn new_version(state: &StateStore, session_id: &str, answer: &Answer) -> Result<Version, Failure> {
+    match answer {
+        Answer::VariableRolledBack { position, .. } => Ok(Version::read(state, *position)?),
+        Answer::Committed { changed, lists, .. } if changed.len() == 1 && lists.len() == 1 => {
+            let list = changed.values().next().ok_or_else(request_id_reused)?;
+            let row = readable::find(&state.rows(), session_id, &list.id);
+            let deleted = |_| {
+                let message =
+                    "the list was rolled back, but has been deleted since; hint: look at the log";
+                Failure::from(ProposeError::Unknown(message.into()))
+            };
+            let row = row.map_err(deleted)?;
+            Ok(history::find(state, &row, list.version)?)
+        }
+        _ => Err(request_id_reused()),
+    }
 }
 
 /// The variable after the rollback, from its event. A repeated request gets the same response, even if the variable has
 /// changed since. It has no value if the caller may not read it.
 fn restored_variable(
     state: &StateStore,
-    position: u64,
+    version: &Version,
     view: &ViewContext,
 ) -> Result<bridge::Variable, Failure> {
-    let version = Version::read(state, position)?;
     let session_id = &version.event.session_id;
     let rules = LastRules::new(session_id).of(state, version.variable())?;
     let readable = view.readable_by(session_id, &version.name, &[&rules]).ok();
-    let shown = readable
-        .map(|readable| version.encode_value(readable))
-        .transpose()?;
-    let Payload::VariableRolledBack(body) = version.event.payload else {
-        return Err(invalid_data(format!("event {position} is not a rollback")).into());
+    let (event, position) = (&version.event, version.event.position);
+    let metadata = match &event.payload {
+        Payload::VariableRolledBack(body) => body.metadata.clone(),
+        Payload::ListChanged(_) => Default::default(),
+        _ => return Err(invalid_data(format!("event {position} is not a rollback")).into()),
     };
-    let by_tool = !version.event.cause.call_id.is_empty();
+    let by_tool = !event.cause.call_id.is_empty();
     let mut variable = bridge::Variable {
         version: convert::version(version.number),
-        source: convert::source(&body.metadata, by_tool).into(),
-        last_updated_at: Some(times::timestamp(version.event.time_ms)),
-        access_control_json: body.access_json,
-        free_type: body.r#type == ANY,
-        r#type: body.r#type,
-        id: body.id,
-        name: body.name,
-        metadata: body.metadata,
+        source: convert::source(&metadata, by_tool).into(),
+        last_updated_at: Some(times::timestamp(event.time_ms)),
+        access_control_json: version.access_json.clone(),
+        free_type: version.type_name == ANY,
+        r#type: version.type_name.clone(),
+        id: version.id.clone(),
+        name: version.name.clone(),
+        metadata,
         ..bridge::Variable::default()
     };
-    if let Some(shown) = shown {
-        convert::put_value(&mut variable, shown);
+    match (readable, version.list_end()) {
+        (None, _) => {}
+        (Some(_), Some(end)) => convert::put_unsent(&mut variable, end.remaining, position),
+        (Some(readable), None) => {
+            convert::put_value(&mut variable, version.encode_value(readable)?);
+        }
     }
     Ok(variable)
 }

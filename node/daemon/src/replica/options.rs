@@ -181,6 +181,8 @@ pub(crate) struct RequestOptions {
     pub request_id: String,
     /// Whether an earlier attempt of the request may have taken effect.
     pub is_repeat: bool,
+    /// Whether a call may only wait for the job that an earlier attempt has submitted.
+    pub resumes_job: bool,
     /// The optimization whose locks the request holds; may be empty.
     pub optimization_id: String,
     /// How long the request may take. The caller waits a little longer.
@@ -200,6 +202,7 @@ pub(crate) struct RequestOptions {
 impl RequestOptions {
     /// Reads the headers of a request. They do not prove who sent it, so `user` and `call` are empty.
     pub(crate) fn of_headers(headers: &HeaderMap) -> Result<Self, Failure> {
+        let repeat = headers::text(headers, headers::REPEAT)?;
         Ok(Self {
             user: None,
             call: None,
@@ -209,7 +212,8 @@ impl RequestOptions {
             is_no_use: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
-            is_repeat: headers::text(headers, headers::REPEAT)?.as_deref() == Some("yes"),
+            is_repeat: matches!(repeat.as_deref(), Some("yes" | "job")),
+            resumes_job: repeat.as_deref() == Some("job"),
             optimization_id: id_header(headers, headers::OPTIMIZATION_ID)?,
             time_limit: grpc_timeout(headers)?.map(subtract_margin),
             consistency: choice(headers, headers::CONSISTENCY, &CONSISTENCIES)?,

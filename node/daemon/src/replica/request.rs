@@ -42,6 +42,8 @@ pub struct RequestContext {
     pub time_limit: Option<Duration>,
     /// Id of a tool call, so that a retry gets the response to the first attempt; may be empty.
     pub idempotency_key: String,
+    /// Whether a call may only wait for the job that an earlier attempt has submitted.
+    pub(crate) resumes_job: bool,
     /// Connects everything that belongs to the same piece of work. Empty if the caller sent none and calls no tool.
     pub(crate) correlation_id: CorrelationId,
     /// The trace context for all work on this request: the span of this node if it records spans, otherwise that of the
@@ -128,6 +130,7 @@ impl Replica {
             deadline: Instant::now() + options.time_limit.unwrap_or(limit).min(limit),
             time_limit: options.time_limit,
             idempotency_key: options.idempotency_key,
+            resumes_job: options.resumes_job,
             correlation_id: CorrelationId::new(options.correlation_id),
             trace: options.trace,
             shown: options.call.as_ref().and_then(ShownVariables::to),

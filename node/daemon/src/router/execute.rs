@@ -20,6 +20,9 @@ impl Router {
         mut call: ToolCall,
         context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
+        if context.resumes_job {
+            return Box::pin(self.call_durable(call, context)).await;
+        }
         self.wait_for_pool_of(&call).await?;
         let (journal, is_durable) = self.treatment_of(&call);
         if self.is_job(&call, is_durable == Some(true)).await? {

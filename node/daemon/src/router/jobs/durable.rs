@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use snakepit_machine::{JobRows as _, RejectionKind};
+use snakepit_machine::{JobRows as _, Rejection, RejectionKind};
 use snakepit_pool::{Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
+use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::event_at;
@@ -28,22 +29,23 @@ impl Router {
         if call.idempotency_key.is_empty() {
             return Ok(is_durable);
         }
-        if self.has_job_for_key(call)? {
+        // This has no barrier, which would slow down all calls with a key. New code takes longer to arrive than a row.
+        if self.has_job(call, call.session_id(), &name_for_key(call))? {
             return Ok(true);
         }
         Ok(is_durable && !Box::pin(self.has_started(call)).await?)
     }
 
-    /// It has no barrier, which would slow down all calls with a key. New code takes longer to arrive than a row.
-    fn has_job_for_key(&self, call: &ToolCall) -> Result<bool, Failure> {
-        let (rows, name) = (self.replica.state.rows(), name_for_key(call));
-        if !call.session_id().is_empty() {
-            return Ok(rows.job(call.session_id(), &name)?.is_some());
+    /// Whether this node knows a job of the caller with this name.
+    fn has_job(&self, call: &ToolCall, session_id: &str, name: &str) -> Result<bool, Failure> {
+        let rows = self.replica.state.rows();
+        if !session_id.is_empty() {
+            return Ok(rows.job(session_id, name)?.is_some());
         }
         // These sessions can keep the jobs of this principal.
         let user = call.principal.name.split('/').next().unwrap_or_default();
         for keeper in ["local", if user == "local" { "local_" } else { user }] {
-            let job = rows.job(&format!("{JOBS_PREFIX}{keeper}"), &name)?;
+            let job = rows.job(&format!("{JOBS_PREFIX}{keeper}"), name)?;
             if job.is_some_and(|job| job.without_session && job.principal == call.principal) {
                 return Ok(true);
             }
@@ -66,6 +68,16 @@ impl Router {
         let lasting_name = lasting_name.await?;
         let may_exist = lasting_name.is_some();
         let name = lasting_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
+        if context.resumes_job {
+            // Without a job, the first attempt may have run as a plain call, so nothing may start.
+            let group = &self.replica.group;
+            group
+                .barrier(Consistency::Linearizable, context.deadline)
+                .await?;
+            if !self.has_job(&call, &session_id, &name)? {
+                return Err(Rejection::no_job(&session_id, &name).into());
+            }
+        }
         submit.name.clone_from(&name);
         // A caller may give its id to several calls, so only the name of the job tells which of them are the same.
         let request_id = start_id(&call.call_id);

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
@@ -21,18 +23,19 @@ from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.tools import DEFAULT_OPTIONS, CallOptions, CallResult, NamedOptions
-from snakepit._client._scope import CLUSTER_SCOPE, Scope, consistency_metadata, principal_metadata
+from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_trace, short_traces
 from snakepit._client._watch import AsyncLog
 from snakepit._tools import _typed_calls
 from snakepit._tools._conversion import Reader
 from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._attempts import random_uuid
 from snakepit._transport._targets import find_cluster
 from snakepit._values._codec import Codec
 from snakepit._values._document import Document
 from snakepit._values._literals import Consistency
-from snakepit.errors import SessionNotFoundError
+from snakepit.errors import SessionNotFoundError, SnakepitError
 
 
 @short_traces
@@ -53,7 +56,7 @@ class AsyncClient:
       rejected.
 
     If a node fails, the client retries pending requests on another node with the same request id. Tool calls
-    that must not run twice are not retried.
+    that must not run twice are not retried, but a call of a durable tool goes on waiting for its job.
 
     Without asyncio, the client is thread-safe.
 
@@ -128,10 +131,43 @@ class AsyncClient:
         """Like `call`, but takes the tool's arguments as a mapping, so they can't clash with options."""
         options = tools.for_user_of(_scope_of(session), replace(options, **named) if named else options)
         call = tools.call(tool, arguments, _id_of(session), options)
-        response = await self._endpoints.unary(
-            call.method, call.request, timeout_s=options.timeout_s, request_id=options.request_id
-        )
+        request_id, began = options.request_id or random_uuid(), time.monotonic()
+        try:
+            response = await self._endpoints.unary(
+                call.method, call.request, timeout_s=options.timeout_s, request_id=request_id
+            )
+        except SnakepitError as error:
+            if not tools.may_have_lost_job(call, error):
+                raise
+            deadline = began + self._endpoints.budget_s(call.method, options.timeout_s)
+            if (resumed := await self._resume_job(call, request_id, deadline)) is None:
+                raise
+            response = resumed
+        if tools.JOB_ID in response.metadata:
+            self._durable_tools.add(tool)
+        else:
+            self._durable_tools.discard(tool)
         return call.read(response)
+
+    @functools.cached_property
+    def _durable_tools(self) -> set[str]:
+        """The tools whose last call was a job. For them it is worth waiting until a node returns."""
+        return set()
+
+    async def _resume_job(self, call: Call[CallResult], request_id: str, deadline: float) -> Any:
+        """Wait for the job of a call that has lost its node. Returns the response, or None without a job."""
+        tool = call.request.tool_name
+        self._endpoints.avoid_last_node()
+        lookup = AsyncSender(self._endpoints, min(tools.LOOKUP_TIMEOUT_S, deadline - time.monotonic()))
+        try:
+            if tool not in self._durable_tools and not await lookup.run(tools.is_durable(tool)):
+                return None
+            method, left_s = tools.resuming(call.method), deadline - time.monotonic()
+            return await self._endpoints.unary(method, call.request, timeout_s=left_s, request_id=request_id)
+        except SnakepitError as error:
+            if error.job_id:
+                raise
+            return None
 
     @_signatures.AsyncClientStream
     def stream(

@@ -50,7 +50,7 @@ def request_headers(method: Method[Any, Any], *parts: Metadata, request_id: str 
     constant = _constant_headers(*parts, method.metadata)
     if request_id:
         return constant + _methods.to_headers(((_methods.REQUEST_ID, request_id),))
-    return (*constant, (_methods.REQUEST_ID, _random_uuid()))
+    return (*constant, (_methods.REQUEST_ID, random_uuid()))
 
 
 @functools.lru_cache(maxsize=256)
@@ -60,7 +60,7 @@ def _constant_headers(*parts: Metadata) -> Headers:
     return _methods.to_headers(tuple(merged.items()))
 
 
-def _random_uuid() -> str:
+def random_uuid() -> str:
     """A UUID of version 4. The module `uuid` takes three times as long."""
     digits = os.urandom(16).hex()
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"

@@ -77,6 +77,10 @@ class BaseEndpoints(ABC):
         """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
         return _attempts.budget_s(method, timeout_s, self._timeout_s)
 
+    def avoid_last_node(self) -> None:
+        """Begin the next request at another node than the one that answered last, which may be dead."""
+        self._avoid(self._first)
+
     def _attempts(
         self,
         method: Method[Q, A],

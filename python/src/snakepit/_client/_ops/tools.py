@@ -7,17 +7,18 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Generic, TypedDict, cast
 
 from snakepit._client._result_type import T_co
-from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, principal_metadata
+from snakepit._client._scope import CLUSTER_SCOPE, Call, Scope, Steps, all_items, principal_metadata
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.cluster_v1_pb2 import ListToolsRequest
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._stored_paths import keep_stored_path
 from snakepit._tools import _typed_calls
 from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import F
-from snakepit._transport import _methods
+from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values import _argument_types, _chunks, _tool_errors, _tool_values
-from snakepit.errors import Invalid, SessionNotFoundError, ToolError
+from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError, ToolError
 
 # Metadata of the last chunk of a stream if the tool raised an exception.
 ERROR_TYPE: Final = "error_type"
@@ -25,6 +26,9 @@ ERROR_MESSAGE: Final = "error_message"
 ERROR_TRACEBACK: Final = "error_traceback"
 # Metadata of the response of a durable tool.
 JOB_ID: Final = "job_id"
+# How long a client whose node has died asks the others whether its tool is durable. Other calls fail this
+# much later.
+LOOKUP_TIMEOUT_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,8 @@ class CallOptions:
       idempotent.
     - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
       instead of running again. Not supported for streams.
-    - `request_id`: identifies the request in logs. It does not make retries safe.
+    - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
+      whose identical calls with the same id share one job.
     - `correlation_id`: attached to all of the call's events and requests.
     - `metadata`: sent with the call. See docs/reference/bridge.md for the keys that nodes recognize.
     - `principal`: the user the call is made on behalf of, overriding the client's principal. It is not
@@ -192,6 +197,27 @@ def call(
     request = _request(tool, arguments, session_id, options)
     method = _REPEATABLE_CALL if options.idempotent or options.idempotency_key else _methods.EXECUTE_TOOL
     return _scope(options).call(_waiting(method, options), request, _result)
+
+
+def may_have_lost_job(call: Call[CallResult], error: SnakepitError) -> bool:
+    """Whether a call has lost its node, so that a job may be running whose id the caller does not know."""
+    is_unanswered = error.maybe_done and _status.is_resumable(error) and not _status.is_definitive(error)
+    return is_unanswered and not call.method.repeatable and not error.job_id
+
+
+def is_durable(tool: str) -> Steps[bool]:
+    """Ask a node whether a tool is durable."""
+    pages = Scope().pages(_methods.LIST_TOOLS, ListToolsRequest(), lambda page: list(page.tools))
+    listed = yield from all_items(pages)
+    return any(each.spec.name == tool and each.spec.HasField("durable") for each in listed)
+
+
+def resuming(method: Method[Q, A]) -> Method[Q, A]:
+    """The method that waits for the job of an earlier call with the same request id, and starts nothing.
+
+    Nodes of 0.3.0 treat it as an ordinary call, so it is only safe for durable tools.
+    """
+    return replace(method, repeatable=True, metadata=(*method.metadata, (_methods.REPEAT, "job")))
 
 
 def stream(

@@ -140,12 +140,12 @@ async fn a_session_is_rolled_back_in_one_step() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_with_a_long_list_and_open_jobs_is_rolled_back() {
-    let spec = Spec::nodes(1).set("limits.value_bytes_max", 4_096);
-    let cluster = Cluster::start(spec.set("limits.change_bytes_max", 16_384)).await;
+    let spec = Spec::nodes(1).set("limits.value_bytes_max", 100_000);
+    let cluster = Cluster::start(spec.set("limits.change_bytes_max", 1_500_000)).await;
     let (shell, client) = (Shell::of(&cluster), cluster.client());
     shell.say(&["session", "create", "s"]);
     let chat =
-        Vec::from_iter((0..20).map(|number| json!({"n": number, "text": "x".repeat(1_000)})));
+        Vec::from_iter((0..20).map(|number| json!({"n": number, "text": "x".repeat(80_000)})));
     for items in chat.chunks(5) {
         let append = ListChange {
             items: items.to_vec(),
@@ -160,7 +160,8 @@ async fn a_session_with_a_long_list_and_open_jobs_is_rolled_back() {
     let dry = [&real[..], &["--dry-run"]].concat();
     shell.say(&["var", "append", "chat", "bad", "-s", "s"]);
     shell.say(&[
-        "job", "submit", "pay", "-s", "s", "--name", "payment", "--cron", "@yearly",
+        "job", "submit", "pay", "-s", "s", "--name", "payment", "--cron", "@yearly", "--pool",
+        "later",
     ]);
 
     let jobs = json!([{"id": "payment@s", "tool": "pay", "state": "waiting"}]);

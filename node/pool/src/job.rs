@@ -6,10 +6,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::worker;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
+
+/// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// One start of a job. Its time limit begins each time it gets a worker.
 #[derive(Debug)]
@@ -23,6 +26,7 @@ pub struct JobAttempt {
     /// Notified when it gets a worker, or is wanted back.
     pub(crate) changed: Notify,
     progress: Mutex<Option<Box<worker::Progress>>>,
+    timeout_report: SetOnce<Box<worker::Result>>,
 }
 
 impl JobAttempt {
@@ -36,6 +40,25 @@ impl JobAttempt {
             is_wanted_back: AtomicBool::new(false),
             changed: Notify::new(),
             progress: Mutex::default(),
+            timeout_report: SetOnce::new(),
+        }
+    }
+
+    /// The job's id, `NAME@SESSION`.
+    pub fn id(&self) -> &str {
+        &self.description.id
+    }
+
+    /// The stack and the output of its tool at the deadline, if the worker reports them soon.
+    pub async fn timeout_report(&self) -> Option<worker::Result> {
+        let report = tokio::time::timeout(REPORT_TIMEOUT, self.timeout_report.wait()).await;
+        Some(report.ok()?.as_ref().clone())
+    }
+
+    /// Keep the first report, which is an encoded result.
+    pub(crate) fn set_timeout_report(&self, encoded: &[u8]) {
+        if let Ok(report) = worker::Result::decode(encoded) {
+            let _ = self.timeout_report.set(Box::new(report));
         }
     }
 

@@ -123,6 +123,10 @@ impl State {
                 return true;
             };
             running.ticket.begun = true;
+            if let Some(job) = &running.ticket.call.job {
+                job.set_timeout_report(&chunk.data);
+                return true;
+            }
             let Some(credits) = running.chunk_credits.checked_sub(1) else {
                 return false;
             };

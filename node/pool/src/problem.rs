@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use snakepit_machine::wording::{join_hint, split_hint};
 
 use crate::process::worker_process::ExitStatus;
@@ -14,6 +15,18 @@ const REASON_PREFIX: &str = "CRITICAL snakepit.worker: ";
 const TRACEBACK: &str = "Traceback (most recent call last):";
 /// Python's faulthandler writes this line before each stack. The stack of the first thread is the last one.
 const STACK_HEADER: &str = "(most recent call first):";
+/// Python's faulthandler begins its report of a crash with this text.
+const FATAL_ERROR: &str = "Fatal Python error: ";
+/// The Python runtime calls tools from this file.
+const RUNNER: &str = "/snakepit/worker/_runner.py\"";
+/// The signals that Python's faulthandler reports.
+const FAULTS: [Signal; 5] = [
+    Signal::SEGV,
+    Signal::ABORT,
+    Signal::BUS,
+    Signal::FPE,
+    Signal::ILL,
+];
 /// Maximum length of a reason, in characters. If it is longer, the middle is cut, because the hint is at the end.
 const REASON_CHARS_MAX: usize = 500;
 /// The hint for reasons without one.
@@ -104,6 +117,33 @@ impl fmt::Display for Problem {
 
 impl Error for Problem {}
 
+/// How a process has ended. After a crash in native code, this includes the Python stack, which has no values.
+pub(crate) fn exit_with_stack(status: ExitStatus, log: &str) -> String {
+    let is_fault = |signal| FAULTS.iter().any(|fault| fault.as_raw() == signal);
+    match (status, crash_stack(log)) {
+        (ExitStatus::Signal(signal), Some(stack)) if is_fault(signal) => {
+            one_line(&format!("{status} at {stack}"))
+        }
+        _ => status.to_string(),
+    }
+}
+
+/// The frames of the thread that has crashed, from the innermost one to the tool.
+fn crash_stack(log: &str) -> Option<String> {
+    let is_header = |line: &&str| {
+        line.ends_with(STACK_HEADER)
+            && (line.starts_with("Current thread ") || line.starts_with("Stack "))
+    };
+    let lines = log[log.rfind(FATAL_ERROR)?..].lines();
+    let lines = lines.skip_while(|line| !is_header(line)).skip(1);
+    let frames: Vec<_> = lines
+        .take_while(|line| line.starts_with("  ") && !line.contains(RUNNER))
+        .map(str::trim)
+        .filter(|line| line.starts_with("File "))
+        .collect();
+    (!frames.is_empty()).then(|| frames.join(", called from "))
+}
+
 fn with_hint(reason: &str) -> String {
     let (message, hint) = split_hint(reason);
     join_hint(message, hint.unwrap_or(HINT))
@@ -114,7 +154,9 @@ fn exception_line(log: &str) -> Option<&str> {
     if let Some(start) = log.rfind(REASON_PREFIX) {
         return log[start + REASON_PREFIX.len()..].lines().next();
     }
-    let start = log.rfind(TRACEBACK)?;
+    // The logged tracebacks of tools are inside lines, and have not ended the process.
+    let mut starts = log.rmatch_indices(TRACEBACK).map(|(start, _)| start);
+    let start = starts.find(|&start| start == 0 || log[..start].ends_with('\n'))?;
     let lines = log[start..].lines().skip(1);
     lines
         .filter(|line| !line.trim().is_empty())
@@ -166,6 +208,30 @@ mod tests {
         let log = format!("{LOG}{REASON_PREFIX}no module y; hint: install y\nWARNING at exit\n");
         let problem = Problem::start_failure(ExitStatus::Code(2), log);
         assert_eq!(problem.reason, "no module y; hint: install y");
+    }
+
+    #[test]
+    fn the_logged_exception_of_a_tool_is_not_the_reason() {
+        let log =
+            format!("ERROR snakepit.tool: tool a raised KeyError\\n{TRACEBACK}\\n…\nINFO b\n");
+        let problem = Problem::crash(ExitStatus::Code(3), log);
+        assert_eq!(problem.reason, "exited with code 3");
+    }
+
+    #[test]
+    fn a_crash_has_the_stack_of_its_thread() {
+        let frames = "  File \"/a.py\", line 2 in read\n  File \"/a.py\", line 7 in tool\n  File \"/snakepit/worker/_runner.py\", line 1 in _call\n";
+        let other = "Thread 0x1 (most recent call first):\n  File \"/l.py\", line 76 in _watch\n";
+        for header in [&format!("{other}Current thread 0x2"), "Stack"] {
+            let log = format!("{FATAL_ERROR}Aborted\n{header} {STACK_HEADER}\n{frames}{other}");
+            assert_eq!(
+                exit_with_stack(ExitStatus::Signal(6), &log),
+                "killed by signal 6 (SIGABRT) at File \"/a.py\", line 2 in read, called from File \"/a.py\", line 7 in tool"
+            );
+            // A child of the worker has crashed earlier.
+            let killed = exit_with_stack(ExitStatus::Signal(9), &log);
+            assert_eq!(killed, "killed by signal 9 (SIGKILL)");
+        }
     }
 
     #[test]

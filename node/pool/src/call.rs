@@ -92,6 +92,14 @@ impl ToolCall {
         &self.request.session_id
     }
 
+    /// Its id and its tool, and the id of its job if it has one.
+    pub(crate) fn log_name(&self) -> String {
+        match &self.job {
+            Some(job) => format!("{} ({}, job {})", self.call_id, self.tool(), job.id()),
+            None => format!("{} ({})", self.call_id, self.tool()),
+        }
+    }
+
     /// Whether the caller allows the call to run more than once. The tool can also be marked.
     pub fn is_idempotent(&self) -> bool {
         let idempotent = self.request.metadata.get("idempotent");

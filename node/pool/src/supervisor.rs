@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use crate::child::{Child, IdleState};
 use crate::events;
 use crate::pool::Pool;
-use crate::problem::Problem;
+use crate::problem::{Problem, exit_with_stack};
 use crate::process::worker_process::{ExitStatus, Process};
 use crate::reasons::{ExitReason, KillReason, RetireReason};
 use crate::stream::connection::Connection;
@@ -355,8 +355,14 @@ impl Pool {
         }
         let cause = match kill_reason {
             Some(reason) => reason.as_str().to_owned(),
-            None => status.to_string(),
+            None => exit_with_stack(status, &worker.process.recent_output()),
         };
+        let key = worker.connection.key;
+        let calls = self.state().worker_mut(key).map(|it| it.call_names());
+        if let Some(calls) = calls.filter(|calls| !calls.is_empty()) {
+            let (worker, pool) = (worker.id(), &self.name);
+            tracing::error!(worker, pool, calls, "worker died during calls: {cause}");
+        }
         (status, cause)
     }
 

@@ -224,6 +224,13 @@ impl Worker {
         self.running.len()
     }
 
+    /// The ids of the calls and jobs that it has received, for the log.
+    pub(crate) fn call_names(&self) -> String {
+        let sent = self.running.values().filter(|held| held.sent);
+        let names: Vec<_> = sent.map(|held| held.ticket.call.log_name()).collect();
+        names.join(", ")
+    }
+
     pub(super) fn remove(&mut self, key: CallKey) -> Option<HeldCall> {
         let running = self.running.remove(&key)?;
         self.slow_calls -= usize::from(!running.quick);

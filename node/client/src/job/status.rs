@@ -129,7 +129,8 @@ impl Job {
         if self.outcome == "lost" {
             return Err(ClientError::Lost(text("has failed", RETRY)));
         }
-        if let Some(answer) = self.answer()? {
+        // After a timeout, the answer only says where the tool was.
+        if let Some(answer) = self.answer()?.filter(|_| self.outcome != "deadline") {
             return Ok(answer);
         }
         if self.refusal.is_empty() {

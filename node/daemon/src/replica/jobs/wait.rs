@@ -131,7 +131,8 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             ErrorKind::Cancelled,
             ended("has no result"),
         ),
-        Some(mut response) => {
+        // After a timeout, the response only says where the tool was.
+        Some(mut response) if job.outcome != "deadline" => {
             response.metadata.insert("job_id".into(), id);
             return Ok(response);
         }
@@ -141,7 +142,7 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
         None if !job.refusal.is_empty() => {
             (Code::FailedPrecondition, ErrorKind::Refused, job.refusal)
         }
-        None => match job.outcome.as_str() {
+        _ => match job.outcome.as_str() {
             "lost" => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
             "deadline" => (
                 Code::DeadlineExceeded,

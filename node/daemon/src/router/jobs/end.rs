@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, JOB_LOSSES_MAX, Rejection,
-    RejectionKind,
+    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, JOB_LOSSES_MAX,
+    Rejection, RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -189,11 +189,15 @@ impl Router {
                 .await?;
         }
         commit.session_id.clone_from(&row.session_id);
+        let mut ending = ending_with_result(&end.result);
+        if let Some(report) = self.timeout_report(end).await {
+            ending.result = report;
+        }
         let mut ended = EndCall {
             session_id: row.session_id.clone(),
             of_session: row.session_id.clone(),
             node: self.replica.id(),
-            ..end_command(&end.call, ending_with_result(&end.result))
+            ..end_command(&end.call, ending)
         };
         if end.refusals > 1 {
             ended.result = Vec::new();
@@ -217,6 +221,26 @@ impl Router {
             end,
         };
         self.replica.commit_jobs(&context, body).await.map(drop)
+    }
+
+    /// The stack and the output of a tool that has timed out, as an encoded response.
+    async fn timeout_report(&self, end: &End) -> Option<Vec<u8>> {
+        let timeout = CallError::DeadlineExceeded { maybe: true };
+        let has_timed_out = matches!(&end.result, Err(Failure::Call(error)) if *error == timeout);
+        // Earlier nodes would take it for an exception of the tool.
+        if !has_timed_out || self.replica.machine_version() < ISOLATION_SINCE {
+            return None;
+        }
+        let report = end.call.job.as_ref()?.timeout_report().await?;
+        let response = ExecuteToolResponse {
+            call_id: end.call.call_id.clone(),
+            error: Some(report.error?),
+            stdout: report.stdout,
+            stderr: report.stderr,
+            ..ExecuteToolResponse::default()
+        };
+        let fits = response.encoded_len() as u64 <= self.replica.settings.limits.value_bytes_max;
+        fits.then(|| response.encode_to_vec())
     }
 
     /// The pause before the first retry.

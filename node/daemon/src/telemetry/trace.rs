@@ -121,6 +121,10 @@ pub mod keys {
     pub const TOOL: &str = "snakepit.tool";
     /// The id of the tool call.
     pub const CALL_ID: &str = "snakepit.call_id";
+    /// The job of which the call is an attempt.
+    pub const JOB_ID: &str = "snakepit.job_id";
+    /// The type of the exception that a tool has raised.
+    pub const ERROR_TYPE: &str = "error.type";
     /// The node that created the span.
     pub const NODE_ID: &str = "snakepit.node_id";
     /// The worker that runs a call.
@@ -313,6 +317,15 @@ impl RequestSpan {
         match &self.0 {
             Some(active) => future.with_context(active.context.clone()).await,
             None => future.await,
+        }
+    }
+
+    /// Mark the span as failed, because its tool has raised this type of exception. Messages may quote values.
+    pub fn set_raised(&self, error_type: &str) {
+        if let Some(active) = &self.0 {
+            self.set(keys::ERROR_TYPE, || error_type.to_owned());
+            let status = Status::error(format!("the tool has raised {error_type}"));
+            active.context.span().set_status(status);
         }
     }
 

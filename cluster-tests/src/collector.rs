@@ -31,6 +31,10 @@ pub struct Span {
     pub state: String,
     /// Id of the node that sent it.
     pub node: i64,
+    /// Id of its job; empty if it has none.
+    pub job: String,
+    /// The message of its error status; empty if it has none.
+    pub error: String,
 }
 
 /// Stores all spans that it receives. Clones share them.
@@ -76,11 +80,15 @@ impl TraceService for Collector {
 }
 
 fn span(span: v1::Span) -> Span {
-    let node = span
-        .attributes
-        .iter()
-        .find(|pair| pair.key == "snakepit.node_id");
-    let node = match node.and_then(|pair| pair.value.as_ref()?.value.as_ref()) {
+    let attribute = |key: &str| {
+        let pair = span.attributes.iter().find(|pair| pair.key == key)?;
+        pair.value.as_ref()?.value.as_ref()
+    };
+    let job = match attribute("snakepit.job_id") {
+        Some(Value::StringValue(id)) => id.clone(),
+        _ => String::new(),
+    };
+    let node = match attribute("snakepit.node_id") {
         Some(Value::IntValue(number)) => *number,
         _ => 0,
     };
@@ -91,6 +99,8 @@ fn span(span: v1::Span) -> Span {
         name: span.name,
         state: span.trace_state,
         node,
+        job,
+        error: span.status.unwrap_or_default().message,
     }
 }
 

@@ -7,8 +7,9 @@ use snakepit_cluster_tests::collector::{Collector, Span};
 use snakepit_cluster_tests::raw::{any, with_metadata};
 use snakepit_cluster_tests::tools::{call, in_session, wire_request};
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
-use snakepit_proto::session::PutProgramRequest;
+use snakepit_proto::session::jobs_client::JobsClient;
 use snakepit_proto::session::sessions_client::SessionsClient;
+use snakepit_proto::session::{CommitRequest, PutProgramRequest, Submit};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CLIENT: &str = "b7ad6b7169203331";
@@ -99,4 +100,52 @@ async fn the_spans_of_a_call_are_one_tree() {
         );
         assert_eq!(span.state, STATE, "{span:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_span_of_a_failed_attempt_has_an_error_and_its_job() {
+    let (collector, address) = Collector::serve().await;
+    let spec = Spec::nodes(1)
+        .workers_on(1, 1)
+        .adapter("busy")
+        .set("telemetry.otlp_endpoint", format!("\"http://{address}\""));
+    let cluster = Cluster::start(spec).await;
+    cluster.session("s").await;
+    cluster.wait_for_tool(1, &call("pid", json!({}))).await;
+
+    let submit = |tool: &str, arguments| Submit {
+        name: tool.into(),
+        tool: tool.into(),
+        parameters: wire_request(&call(tool, arguments)).parameters,
+        ..Submit::default()
+    };
+    let request = CommitRequest {
+        session_id: "s".into(),
+        submits: vec![
+            submit("set_and_fail", json!({"name": "x", "value": 1})),
+            submit("pid", json!({})),
+        ],
+        ..CommitRequest::default()
+    };
+    let parent = format!("00-{TRACE}-{CLIENT}-01");
+    let request = with_metadata(request, &[("traceparent", parent.as_str())]);
+    let mut jobs = JobsClient::new(cluster.channel(1).await);
+    jobs.commit_jobs(request).await.unwrap();
+
+    let attempts = eventually("the spans have arrived", || async {
+        let spans = collector.trace(TRACE).into_iter();
+        let attempts = spans.filter(|span| span.name == "ToolCall");
+        let attempts: BTreeSet<_> = attempts.map(|span| (span.job, span.error)).collect();
+        match attempts.len() {
+            2 => Ok(attempts),
+            _ => Err(attempts),
+        }
+    })
+    .await;
+    let expected = [
+        ("pid@s", ""),
+        ("set_and_fail@s", "the tool has raised ValueError"),
+    ];
+    let expected = expected.map(|(job, error)| (job.to_owned(), error.to_owned()));
+    assert_eq!(attempts, expected.into());
 }

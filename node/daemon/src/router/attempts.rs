@@ -209,6 +209,12 @@ impl Router {
         match result {
             Ok(outcome) => {
                 span.set(keys::WORKER_ID, || outcome.worker_id.clone());
+                // After a conflict, the tool only runs again.
+                if let Some(error) = &outcome.result.error
+                    && !outcome.result.outdated
+                {
+                    span.set_raised(&error.r#type);
+                }
                 span.end(Code::Ok);
                 if let Some(tool) = atomic_tool {
                     let used = outcome.result.used.iter().map(|used| &used.name);

@@ -167,6 +167,9 @@ pub(super) fn start_span(call: &mut ToolCall, name: &'static str) -> RequestSpan
     span.set(keys::CALL_ID, || call.call_id.clone());
     span.set(keys::SESSION_ID, || call.session_id().to_owned());
     span.set(keys::CORRELATION_ID, || call.correlation_id.clone());
+    if let Some(job) = &call.job {
+        span.set(keys::JOB_ID, || job.id().to_owned());
+    }
     if let Some(below) = span.below() {
         trace = below;
     }

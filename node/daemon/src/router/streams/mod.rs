@@ -100,10 +100,13 @@ impl Router {
         // The span succeeds only if the stream is read to its end.
         let mut span = Some(span);
         Ok(inspect(chunks, move |chunk| {
-            if chunk.is_none()
-                && let Some(span) = span.take()
-            {
-                span.end(Code::Ok);
+            let code = match chunk {
+                Some(Ok(_)) => return,
+                Some(Err(status)) => status.code(),
+                None => Code::Ok,
+            };
+            if let Some(span) = span.take() {
+                span.end(code);
             }
         }))
     }

@@ -35,6 +35,11 @@ class Running(Protocol):
         """The job of the call, if it has one."""
         ...
 
+    @property
+    def trace(self) -> tuple[tuple[str, str], ...]:
+        """The headers of the call's trace context; empty if it has none."""
+        ...
+
     def write(self, stream: Stream, text: str) -> None:
         """Record printed text."""
         ...

@@ -19,7 +19,7 @@ from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._memory import Memory
-from snakepit._transport import _methods
+from snakepit._transport import _methods, _trace_context
 from snakepit._values._durations import to_ms
 
 NODE_ID: Final = 1
@@ -387,6 +387,8 @@ def _identity(submit: sessions.Submit) -> sessions.Submit:
     identity.CopyFrom(submit)
     identity.replace = False
     identity.ClearField("parameters_if_declared")
+    for key in (_trace_context.PARENT, _trace_context.STATE):
+        identity.metadata.pop(key, None)
     return identity
 
 

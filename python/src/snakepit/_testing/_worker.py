@@ -37,7 +37,10 @@ class Worker:
         self.specs = self._host.specs
         self._loop = ToolLoop()
         outbox: Any = self
-        self._runner = Runner(self._host, node, outbox, self._loop, MESSAGE_BYTES_MAX, one_slot=True)
+        # The test gets the exceptions itself.
+        self._runner = Runner(
+            self._host, node, outbox, self._loop, MESSAGE_BYTES_MAX, one_slot=True, logs_failures=False
+        )
         self._sequences = itertools.count(1)
         self._streams: dict[int, queue.SimpleQueue[Chunk | Result]] = {}
         # The job that runs now. There is at most one.

@@ -59,7 +59,7 @@ class AsyncEndpoints(BaseEndpoints):
 
         Raises the error of the last attempt. Its `maybe_done` covers all attempts.
         """
-        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
+        headers = self._headers(method, request, metadata, request_id)
         attempts = self._attempts(method, request, timeout_s, more_time_s)
         while True:
             try:

@@ -11,7 +11,7 @@ from typing import Any, Final
 import grpc
 
 from snakepit._running import current
-from snakepit._transport import _attempts, _methods, _status
+from snakepit._transport import _attempts, _methods, _status, _trace_context
 from snakepit._transport._absence import DefaultTargets, absence_of
 from snakepit._transport._attempts import Attempts
 from snakepit._transport._channels import (
@@ -22,7 +22,7 @@ from snakepit._transport._channels import (
     wants_grpcio,
 )
 from snakepit._transport._histories import Histories
-from snakepit._transport._methods import A, Metadata, Method, Q
+from snakepit._transport._methods import A, Headers, Metadata, Method, Q
 from snakepit._transport._nodes import Nodes, may_follow
 from snakepit.errors import Invalid, SnakepitError
 
@@ -77,6 +77,18 @@ class BaseEndpoints(ABC):
         """The time limit of a request: `timeout_s`, or the default if None. It may be infinite for tools."""
         return _attempts.budget_s(method, timeout_s, self._timeout_s)
 
+    def _headers(self, method: Method[Q, A], request: Q, metadata: Metadata, request_id: str) -> Headers:
+        """The headers of a request, with the current span, or else the trace of the running tool."""
+        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
+        trace = _trace_context.of_current_span()
+        if not trace and self._is_of_client and (call := current.get()) is not None:
+            trace = call.trace
+        # A caller can choose the trace of a call in its metadata, and nodes would prefer the header.
+        if not trace or (method.runs_tool and _trace_context.PARENT in getattr(request, "metadata", ())):
+            return headers
+        names = (_trace_context.PARENT, _trace_context.STATE)
+        return (*(header for header in headers if header[0] not in names), *trace)
+
     def _attempts(
         self,
         method: Method[Q, A],
@@ -112,7 +124,7 @@ class BaseEndpoints(ABC):
         """Send a request to one node. Returns the arguments of a `BaseStream`."""
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
-        headers = _attempts.request_headers(method, self._metadata, metadata, request_id=request_id)
+        headers = self._headers(method, request, metadata, request_id)
         call = self._callable(
             self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
         )(

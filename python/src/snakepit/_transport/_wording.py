@@ -36,6 +36,11 @@ def split_hint(text: str, separator: str = HINT) -> tuple[str, str | None]:
     return (message, hint or None) if found else (text, None)
 
 
+def is_deadline(reason: str) -> bool:
+    """Whether a node gives this reason when it cancels a call at its deadline."""
+    return reason == "the deadline has passed"
+
+
 def missing(text: str) -> str:
     """What was not found: `variable`, `session` or `program`; empty for other things."""
     lower = text.lower()

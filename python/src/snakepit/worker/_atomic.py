@@ -32,13 +32,16 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
     return transaction
 
 
-def add_changes(result: Result, draft: Draft, bytes_max: int) -> None:
+def add_changes(result: Result, draft: Draft, invocation: Invocation, bytes_max: int) -> None:
     """End a transaction, and add its changes to the result. Raises Conflict if it is outdated."""
     request = draft.request()
     if result.success:
         draft.copies.warn()
     if request is None or not result.success:
         return
+    for submit in request.submits:
+        # No request carries the trace of these jobs. Nodes do not count it among their arguments.
+        submit.metadata.update(invocation.trace)
     result.commit = request.SerializeToString()
     size = result.ByteSize()
     if size > bytes_max - FRAME_BYTES:

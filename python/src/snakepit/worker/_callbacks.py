@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._transport import _tool_frames
+from snakepit._transport import _tool_frames, _trace_context
 from snakepit._transport._attempts import TIMEOUT_S
 from snakepit._transport._channels import Tls
 from snakepit._transport._endpoints import Endpoints
@@ -21,11 +20,6 @@ if TYPE_CHECKING:
 
 CORRELATION_HEADER: Final = "x-snakepit-correlation-id"
 _CORRELATION_CHARS_MAX: Final = 256
-# The W3C trace context of a call. A longer trace state is optional and is not passed on.
-_TRACE_PARENT: Final = "traceparent"
-_TRACE_STATE: Final = "tracestate"
-_TRACE_STATE_CHARS_MAX: Final = 512
-_TRACE_PARENT_FORM: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
 
 class Caller(Protocol):
@@ -131,15 +125,7 @@ def _metadata(invocation: Caller) -> Metadata:
     metadata: Metadata = ((CALL_TOKEN, token),) if token else ()
     if _is_header(invocation.correlation_id, _CORRELATION_CHARS_MAX):
         metadata = (*metadata, (CORRELATION_HEADER, invocation.correlation_id))
-    parent, state = (
-        invocation.call.metadata.get(_TRACE_PARENT, ""),
-        invocation.call.metadata.get(_TRACE_STATE, ""),
-    )
-    if _TRACE_PARENT_FORM.fullmatch(parent):
-        metadata = (*metadata, (_TRACE_PARENT, parent))
-        if _is_header(state, _TRACE_STATE_CHARS_MAX):
-            metadata = (*metadata, (_TRACE_STATE, state))
-    return metadata
+    return metadata + _trace_context.of_metadata(invocation.call.metadata)
 
 
 def _remaining_s(invocation: Caller, timeout_s: float | None) -> float:

@@ -10,9 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from snakepit._proto.worker_v1_pb2 import Call, FromWorker, Goodbye, Result, ToWorker
+from snakepit._proto.worker_v1_pb2 import Call, Chunk, FromWorker, Goodbye, Result, Results, ToWorker
+from snakepit._transport import _wording
 from snakepit.errors import NotFound
-from snakepit.worker import _outcome
+from snakepit.worker import _failure_log, _outcome
 from snakepit.worker._async_slots import AsyncSlots
 from snakepit.worker._frames import FrameStream
 from snakepit.worker._host import Host
@@ -39,6 +40,8 @@ from snakepit.worker._tool_loop import ToolLoop
 _SWEEP_MIN_S: Final = 0.002
 _SWEEP_MAX_S: Final = 0.05
 _CHECK_INTERVAL_S: Final = 0.005
+# A caller's deadline passes earlier than the worker's, by the time that the call took to arrive.
+_TRANSIT_S: Final = 0.1
 
 
 class Dispatcher:
@@ -358,6 +361,9 @@ class Dispatcher:
         if invocation.stop_reason is not None:
             # Another cancellation would interrupt the cleanup of an async tool.
             return
+        if kind == DEADLINE or _wording.is_deadline(reason) or _is_due(invocation):
+            # Before the tool is stopped, because that unwinds its stack.
+            _failure_log.timed_out(invocation, self._send_report)
         if invocation.entry.is_async:
             invocation.stop_reason = (kind, reason)
             self._async.cancel(invocation)
@@ -366,6 +372,9 @@ class Dispatcher:
             invocation.credits.stop()
         else:
             invocation.requested_stop = (kind, reason)
+
+    def _send_report(self, report: Chunk) -> None:
+        self._outbox.send(FromWorker(results=Results(chunks=[report])))
 
     def _stop_unstarted(self, sequence: int, kind: str, reason: str) -> bool:
         """Answer a call that has not started, which then never runs. Returns False if it has started."""
@@ -466,6 +475,12 @@ class Dispatcher:
             invocation.executor = ON_SLOTS
             self._on_slots += 1
         return invocation
+
+
+def _is_due(invocation: Invocation) -> bool:
+    """Whether the deadline is so close that a caller who leaves now has timed out."""
+    margin_s = min(_TRANSIT_S, invocation.timeout_ms / 1000 / 4)
+    return invocation.deadline is not None and time.monotonic() >= invocation.deadline - margin_s
 
 
 def _deadline_message(invocation: Invocation) -> str:

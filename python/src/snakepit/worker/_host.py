@@ -108,7 +108,7 @@ class Host:
 def load(
     path: str, *, instance: Instance | None = None, slots: int = 1, concurrency: Concurrency | None = None
 ) -> Host:
-    """Import an adapter, `pkg.mod.Class` or `pkg.mod`. Raises Invalid if this fails or it has no tools."""
+    """Import `pkg.mod`, `pkg.mod.Class` or `pkg.mod:Class`. Raises Invalid if it fails or has no tools."""
     if "" not in sys.path:
         sys.path.insert(0, "")
     host = Host(_import(path), instance=instance, slots=slots)
@@ -132,10 +132,10 @@ def _import(path: str) -> type | ModuleType:
 
 
 def _find(path: str) -> type | ModuleType:
-    module = _module(path)
-    if module is not None:
+    separator = ":" if ":" in path else "."
+    if separator == "." and (module := _module(path)) is not None:
         return module
-    module_path, _, name = path.rpartition(".")
+    module_path, _, name = path.rpartition(separator)
     if not module_path:
         raise _missing(path)
     module = _module(module_path)

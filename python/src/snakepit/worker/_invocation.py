@@ -12,7 +12,8 @@ from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
 from snakepit._running import Stream
-from snakepit._transport._methods import AsyncTransport, Method, Transport
+from snakepit._transport import _trace_context
+from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
 from snakepit.telemetry import Sink
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._entries import Entry
@@ -52,7 +53,9 @@ class Invocation:
         "deadline",
         "draft",
         "entry",
+        "error",
         "executor",
+        "has_timed_out",
         "output",
         "requested_stop",
         "sent",
@@ -60,6 +63,7 @@ class Invocation:
         "stop_reason",
         "task",
         "telemetry",
+        "thread",
         "thread_sensitive",
         "timeout_ms",
         "timer",
@@ -80,6 +84,11 @@ class Invocation:
         self.stop_reason: tuple[str, str] | None = None
         # Why a sync tool of a job should stop. It does so only if it is a generator.
         self.requested_stop: tuple[str, str] | None = None
+        # The id of the thread that runs it; 0 before and after that.
+        self.thread = 0
+        # Its exception, until that is logged.
+        self.error: BaseException | None = None
+        self.has_timed_out = False
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.callbacks: Callbacks
@@ -96,6 +105,11 @@ class Invocation:
     def job(self) -> JobAttempt | None:
         """The job of the call, if it is an attempt of one."""
         return self.call.job if self.call.HasField("job") else None
+
+    @property
+    def trace(self) -> Metadata:
+        """The headers of the call's trace context; empty if it has none."""
+        return _trace_context.of_metadata(self.call.metadata)
 
     @property
     def session(self) -> Session:

@@ -16,6 +16,7 @@ from snakepit._proto.worker_v1_pb2 import Progress
 from snakepit._values import _chunks
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
+from snakepit.worker import _failure_log
 from snakepit.worker._invocation import Invocation
 from snakepit.worker._outbox import Outbox
 from snakepit.worker._outcome import DEADLINE
@@ -82,7 +83,7 @@ class Items:
     def run(self, items: Iterator[Any]) -> Any:
         """Take all items. The caller closes the generator."""
         try:
-            while not self._must_stop():
+            while not self._must_stop(items):
                 try:
                     item = next(items)
                 except StopIteration as end:
@@ -96,7 +97,7 @@ class Items:
         """The same for an async generator."""
         try:
             async for item in items:
-                if self._must_stop():
+                if self._must_stop(items):
                     if not self._invocation.entry.is_async:
                         return None
                     # A generator that never awaits gives its cancellation no chance to arrive. It must arrive
@@ -108,13 +109,15 @@ class Items:
             self._outbox.end_progress(self._invocation.sequence)
         return self._last
 
-    def _must_stop(self) -> bool:
+    def _must_stop(self, items: object) -> bool:
         invocation = self._invocation
         # The dispatcher stops async tools by itself.
         if invocation.stop_reason is None and not invocation.entry.is_async:
             is_late = invocation.deadline is not None and time.monotonic() >= invocation.deadline
             late = (DEADLINE, f"the job's time limit of {invocation.timeout_ms} ms has passed")
             invocation.stop_reason = late if is_late else invocation.requested_stop
+            if is_late:
+                _failure_log.timed_out(invocation, self._outbox.post, items)
         return invocation.stop_reason is not None
 
     def _show(self, item: Any) -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import faulthandler
 import os
 import signal
 import sys
 from collections.abc import Sequence
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
-from snakepit.errors import Invalid, SnakepitError
+from snakepit.errors import Invalid, Refused, SnakepitError
 from snakepit.worker import _failure, _life, _output, _settings
 
 # Processes that tools start inherit this variable, so that the node can find them.
@@ -38,18 +39,33 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
         _failure.report(error)
         _life.exit_now(_life.EXIT_ORPHAN)
     _output.set_up(settings.log_level)
+    # The node reads the stack of a crash from the output. Those of many other threads would displace it.
+    faulthandler.enable(2, all_threads=settings.slots == 1)
+    if sys.breakpointhook is sys.__breakpointhook__:
+        sys.breakpointhook = _breakpoint
     _settings.remove_worker_variables(os.environ)
     os.environ[WORKER_PID] = str(os.getpid())
     # The arguments belong to the worker. An adapter that parses the command line must find it empty.
     del sys.argv[1:]
 
-    from snakepit.worker import _worker
+    from snakepit.worker import _failure_log, _worker
 
     try:
         code = _worker.run(settings)
     except BaseException as error:
         _failure.report(error)
         code = _life.EXIT_WRONG
+    _failure_log.LIMIT.flush()
     # As at the end of a script, but without waiting for threads that tools left running.
     atexit._run_exitfuncs()
     _life.exit_now(code)
+
+
+def _breakpoint(*arguments: Any, **named: Any) -> Any:
+    """Refuse to start pdb, which would read an empty input. A debugger that the user has chosen works."""
+    if os.environ.get("PYTHONBREAKPOINT"):
+        return sys.__breakpointhook__(*arguments, **named)
+    raise Refused(
+        "breakpoint() does not work in a worker, which has no terminal",
+        hint="run the tool in your process with snakepit.testing, or set PYTHONBREAKPOINT in the pool's env",
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final, TypeVar
@@ -14,8 +15,9 @@ from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
 from snakepit._running import current
 from snakepit._tools._callables import take_places
+from snakepit._transport import _trace_context
 from snakepit.errors import Exhausted, Invalid
-from snakepit.worker import _atomic, _children, _jobs, _outcome, _stop_iteration
+from snakepit.worker import _atomic, _children, _failure_log, _jobs, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._chains import Chain, Chains
 from snakepit.worker._constructor import Creations
@@ -49,6 +51,7 @@ class Runner:
         telemetry: Telemetry | None = None,
         main: MainThread | None = None,
         one_slot: bool = False,
+        logs_failures: bool = True,
     ) -> None:
         self._host = host
         self._interface = interface_of(host)
@@ -58,6 +61,7 @@ class Runner:
         self._telemetry = telemetry or Telemetry()
         self._bytes_max = bytes_max
         self._main = main
+        self._logs_failures = logs_failures
         # With several slots, blocking code must not run on the loop, because other tools run there.
         self._to_thread = _call if one_slot else asyncio.to_thread
         self._worker_instance: Any = None
@@ -293,19 +297,21 @@ class Runner:
     def _begin(self, invocation: Invocation, chain: Chain | None) -> None:
         if invocation.entry.is_atomic and invocation.call.atomic:
             invocation.sent = Sent(invocation.call, {} if chain is None else chain.changes)
+        invocation.thread = threading.get_ident()
         invocation.callbacks = self._callbacks
         invocation.telemetry = self._telemetry
         if self._telemetry.on:
             self._telemetry.call_started(invocation)
-        # Every call has its own context, so the variable need not be reset.
+        # Every call has its own context, so the variables need not be reset.
         current.set(invocation)
+        _trace_context.make_current(invocation.call)
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
         encode: Callable[[Any], Any] = tuple if type(value) is _jobs.Encoded else self._interface.encode
         try:
             result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
             if invocation.draft is not None:
-                _atomic.add_changes(result, invocation.draft, self._bytes_max)
+                _atomic.add_changes(result, invocation.draft, invocation, self._bytes_max)
         except (Invalid, Exhausted) as error:
             _jobs.mark_final(error)
             raise
@@ -315,6 +321,7 @@ class Runner:
         return result
 
     def _end(self, invocation: Invocation, chain: Chain | None, result: Result, start_ns: int) -> Result:
+        invocation.thread = 0
         if invocation.draft is not None:
             if invocation.sent is not None:
                 result = _atomic.add_reads(result, invocation.draft, invocation.sent, self._bytes_max)
@@ -326,6 +333,10 @@ class Runner:
             invocation.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:
             self._telemetry.call_ended(invocation, result, start_ns)
+        if not result.success:
+            error, invocation.error = invocation.error, None
+            if self._logs_failures:
+                _failure_log.failed(invocation, result, error)
         return result
 
     def _call(self, invocation: Invocation, instance: Any, context: Any) -> Any:
@@ -367,6 +378,7 @@ class Runner:
 
 
 def _exception_result(invocation: Invocation, error: BaseException, start_ns: int) -> Result:
+    invocation.error = error
     result = _outcome.exception_result(invocation.sequence, error, start_ns)
     if invocation.job is not None:
         _jobs.add_wishes(result.error, error, invocation)

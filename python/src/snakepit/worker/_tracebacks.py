@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from traceback import TracebackException, format_exception
+from traceback import TracebackException, format_exception, walk_tb
+from types import TracebackType
 from typing import Final
 
 _WORKER: Final = os.path.dirname(__file__) + os.sep
@@ -34,6 +35,32 @@ def format_error(error: BaseException, *, keep_all_if_ours: bool = False) -> lis
     if keep_all_if_ours and not any(part.stack for part in _chain(trace)):
         return format_exception(error)
     return list(trace.format())
+
+
+def format_locations(error: BaseException) -> str:
+    """The types and code locations of an exception and its causes, without messages or source lines."""
+    lines: list[str] = []
+    pending, seen = [error], set()
+    while pending:
+        error = pending.pop()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        lines.append(f"{'caused by ' if lines else ''}{type(error).__qualname__}")
+        for frame, line in walk_tb(from_tool(error.__traceback__)):
+            lines.append(f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}')
+        if isinstance(error, BaseExceptionGroup):
+            pending += error.exceptions
+        if (cause := error.__cause__ if error.__suppress_context__ else error.__context__) is not None:
+            pending.append(cause)
+    return "\n".join(lines)
+
+
+def from_tool(trace: TracebackType | None) -> TracebackType | None:
+    """The part of a traceback that begins with the adapter's code."""
+    while trace is not None and trace.tb_frame.f_code.co_filename.startswith(_CALLERS):
+        trace = trace.tb_next
+    return trace
 
 
 def _chain(trace: TracebackException) -> Iterator[TracebackException]:

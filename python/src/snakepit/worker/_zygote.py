@@ -21,6 +21,7 @@ connections and use no accelerator when they are imported, because none of these
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import gc
 import importlib
 import json
@@ -49,6 +50,8 @@ def main(arguments: Sequence[str]) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     # The inherited handler may be different, but this process must wait for its children.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    # Before the adapter is preloaded, so that workers do not replace the signal handlers of its libraries.
+    faulthandler.enable(2)
     _life.die_with_parent()
     node = os.environ.get("SNAKEPIT_NODE_PID", "")
     if node.isascii() and node.isdigit() and os.getppid() != int(node):

@@ -159,6 +159,8 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         return context.json(&json);
     }
     let value = |value: Option<Json>| value.as_ref().map_or_else(Cell::none, Cell::value);
+    let traceback = error.as_ref().map_or("", |error| &error.traceback);
+    let traceback = Cell::toned(traceback.trim_end(), Tone::Long);
     let error = error.map(|error| format!("{}: {}", error.r#type, error.message));
     let retried = retried.map(|position| {
         let (session, tool) = (&job.session_id, &job.tool);
@@ -174,6 +176,7 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         ("progress", value(progress)),
         ("result", value(result)),
         ("error", Cell::text(error.unwrap_or_default())),
+        ("traceback", traceback),
         ("stdout", Cell::toned(stdout.trim_end(), Tone::Long)),
         ("stderr", Cell::toned(stderr.trim_end(), Tone::Long)),
         ("retry", Cell::text(retried.unwrap_or_default())),

@@ -265,7 +265,8 @@ def error_of(job: pb.Job) -> SnakepitError | None:
     elif job.outcome == "deadline":
         # `Unknown` would look like a request that has failed, after which the caller may ask again.
         message = reason or "it has reached its time limit"
-        error = ToolError("DeadlineExceeded", message, hint=hint or "give the job a longer timeout_s")
+        hint = hint or "give the job a longer timeout_s"
+        error = ToolError("DeadlineExceeded", message, job.result.error.traceback, hint=hint)
         _reword(error, f"{subject} has failed: {error}")
     elif job.HasField("result") and not job.result.success:
         error = raised = tools.error_of(job.result)

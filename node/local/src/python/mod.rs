@@ -40,7 +40,8 @@ pub async fn check(python: &str) -> Result {
 
 /// The current directory, if the adapter's module is in it.
 pub fn folder_of(adapter: &str) -> Option<String> {
-    let module = adapter.split('.').next().filter(|name| !name.is_empty())?;
+    let module = adapter.split(['.', ':']).next();
+    let module = module.filter(|name| !name.is_empty())?;
     let folder = std::env::current_dir().ok()?;
     let has = |path: String| folder.join(path).is_file();
     let is_here = has(format!("{module}.py")) || has(format!("{module}/__init__.py"));

@@ -53,7 +53,7 @@ pub(crate) struct Args {
     /// Metadata for the tool; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Print the worker, the duration and the tool's output to standard error
+    /// Print the worker, the duration and the tool's output to standard error; for a stream, only the number of chunks
     #[arg(short, long)]
     verbose: bool,
     /// Print only the tool's output to standard error

@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prost::Message as _;
 use snakepit_proto::worker;
+use tokio::sync::SetOnce;
 
 use crate::state::CallKey;
 
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
+/// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The capacity of one slot, in the unit of `FindJobsRequest`.
 pub(crate) const SLOT_SHARES: u32 = 32;
 
@@ -55,6 +58,7 @@ pub struct JobAttempt {
     deadline: Mutex<Option<Instant>>,
     is_loss_excused: AtomicBool,
     progress: Mutex<Option<Box<worker::Progress>>>,
+    timeout_report: SetOnce<Box<worker::Result>>,
 }
 
 impl JobAttempt {
@@ -70,6 +74,25 @@ impl JobAttempt {
             deadline: Mutex::default(),
             is_loss_excused: AtomicBool::new(false),
             progress: Mutex::default(),
+            timeout_report: SetOnce::new(),
+        }
+    }
+
+    /// The job's id, `NAME@SESSION`.
+    pub fn id(&self) -> &str {
+        &self.description.id
+    }
+
+    /// The stack and the output of its tool at the deadline, if the worker reports them soon.
+    pub async fn timeout_report(&self) -> Option<worker::Result> {
+        let report = tokio::time::timeout(REPORT_TIMEOUT, self.timeout_report.wait()).await;
+        Some(report.ok()?.as_ref().clone())
+    }
+
+    /// Keep the first report, which is an encoded result.
+    pub(crate) fn set_timeout_report(&self, encoded: &[u8]) {
+        if let Ok(report) = worker::Result::decode(encoded) {
+            let _ = self.timeout_report.set(Box::new(report));
         }
     }
 

@@ -20,6 +20,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 1024;
 /// Maximum of most durations.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const CANCEL_GRACE_MS_DEFAULT: u64 = 500;
+const DRAIN_TIMEOUT_MS_DEFAULT: u64 = 6_000;
+/// How long running calls and jobs may continue when their node stops, unless their pool sets `drain_timeout_ms`.
+pub const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(5);
 /// How many times as many heartbeats a busy worker may miss as an idle one. A tool may hold Python's global
 /// lock in foreign code for long; its deadline limits that.
 pub const BUSY_HEARTBEAT_FACTOR: u32 = 12;
@@ -153,6 +156,30 @@ impl From<CancelGrace> for u64 {
     }
 }
 
+/// The value of `drain_timeout_ms`, which remembers whether it was set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct DrainTimeout(Option<u64>);
+
+impl DrainTimeout {
+    /// How long running calls and jobs may continue when their node stops.
+    pub(crate) fn at_stop(self) -> Duration {
+        self.0.map_or(STOP_GRACE_DEFAULT, Duration::from_millis)
+    }
+}
+
+impl From<u64> for DrainTimeout {
+    fn from(ms: u64) -> Self {
+        Self(Some(ms))
+    }
+}
+
+impl From<DrainTimeout> for u64 {
+    fn from(timeout: DrainTimeout) -> Self {
+        timeout.0.unwrap_or(DRAIN_TIMEOUT_MS_DEFAULT)
+    }
+}
+
 /// Declares [`PoolSettings`]. If a setting in `workers` changes, all workers are replaced, because they received it when
 /// they started. Only the node uses the settings in `node`.
 macro_rules! pool_settings {
@@ -275,9 +302,10 @@ pool_settings! {
         /// Timeout for worker startup, including importing the adapter. A worker that exceeds it is stopped, so allow plenty
         /// of time for your largest model to load.
         start_timeout_ms: u64 = 600_000, 1..=DAY_MS;
-        /// How long a draining worker has to exit after finishing its calls. During node shutdown, the calls must also
-        /// finish within this time.
-        drain_timeout_ms: u64 = 6_000, 0..=DAY_MS;
+        /// How long a draining worker has to exit after finishing its calls. If you set it, running calls and jobs also
+        /// get this long to finish when their node shuts down; otherwise they get 5 s. See
+        /// docs/operations/operating.md#stop-a-node.
+        drain_timeout_ms: DrainTimeout = DrainTimeout::default(), 0..=DAY_MS;
         /// Delay before the first restart after a crash or failed start. It doubles each time (exponential backoff).
         backoff_min_ms: u64 = 200, 1..=DAY_MS;
         /// Maximum delay before a restart. The backoff resets once a worker has run for this long. Range:
@@ -485,6 +513,15 @@ mod tests {
         }
         let shown = serde_json::to_value(PoolSettings::default()).unwrap();
         assert_eq!(shown["cancel_grace_ms"], 500);
+    }
+
+    #[test]
+    fn only_an_explicit_drain_timeout_applies_when_the_node_stops() {
+        for (text, ms) in [("", 5_000), ("drain_timeout_ms = 6000", 6_000)] {
+            let settings: PoolSettings = toml::from_str(text).unwrap();
+            assert_eq!(settings.drain_timeout_ms.at_stop().as_millis(), ms);
+            assert_eq!(u64::from(settings.drain_timeout_ms), 6_000);
+        }
     }
 
     #[test]

@@ -48,6 +48,13 @@ def test_output_is_in_the_result_and_the_log(link_and_log: LinkAndLog) -> None:
     assert "WARNING tool.say_both [c2]: err x" in lines
 
 
+def test_output_of_a_sealed_session_is_only_in_the_result(link_and_log: LinkAndLog) -> None:
+    link, log = link_and_log
+    result = link.result(link.call("say_both", session="sealed:1", text="lovelace"))
+    assert (result.stdout, result.stderr) == ("out lovelace", "err lovelace\n")
+    assert not any("lovelace" in line for line in log())
+
+
 def test_output_of_concurrent_calls_is_not_mixed(link_and_log: LinkAndLog) -> None:
     link, _ = link_and_log
     calls = {}

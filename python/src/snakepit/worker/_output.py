@@ -1,8 +1,8 @@
 """The worker's log, and the output of calls.
 
 All output goes to the log on standard error, one line per record. That of calls is also captured for their
-results. Only the runtime's own logger is configured. The root logger and its handlers belong to the adapter,
-as in a script.
+results. That of calls in sealed sessions is only captured, because logs cannot be erased. Only the runtime's
+own logger is configured. The root logger and its handlers belong to the adapter, as in a script.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ _BUFFER_CHARS: Final = 2 * OUTPUT_BYTES_MAX
 _LINE_CHARS_MAX: Final = 4096
 # The node reads the level of a log line from its first word.
 _LEVELS: Final[dict[Stream, str]] = {"stdout": "INFO", "stderr": "WARNING"}
+_SEALED_PREFIX: Final = "sealed:"
+# `snakepit worker logs` shows the output of calls only after this line; see node/pool/src/process/output.rs.
+_OMITS_SEALED: Final = "DEBUG snakepit.worker: output of sealed sessions is not logged\n"
 
 
 class _OneLine(logging.Formatter):
@@ -92,9 +95,10 @@ class _StreamBuffer:
 class CallOutput:
     """The output of one call on both streams. Can be written from several threads."""
 
-    __slots__ = ("_lock", "_name", "_streams")
+    __slots__ = ("_is_sealed", "_lock", "_name", "_streams")
 
-    def __init__(self, tool: str, call_id: str) -> None:
+    def __init__(self, tool: str, call_id: str, session_id: str) -> None:
+        self._is_sealed = session_id.startswith(_SEALED_PREFIX)
         self._lock = threading.Lock()
         self._name = f"tool.{_clean_name(tool)} [{_clean_name(call_id)}]"
         self._streams: dict[Stream, _StreamBuffer] = {}
@@ -105,14 +109,17 @@ class CallOutput:
             buffer = self._streams.get(stream)
             if buffer is None:
                 buffer = self._streams[stream] = _StreamBuffer(f"{_LEVELS[stream]} {self._name}: ")
-            _log(buffer.prefix, buffer.add(text))
+            lines = buffer.add(text)
+            if not self._is_sealed:
+                _log(buffer.prefix, lines)
 
     def fill(self, result: Result, bytes_max: int) -> None:
         """Add the captured output to a result, as far as the result stays below `bytes_max`."""
         room = min(OUTPUT_BYTES_MAX, max(0, bytes_max - result.ByteSize()) // 2)
         with self._lock:
             for stream, buffer in self._streams.items():
-                _log(buffer.prefix, buffer.pop_line())
+                if not self._is_sealed:
+                    _log(buffer.prefix, buffer.pop_line())
                 setattr(result, stream, buffer.tail(room))
 
 
@@ -200,6 +207,8 @@ class _Log:
 
     stream: TextIO | None = None
     captures = True
+    # Written once, before the first output of a call.
+    preamble: str = _OMITS_SEALED
     # Protects the log stream, because text streams are not thread-safe.
     lock = threading.RLock()
 
@@ -221,7 +230,8 @@ def _log(prefix: str, lines: list[str]) -> None:
     text = "".join(f"{prefix}{redact(line)}\n" for line in lines if line)
     # Errors of the log must not fail the tool.
     with _Log.lock, contextlib.suppress(OSError, ValueError):
-        _Log.stream.write(text)
+        _Log.stream.write(_Log.preamble + text)
+        _Log.preamble = ""
 
 
 def _clean_name(name: str) -> str:

@@ -69,7 +69,8 @@ pub use job_rooms::JobRoom;
 pub use pools::Pools;
 pub use reads::Reads;
 pub use settings::{
-    Affinity, BUSY_HEARTBEAT_FACTOR, CancelGrace, Concurrency, Journal, PoolSettings, Start,
+    Affinity, BUSY_HEARTBEAT_FACTOR, CancelGrace, Concurrency, DrainTimeout, Journal, PoolSettings,
+    STOP_GRACE_DEFAULT, Start,
 };
 pub use settings_struct::out_of_range;
 pub use status::{Control, Load};

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use snakepit_proto::cluster::{ReadWorkerLogsResponse, WorkerLogCursor};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
@@ -18,7 +19,7 @@ use crate::pool::shared::Shared;
 use crate::pool::{Pool, STOP_MARGIN};
 use crate::process::orphans;
 use crate::process::spawn::Spawner;
-use crate::settings::{CREDITS_MAX, PoolSettings};
+use crate::settings::{CREDITS_MAX, PoolSettings, STOP_GRACE_DEFAULT};
 use crate::state::{CallKey, ResultSender, split_token};
 use crate::stream::frames;
 use crate::stream::socket::listen_unix;
@@ -236,8 +237,23 @@ impl Pools {
         self.find_in_any(|pool| pool.state().context(key, secret))
     }
 
-    /// Refuse waiting and new calls. Let running calls finish until the deadline or their pool's
-    /// `drain_timeout_ms`, whichever is earlier, then kill the workers. Afterwards no worker process is left.
+    /// The recent output of this node's workers, after a cursor.
+    pub fn worker_logs(&self, after: WorkerLogCursor) -> ReadWorkerLogsResponse {
+        let shared = &self.inner.shared;
+        shared.spawner.output_log.read(shared.node_id, after)
+    }
+
+    /// The longest time that a pool gives its running calls when the node stops, but at least the default.
+    pub fn stop_grace(&self) -> Duration {
+        let removed = self.inner.removed_pools.lock().clone();
+        let (all, removed) = (self.all(), removed.iter().filter_map(Weak::upgrade));
+        let pools = all.iter().cloned().chain(removed);
+        let graces = pools.map(|pool| pool.settings().drain_timeout_ms.at_stop());
+        graces.fold(STOP_GRACE_DEFAULT, Duration::max)
+    }
+
+    /// Refuse waiting and new calls. Let running calls finish until the deadline or the end of their pool's
+    /// grace period, whichever is earlier, then kill the workers. Afterwards no worker process is left.
     pub async fn drain_and_stop(&self, deadline: Instant) {
         self.inner.shared.stop.cancel(deadline);
         let mut ending = std::mem::take(&mut *self.inner.removals.lock());

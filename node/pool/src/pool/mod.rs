@@ -203,11 +203,13 @@ impl Pool {
 
     /// How long a worker may take to end after its calls. If the node stops, this includes the calls.
     pub(crate) fn drain_timeout(&self) -> Duration {
-        let timeout = Duration::from_millis(self.settings().drain_timeout_ms);
-        let deadline = self.shared.stop.deadline();
-        deadline.map_or(timeout, |deadline| {
-            timeout.min(deadline.saturating_duration_since(Instant::now()))
-        })
+        let timeout = self.settings().drain_timeout_ms;
+        match self.shared.stop.deadline() {
+            None => Duration::from_millis(timeout.into()),
+            Some(deadline) => timeout
+                .at_stop()
+                .min(deadline.saturating_duration_since(Instant::now())),
+        }
     }
 
     /// Ask a worker to finish its calls and disconnect. Returns how long it may take.

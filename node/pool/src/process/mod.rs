@@ -5,6 +5,7 @@ pub(crate) mod guard;
 pub(crate) mod orphans;
 mod out_of_memory;
 pub(crate) mod output;
+mod output_log;
 pub(crate) mod spawn;
 pub(crate) mod start;
 pub(crate) mod worker_process;

@@ -18,6 +18,7 @@ use crate::process::descendants::children;
 use crate::process::guard::Guard;
 use crate::process::out_of_memory;
 use crate::process::output::Output;
+use crate::process::output_log::OutputLog;
 use crate::process::worker_process::Process;
 use crate::settings::{INSTANCE, PoolSettings};
 
@@ -55,6 +56,8 @@ pub(crate) struct Spawner {
     pub(crate) instance: String,
     /// Children that this process had before. Other code manages them.
     pub(crate) unrelated_children: BTreeSet<i32>,
+    /// The recent output of all processes.
+    pub(crate) output_log: Arc<OutputLog>,
 }
 
 /// Whether only the node may have this environment variable. The headers of a telemetry exporter contain its
@@ -85,6 +88,7 @@ impl Spawner {
             guard,
             instance,
             unrelated_children,
+            output_log: Arc::new(OutputLog::new()),
         }))
     }
 
@@ -146,7 +150,7 @@ impl Spawner {
         if !settings.cwd.is_empty() {
             command.current_dir(&settings.cwd);
         }
-        let (output, [stdout, stderr]) = Output::capture(name, &settings.name)?;
+        let (output, [stdout, stderr]) = Output::capture(name, &settings.name, &self.output_log)?;
         command
             .envs(environment(settings, |name| std::env::var_os(name)))
             .env(INSTANCE, &self.instance)

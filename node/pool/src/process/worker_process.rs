@@ -130,7 +130,7 @@ impl Process {
         let status = ExitStatus::from_wait(status.ok().flatten());
         self.exit_status = Some(status);
         self.guard.lock().remove(self.pid);
-        self.output.end().await;
+        self.output.end(!status.success()).await;
         status
     }
 

@@ -138,7 +138,7 @@ impl ZygoteProcess {
             env: variables.into_iter().collect(),
             adapter: &settings.adapter,
         })?;
-        let (output, pipes) = Output::capture(worker_id, &settings.name)?;
+        let (output, pipes) = Output::capture(worker_id, &settings.name, &spawner.output_log)?;
         self.socket
             .async_io(Interest::WRITABLE, |socket| {
                 let fds = pipes.each_ref().map(|pipe| pipe.as_fd());

@@ -106,7 +106,7 @@ async fn a_stop_finishes_running_calls_and_refuses_others() {
 async fn a_stop_kills_workers_that_do_not_finish_in_time() {
     let node = TestNode::new(|settings| {
         settings.adapter = "test_tools".into();
-        settings.drain_timeout_ms = 200;
+        settings.drain_timeout_ms = 200.into();
     })
     .await;
     let (pools, mark) = (node.pools.clone(), node.folder.path().join("mark"));

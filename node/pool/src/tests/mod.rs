@@ -101,7 +101,7 @@ impl TestNode {
             python: python(),
             size: 1,
             env: BTreeMap::from([("PYTHONPATH".into(), folder.path().display().to_string())]),
-            drain_timeout_ms: 2_000,
+            drain_timeout_ms: 2_000.into(),
             ..Default::default()
         };
         change(&mut settings);

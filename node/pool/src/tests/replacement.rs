@@ -167,7 +167,7 @@ async fn no_change_of_workers_ends_a_running_call() {
     let node = TestNode::new(|settings| {
         settings.concurrency = Concurrency::Thread;
         settings.slots = 2;
-        settings.drain_timeout_ms = 100;
+        settings.drain_timeout_ms = 100.into();
     })
     .await;
     let original = PoolSettings::clone(&node.pools.all()[0].settings());

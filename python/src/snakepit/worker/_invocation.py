@@ -136,7 +136,7 @@ class Invocation:
         if self.output is None:
             with _OUTPUT_LOCK:
                 if self.output is None:
-                    self.output = CallOutput(self.call.tool, self.call.call_id)
+                    self.output = CallOutput(self.call.tool, self.call.call_id, self.call.session_id)
         self.output.write(stream, text)
 
     def _read_metadata(self, metadata: Mapping[str, str]) -> None:

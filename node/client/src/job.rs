@@ -43,6 +43,16 @@ pub struct JobQuery {
     pub node: u64,
 }
 
+impl JobQuery {
+    /// Selects all jobs in these states.
+    pub fn in_states(states: &[&str]) -> Self {
+        Self {
+            states: states.iter().map(|&state| state.to_owned()).collect(),
+            ..Self::default()
+        }
+    }
+}
+
 /// A part of a list of jobs: first the open ones, and then the ended ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobPage {

@@ -83,7 +83,7 @@ pub use variable::{Assigned, Assignment, Dependency, Registration, SetMany, Vari
 pub use view::{Sample, SessionView, VariableView, ViewSessionRequest};
 pub use watch::{ChangeCause, Update, UpdateStream, WatchQuery};
 pub use worker_pools::{Circuit, Pool};
-pub use workers::{Worker, WorkerAction};
+pub use workers::{ReadWorkerLogsResponse, Worker, WorkerAction, WorkerLogCursor, WorkerLogLine};
 
 /// The type of variables that accept all values.
 pub use snakepit_machine::types::ANY;

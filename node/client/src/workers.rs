@@ -1,7 +1,8 @@
 //! Requests to list and control workers.
 
 use snakepit_proto::cluster::{
-    ControlWorkersRequest, ListWorkersRequest, cluster_client::ClusterClient as Cluster,
+    ControlWorkersRequest, ListWorkersRequest, ReadWorkerLogsRequest,
+    cluster_client::ClusterClient as Cluster,
 };
 
 use crate::call::{Retry, Timeout, rpc};
@@ -10,6 +11,8 @@ use crate::{Client, Indexed};
 
 /// The messages for a worker and for a member of the cluster.
 pub use snakepit_proto::cluster::{Member, Worker};
+/// The messages for the output of workers.
+pub use snakepit_proto::cluster::{ReadWorkerLogsResponse, WorkerLogCursor, WorkerLogLine};
 
 snakepit_machine::text_enum! {
     /// An action on workers. The text is the name in requests.
@@ -40,6 +43,23 @@ impl Client {
     pub async fn list_workers_of_members(&self) -> Result<Vec<(Member, Result<Vec<Worker>>)>> {
         self.call_members(async |client| Ok(client.list_workers().await?.value))
             .await
+    }
+
+    /// The recent output of the workers of a member, through the current node; 0 is the current node itself. The default
+    /// cursor selects all lines that the member has.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if the member does not answer, or runs an earlier release. `Other` if the current node does.
+    pub async fn worker_logs(
+        &self,
+        of_node: u64,
+        after: WorkerLogCursor,
+    ) -> Result<ReadWorkerLogsResponse> {
+        let after = Some(after);
+        let request = ReadWorkerLogsRequest { of_node, after };
+        let answer = self.read(request, rpc!(Cluster::read_worker_logs)).await?;
+        Ok(answer.value)
     }
 
     /// Restart, drain or kill workers of the current node: one worker, the workers of a pool, or all workers if both

@@ -22,7 +22,7 @@ pub(super) enum Permission {
     Audit,
     /// Run programs on the nodes.
     Run,
-    /// Change members and leadership, take snapshots, archive events, control workers, pause jobs.
+    /// Change members and leadership, take snapshots, archive events, control workers and read their output, pause jobs.
     Operate,
     /// Erase the data of a subject permanently.
     Erase,
@@ -73,8 +73,8 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ]),
     ("snakepit.cluster.v1.Audit", Operate, &["ArchiveEvents"]),
     ("snakepit.cluster.v1.Cluster", Operate, &[
-        "ChangeNodes", "ControlWorkers", "DescribeNode", "Initialize", "ReplaceNode", "TakeSnapshot",
-        "TransferLeader",
+        "ChangeNodes", "ControlWorkers", "DescribeNode", "Initialize", "ReadWorkerLogs", "ReplaceNode",
+        "TakeSnapshot", "TransferLeader",
     ]),
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
     ("snakepit.cluster.v1.Cluster", List, &["ListCalls", "ListSessions"]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Time that running requests have to finish when the node stops.
-pub(crate) const REQUESTS_GRACE: Duration = Duration::from_secs(5);
+pub(crate) const REQUESTS_GRACE: Duration = snakepit_pool::STOP_GRACE_DEFAULT;
 
 /// Run a gRPC server until it ends, or until the grace period after `stop` is over.
 pub(crate) async fn with_grace_period(

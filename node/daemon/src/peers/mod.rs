@@ -275,6 +275,23 @@ impl Peers {
         self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
     }
 
+    /// Waits until no other node is draining. Each check waits for new reports, because nodes may be stopped together.
+    pub async fn wait_until_none_drains(&self) {
+        let is_draining = |peer: &Arc<Peer>| {
+            let load = peer.load.locked();
+            let late = load.silent.as_ref();
+            let late = late.filter(|(since, _)| since.elapsed() < LATE_MAX);
+            let report = load.report.as_ref().or(late.map(|(_, report)| report));
+            report.is_some_and(|report| report.is_draining)
+        };
+        while !self.all().is_empty() {
+            tokio::time::sleep(POLL_INTERVAL + RESPONSE_TIMEOUT).await;
+            if !self.all().values().any(is_draining) {
+                return;
+            }
+        }
+    }
+
     /// Whether each node was asked for its pools at least once.
     pub fn are_polled(&self) -> bool {
         self.all().values().all(|peer| peer.load.locked().polls > 0)

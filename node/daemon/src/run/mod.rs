@@ -2,6 +2,7 @@
 //! order.
 
 mod departure;
+mod drain;
 mod founding;
 mod heal;
 mod idle;
@@ -10,7 +11,7 @@ mod servers;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_evidence::terminal::{Keep, Stream};
@@ -109,8 +110,13 @@ fn signing_key(settings: &Settings) -> anyhow::Result<Option<SigningKey>> {
     Ok(Some(key))
 }
 
-/// Run a node with these settings until `stop`.
-pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Result<StopReason> {
+/// Run a node with these settings until `stop_request`.
+pub async fn run(
+    mut settings: Settings,
+    stop_request: CancellationToken,
+) -> anyhow::Result<StopReason> {
+    // During a long drain, this comes well after the request.
+    let stop = CancellationToken::new();
     let metrics = telemetry::Metrics::install()?;
     // Bind the addresses first, so that the node has changed nothing if a port is in use.
     let certificates = Certificates::load(&settings)?;
@@ -167,7 +173,7 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
             settings.node.data_dir.display()
         ),
     }
-    let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop).await?;
+    let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop_request).await?;
     if heal_outcome == HealOutcome::Stopped {
         return Ok(StopReason::Requested);
     }
@@ -241,33 +247,33 @@ pub async fn run(mut settings: Settings, stop: CancellationToken) -> anyhow::Res
     let recorder_stop = CancellationToken::new();
     let recorder = tokio::spawn(router.journal.clone().run_call_log(recorder_stop.clone()));
 
-    let result = tokio::select! {
-        // `stop` also ends a server, so check `stop` first.
-        biased;
-        () = stop.cancelled() => Ok(StopReason::Requested),
-        result = until_dismissed(&node, ignored_rank, dismissal) => result,
-        id = guard.given_id() => take_id(&node, id, configured_id),
-        reason = node.replica.until_disk_is_full() => Err(reason),
-        reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
-        result = leave(&node) => result,
-        () = node.replica.integrity.wants_healing() => Ok(StopReason::NeedsHealing),
-        reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
-        Some(result) = servers.join_next() => Err(match result {
-            Ok(Ok(())) => anyhow::anyhow!("a server stopped unexpectedly"),
-            Ok(Err(error)) => error,
-            Err(error) => error.into(),
-        }),
-    };
-    stop.cancel();
-    tracing::info!("the node is stopping");
-    let stop_jobs = async {
-        if let Some(jobs) = &jobs {
-            jobs.stop(REQUESTS_GRACE).await;
+    // Everything that ends the node without a request.
+    let mut failure = Box::pin(async {
+        tokio::select! {
+            biased;
+            result = until_dismissed(&node, ignored_rank, dismissal) => result,
+            id = guard.given_id() => take_id(&node, id, configured_id),
+            reason = node.replica.until_disk_is_full() => Err(reason),
+            reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
+            result = leave(&node) => result,
+            () = node.replica.integrity.wants_healing() => Ok(StopReason::NeedsHealing),
+            reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
+            Some(result) = servers.join_next() => Err(match result {
+                Ok(Ok(())) => anyhow::anyhow!("a server stopped unexpectedly"),
+                Ok(Err(error)) => error,
+                Err(error) => error.into(),
+            }),
         }
+    });
+    let (result, grace) = tokio::select! {
+        biased;
+        () = stop_request.cancelled() => (Ok(StopReason::Requested), router.pools.stop_grace()),
+        // With this grace period, `drain` does not poll `failure` again.
+        result = &mut failure => (result, REQUESTS_GRACE),
     };
-    let stop_pools = router.pools.drain_and_stop(Instant::now() + REQUESTS_GRACE);
-    // The runner comes first, so that it does not count the workers that are killed at the end as lost.
-    tokio::join!(biased; stop_jobs, stop_pools);
+    stop_request.cancel();
+    tracing::info!("the node is stopping");
+    drain::drain(&node, jobs.as_ref(), grace, &stop, failure).await;
     // Their clients continue on other nodes. An open watch would delay the end of the servers.
     node.end_watches();
     recorder_stop.cancel();

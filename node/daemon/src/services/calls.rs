@@ -1,6 +1,7 @@
 //! Tool calls that another node has accepted and this node runs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
@@ -48,6 +49,7 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
         pools: scope.node.router.pools.capacities(),
         web_address: scope.node.replica.settings.web_address(),
         tools_digest: 0,
+        is_draining: scope.node.is_draining.load(Ordering::Relaxed),
     };
     known_tools::leave_out(&mut report, request.tools_digest);
     Ok((0, report))

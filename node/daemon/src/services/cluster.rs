@@ -40,6 +40,8 @@ service! {
     always "ListSamples" list_samples(ListSamplesRequest) -> ListSamplesResponse = list_samples;
     always "ControlWorkers" control_workers(ControlWorkersRequest)
         -> ControlWorkersResponse = control_workers;
+    always "ReadWorkerLogs" read_worker_logs(ReadWorkerLogsRequest)
+        -> ReadWorkerLogsResponse = read_worker_logs;
     "ChangeNodes" change_nodes(ChangeNodesRequest) -> ChangeNodesResponse = members::change_nodes;
     "DescribeNode" describe_node(DescribeNodeRequest) -> StatusResponse = relay::describe_node;
     "Join" join(JoinRequest) -> JoinResponse = members::join;
@@ -128,6 +130,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         relayed: false,
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
+        stop_grace_ms: node.router.pools.stop_grace().as_millis() as u64,
     };
     Ok((0, response))
 }
@@ -292,6 +295,17 @@ async fn control_workers(
         }
     }
     Ok((0, ControlWorkersResponse { worker_ids }))
+}
+
+async fn read_worker_logs(
+    scope: Scope,
+    request: ReadWorkerLogsRequest,
+) -> Reply<ReadWorkerLogsResponse> {
+    let after = request.after.unwrap_or_default();
+    if ![0, scope.node.replica.id()].contains(&request.of_node) {
+        return relay::worker_logs(&scope, request.of_node, after).await;
+    }
+    Ok((0, scope.node.router.pools.worker_logs(after)))
 }
 
 async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsResponse> {

@@ -21,6 +21,7 @@ pub(crate) mod sessions;
 mod users;
 pub(crate) mod watch;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -49,6 +50,8 @@ pub struct Node {
     pub router: Arc<Router>,
     /// When the node started.
     pub started: Instant,
+    /// Whether the node is stopping, and waits for its calls and jobs.
+    pub(crate) is_draining: AtomicBool,
     /// Limits the number of streams that read many rows.
     row_readers: Arc<Semaphore>,
     /// Sends changes of variables to clients.
@@ -66,6 +69,7 @@ impl Node {
             replica,
             router,
             started: Instant::now(),
+            is_draining: AtomicBool::new(false),
             row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
             watches,
             activity: activity::Activity::default(),

@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, ClientOptions};
-use snakepit_proto::cluster::{DescribeNodeRequest, StatusResponse};
+use snakepit_proto::cluster::{
+    DescribeNodeRequest, ReadWorkerLogsResponse, StatusResponse, WorkerLogCursor,
+};
 use snakepit_raft::ProposeError;
 
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
 
-/// Time limit for another node to return its status.
+/// Time limit for another node to return its status, or the output of its workers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A client of the node with this address, in the name of the caller.
@@ -53,15 +55,39 @@ async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
     Ok((0, StatusResponse { relayed, ..status }))
 }
 
-/// The status of whichever node has the address of a member.
-pub(super) async fn member_status(scope: &Scope, id: u64) -> Reply<StatusResponse> {
+/// The address of a member for clients.
+fn member_address(scope: &Scope, id: u64) -> Result<String, Failure> {
     let status = scope.node.replica.group.status();
     let unknown = || {
         Failure::Invalid(format!(
             "node {id} is not a member; hint: see `snakepit cluster status`"
         ))
     };
-    status_at(scope, &status.address_of(id).ok_or_else(unknown)?.client).await
+    Ok(status.address_of(id).ok_or_else(unknown)?.client.clone())
+}
+
+/// The status of whichever node has the address of a member.
+pub(super) async fn member_status(scope: &Scope, id: u64) -> Reply<StatusResponse> {
+    status_at(scope, &member_address(scope, id)?).await
+}
+
+/// The recent output of the workers of a member.
+pub(super) async fn worker_logs(
+    scope: &Scope,
+    id: u64,
+    after: WorkerLogCursor,
+) -> Reply<ReadWorkerLogsResponse> {
+    let address = member_address(scope, id)?;
+    let client = client(scope, &address, STATUS_TIMEOUT)?;
+    let problem = match client.worker_logs(0, after).await {
+        Ok(logs) if logs.node_id == id => return Ok((0, logs)),
+        Ok(logs) => format!("node {} has its address, {address}", logs.node_id),
+        Err(ClientError::Other(_)) => {
+            "it runs an earlier release, which keeps no worker output; hint: upgrade it, or read its log".into()
+        }
+        Err(error) => format!("it is unreachable: {}", error.message()),
+    };
+    Err(Failure::Refused(problem))
 }
 
 pub(super) async fn describe_node(

@@ -3,6 +3,7 @@
 mod generated_adapters;
 mod job_commands;
 mod local_cluster;
+mod operating;
 mod scripting;
 mod tool_commands;
 mod unreachable_nodes;

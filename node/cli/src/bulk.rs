@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use snakepit_client::{ClientError, Indexed, Page};
+use snakepit_client::{ClientError, Indexed, JobId, Page};
 
 use crate::output::line;
 use crate::{Context, Error, Result, failed, note};
@@ -84,6 +84,28 @@ pub(crate) async fn delete(
     at_once: usize,
     delete: impl AsyncFn(&str) -> Result<bool, ClientError>,
 ) -> Result {
+    let delete = async |name: &str| Ok(delete(name).await?.then(Vec::new));
+    delete_with_jobs(context, kind, names, at_once, None, delete).await
+}
+
+/// How a deletion reports the jobs that it affects.
+pub(crate) struct AffectedJobs {
+    /// The field in JSON.
+    pub field: &'static str,
+    /// The message for each job.
+    pub message: fn(&JobId) -> String,
+}
+
+/// Like [`delete`], but `delete` returns the affected jobs of an object that existed.
+pub(crate) async fn delete_with_jobs(
+    context: &Context,
+    kind: &str,
+    names: &[String],
+    at_once: usize,
+    affected: Option<AffectedJobs>,
+    delete: impl AsyncFn(&str) -> Result<Option<Vec<JobId>>, ClientError>,
+) -> Result {
+    let mut job_ids = Vec::new();
     let (mut deleted, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
     let has_failed = Cell::new(false);
     let remaining = names.iter().take_while(|_| !has_failed.get());
@@ -91,9 +113,19 @@ pub(crate) async fn delete(
     let mut results = std::pin::pin!(stream::iter(deletions).buffered(at_once));
     while let Some((name, result)) = results.next().await {
         match result {
-            Ok(true) if context.is_json() => deleted.push(name),
-            Ok(true) => line(&format!("deleted {name}"))?,
-            Ok(false) => missing.push(name.as_str()),
+            Ok(Some(jobs)) if context.is_json() => {
+                deleted.push(name);
+                job_ids.extend(jobs.iter().map(JobId::to_string));
+            }
+            Ok(Some(jobs)) => {
+                line(&format!("deleted {name}"))?;
+                if let Some(affected) = &affected {
+                    for job in &jobs {
+                        note!("{}", (affected.message)(job));
+                    }
+                }
+            }
+            Ok(None) => missing.push(name.as_str()),
             Err(error) => {
                 has_failed.set(true);
                 failure.get_or_insert(Error::from(error));
@@ -101,7 +133,10 @@ pub(crate) async fn delete(
         }
     }
     if context.is_json() {
-        let json = json!({ "asked": names, "deleted": deleted, "missing": missing });
+        let mut json = json!({ "asked": names, "deleted": deleted, "missing": missing });
+        if let Some(affected) = affected {
+            json[affected.field] = job_ids.into();
+        }
         context.json(&json)?;
     }
     match failure {

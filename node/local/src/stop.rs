@@ -9,18 +9,19 @@ use tokio::time::{Instant, sleep};
 use crate::layout::Layout;
 use crate::record::{NodeRecord, Record};
 
-/// Time limit for nodes to end after SIGTERM.
-const GRACE: Duration = Duration::from_secs(15);
+/// Time limit for nodes to end after their calls and jobs have had their time.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a killed process to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Result for a node that had to be killed.
 pub const KILLED: &str = "killed";
 
-/// Stop all nodes with SIGTERM. Nodes that still run are killed after a time limit, or when `kill_now` ends. Returns the
-/// number of each node, and what happened to it.
+/// Stop all nodes with SIGTERM. `grace` is the time that they give their calls and jobs. Nodes that still run are killed
+/// some time after that, or when `kill_now` ends. Returns the number of each node, and what happened to it.
 pub async fn all(
     record: &Record,
+    grace: Duration,
     kill_now: impl Future<Output = ()>,
 ) -> Result<Vec<(u64, &'static str)>> {
     let mut results = Vec::new();
@@ -30,7 +31,7 @@ pub async fn all(
     }
     tokio::select! {
         // After the time limit, the nodes are killed.
-        _ = wait_until_ended(&record.nodes, GRACE) => {}
+        _ = wait_until_ended(&record.nodes, grace + EXIT_TIMEOUT) => {}
         () = kill_now => {}
     }
     for (node, (_, result)) in record.nodes.iter().zip(&mut results) {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disk;
+mod failures;
 mod jobs;
 mod machine;
 mod ports;

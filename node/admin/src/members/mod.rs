@@ -1,6 +1,7 @@
 //! Begins clusters, and adds and removes members. Also starts and stops those nodes that run on this machine.
 
 mod add;
+mod drain;
 mod from;
 mod join;
 mod remove;

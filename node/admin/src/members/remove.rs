@@ -1,6 +1,6 @@
 //! Removes nodes from a running cluster.
 
-use snakepit_client::{Client, Member};
+use snakepit_client::{Client, JobId, Member};
 use snakepit_evidence::{Result, tell};
 use snakepit_local::{Layout, NodeRecord, Record, stop};
 use tokio::time::Instant;
@@ -20,6 +20,8 @@ pub struct Removed {
     pub are_stopped: bool,
     /// Whether no member has some keys or segments.
     pub is_lost: bool,
+    /// The jobs that the removal has interrupted.
+    pub interrupted: Vec<JobId>,
 }
 
 impl Members<'_> {
@@ -28,7 +30,6 @@ impl Members<'_> {
         let status = client.status().await?;
         let removed = on_this_machine(layout, &status.cluster_id, ids)?;
         change::find_remaining(client, status.members, ids).await;
-        let deadline = Instant::now() + self.wait;
         let members = client.leader_status().await?.members;
         let mut are_stopped = true;
         let is_elsewhere = |id: &&u64| removed.iter().all(|node| node.id != **id);
@@ -45,9 +46,19 @@ impl Members<'_> {
             }
             are_stopped = false;
         }
-        let were_members = members.iter().any(|member| ids.contains(&member.node_id));
-        client.change_nodes(Vec::new(), ids.to_vec()).await?;
-        let members = change::wait(client, &[], ids, deadline).await?;
+        let leaving = members.iter().map(|member| member.node_id);
+        let leaving: Vec<_> = leaving.filter(|id| ids.contains(id)).collect();
+        let were_members = !leaving.is_empty();
+        let drained = self.drain(client, &leaving).await;
+        let deadline = Instant::now() + self.wait;
+        if let Err(error) = client.change_nodes(Vec::new(), ids.to_vec()).await {
+            self.resume(client, &drained).await;
+            return Err(error.into());
+        }
+        let members = change::wait(client, &[], ids, deadline).await;
+        self.resume(client, &drained).await;
+        let interrupted = self.report_interrupted(client, &drained).await;
+        let members = members?;
         let is_lost = change::warn_if_lost(client, self.notes).await;
         if removed.is_empty() && were_members && !is_lost {
             tell!(
@@ -71,6 +82,7 @@ impl Members<'_> {
             members,
             are_stopped,
             is_lost,
+            interrupted,
         })
     }
 }

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
-use snakepit_client::{PutUserRequest, User};
+use snakepit_client::{ClientError, Job, JobQuery, PutUserRequest, User};
 use snakepit_evidence::format::time;
 
-use crate::bulk::DELETIONS_MAX;
+use crate::bulk::{AffectedJobs, DELETIONS_MAX};
 use crate::input::{duration, millis};
 use crate::output::{Cell, Column};
 use crate::{Context, Error, Result, bulk, failed, note};
@@ -38,6 +38,8 @@ pub(crate) enum Verb {
         rights: Rights,
     },
     /// Remove users and revoke their access; their requests and streams are cut off within about two seconds
+    ///
+    /// Their running jobs continue, and the command lists them. Their other jobs are cancelled when they would start.
     Rm {
         /// User names
         #[arg(required = true)]
@@ -128,14 +130,43 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let sentence = format!("updated user {name}; roles: {roles}; sessions: {sessions}");
             context.done(&sentence, &json!({ "name": name }))
         }
-        Verb::Rm { names } => {
-            let client = context.client()?;
-            bulk::delete(context, "user", &names, DELETIONS_MAX, async |name| {
-                Ok(client.remove_user(name).await?.value)
-            })
-            .await
-        }
+        Verb::Rm { names } => remove(context, &names).await,
     }
+}
+
+async fn remove(context: &Context, names: &[String]) -> Result {
+    let client = context.client()?;
+    let affected = Some(AffectedJobs {
+        field: "running_jobs",
+        message: |id| {
+            format!(
+                "warning: job {id} of this user is still running; stop it with `snakepit job cancel`"
+            )
+        },
+    });
+    let running = JobQuery::in_states(&["running"]);
+    let delete = async |name: &str| {
+        if !client.remove_user(name).await?.value {
+            return Ok(None);
+        }
+        let jobs = match client.list_jobs(&running, usize::MAX).await {
+            Ok(jobs) => jobs,
+            // The node runs a release without jobs.
+            Err(ClientError::Other(_)) => Vec::new(),
+            // For example, administrators can remove themselves.
+            Err(error) => {
+                note!(
+                    "warning: cannot list the running jobs of {name}: {}",
+                    error.reason()
+                );
+                Vec::new()
+            }
+        };
+        let is_of_user =
+            |job: &&Job| job.principal_verified && job.principal.split('/').next() == Some(name);
+        Ok(Some(jobs.iter().filter(is_of_user).map(Job::id).collect()))
+    };
+    bulk::delete_with_jobs(context, "user", names, DELETIONS_MAX, affected, delete).await
 }
 
 impl Rights {

@@ -145,6 +145,9 @@ fn job_arguments_are_parsed() {
         "job submit --wait train rate=-1",
         "job submit train --at 2026-11-26T12:00:00+01:00 --when-ended a --when-ended b",
         "job show name",
+        "job cancel name -s demo",
+        "job cancel --all --node 2 --tool t -s demo --state running --dry-run",
+        "job retry --all",
         "job pause --wait 1m",
         "calls --outcome queued,running --outcome ok",
     ] {
@@ -160,6 +163,15 @@ fn job_arguments_are_parsed() {
         "job submit train --name=",
         "job ls --state done",
         "job cancel @demo",
+        // A forgotten id selects no jobs, and an id takes no filters.
+        "job cancel",
+        "job cancel -s demo",
+        "job retry --state failed --tool t",
+        "job retry --all --tool=",
+        "job cancel name --all",
+        "job cancel name --dry-run",
+        "job cancel name --node 1",
+        "job retry name --tool t",
         // This would pause all nodes.
         "job pause --node 0",
         "calls --outcome failed",

@@ -69,5 +69,5 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     if args.detach || was_running {
         return Ok(());
     }
-    run_until_stopped(&layout, &context.client_of(&joining.record)?, stop).await
+    run_until_stopped(context, &layout, &context.client_of(&joining.record)?, stop).await
 }

@@ -78,7 +78,12 @@ pub(super) async fn remove(context: &Context, args: &Remove) -> Result {
         false => "left",
     };
     let sentence = format!("{} {verbs}: {}", subject(ids), votes(&removed.members));
-    let json = json!({ "nodes": ids, "lacks_data": removed.is_lost });
+    let jobs: Vec<_> = removed
+        .interrupted
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let json = json!({ "nodes": ids, "lacks_data": removed.is_lost, "interrupted_jobs": jobs });
     context.done(&sentence, &json)
 }
 

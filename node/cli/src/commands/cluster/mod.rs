@@ -70,6 +70,9 @@ pub(crate) enum Verb {
     /// Join a cluster by invitation: start a node on this machine and run it until Ctrl-C
     Join(join::Args),
     /// Remove nodes from the cluster and stop them
+    ///
+    /// Their running jobs first get time to finish: the longest `drain_timeout_ms` that is set on the node's pools, or
+    /// 5 s. The command names the jobs that it interrupts after that.
     Remove(members::Remove),
     /// Replace a running or lost node with a new one
     Replace(members::Replace),
@@ -134,7 +137,8 @@ async fn down(context: &Context, layout: &Layout) -> Result {
         }),
     ];
     let record = Record::load(layout)?;
-    let results = stop::all(&record, std::future::pending()).await?;
+    let members = context.members(Duration::ZERO);
+    let results = members.stop_all(&record, std::future::pending()).await?;
     context.table(COLUMNS, &results)
 }
 

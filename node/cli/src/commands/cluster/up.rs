@@ -9,7 +9,7 @@ use snakepit_admin::pools::PoolStatus;
 use snakepit_admin::{Connect as _, status};
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
-use snakepit_local::{Layout, RaftSpec, Record, settings, stop};
+use snakepit_local::{Layout, RaftSpec, Record, settings};
 use snakepit_storage::restore::Purpose;
 use tokio::sync::watch;
 
@@ -115,11 +115,12 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     for error in [broken, unready].into_iter().flatten() {
         note!("{error}");
     }
-    run_until_stopped(&layout, &client, stop).await
+    run_until_stopped(context, &layout, &client, stop).await
 }
 
 /// Run the nodes on this machine until Ctrl-C, and then stop them.
 pub(super) async fn run_until_stopped(
+    context: &Context,
     layout: &Layout,
     client: &Client,
     stop: watch::Receiver<u32>,
@@ -129,7 +130,8 @@ pub(super) async fn run_until_stopped(
     note!("stopping the cluster; press Ctrl-C again to kill the nodes");
     // Other commands may have started nodes, too.
     let record = Record::load(layout)?;
-    for (id, result) in stop::all(&record, stop_requested(stop, 2)).await? {
+    let members = context.members(Duration::ZERO);
+    for (id, result) in members.stop_all(&record, stop_requested(stop, 2)).await? {
         note!("node {id} {result}");
     }
     Ok(())

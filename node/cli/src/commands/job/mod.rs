@@ -1,5 +1,6 @@
 //! `snakepit job`: submit jobs, look at them, and control them.
 
+mod bulk;
 mod pause;
 mod submit;
 mod tables;
@@ -49,9 +50,22 @@ pub(crate) enum Verb {
         limit: Option<Duration>,
     },
     /// Cancel a job; its earlier writes and the jobs it submitted are not undone
-    Cancel(Target),
+    ///
+    /// With --all, this cancels every unfinished job that matches the filters, including cron jobs. Waiting jobs go
+    /// first, so that they do not start when the jobs ahead of them end. Exits with 1 if some jobs were not cancelled.
+    Cancel {
+        #[command(flatten)]
+        jobs: bulk::Selection,
+        /// With --all: only jobs currently running on this node
+        #[arg(long, conflicts_with = "id", value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+        node: Option<u64>,
+    },
     /// Resubmit a failed or cancelled job with the same id and arguments
-    Retry(Target),
+    ///
+    /// With --all, this resubmits every failed job that matches the filters; add `--state failed,cancelled` to include
+    /// cancelled ones. Jobs go in submission order, each after the jobs that it waits for. Exits with 1 if some jobs
+    /// were not resubmitted.
+    Retry(bulk::Selection),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
     Pause(pause::PauseArgs),
     /// Resume starting jobs after `job pause` or a restore
@@ -103,8 +117,14 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Ls(args) => list(context, client, args).await,
         Verb::Show(job) => show(context, client, &job.id()).await,
         Verb::Wait { job, limit } => wait(context, client, &job.id(), limit).await,
-        Verb::Cancel(job) => cancel(context, client, &job.id()).await,
-        Verb::Retry(job) => retry(context, client, &job.id()).await,
+        Verb::Cancel { jobs, node } => match jobs.single() {
+            Some(id) => cancel(context, client, &id).await,
+            None => bulk::cancel(context, client, &jobs, node.unwrap_or(0)).await,
+        },
+        Verb::Retry(jobs) => match jobs.single() {
+            Some(id) => retry(context, client, &id).await,
+            None => bulk::retry(context, client, &jobs).await,
+        },
         Verb::Pause(args) => pause::pause(context, client, &args).await,
         Verb::Resume(args) => pause::resume(context, client, &args).await,
     }

@@ -6,12 +6,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_client::{NewSession, Session, SessionQuery, export_from_json, export_to_json};
+use snakepit_client::{
+    Client, ClientError, Job, JobQuery, NewSession, Session, SessionQuery, export_from_json,
+    export_to_json,
+};
 use snakepit_evidence::file;
 use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::SEALED_PREFIX;
 
-use crate::bulk::{DELETIONS_MAX, Targets};
+use crate::bulk::{AffectedJobs, DELETIONS_MAX, Targets};
 use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
 use crate::{Context, Result, bulk, failed, note};
@@ -27,7 +30,7 @@ pub(crate) enum Verb {
         /// Session id
         id: String,
     },
-    /// Delete sessions and their contents
+    /// Delete sessions and their contents, and cancel their unfinished jobs
     Rm {
         #[command(flatten)]
         targets: Targets,
@@ -159,10 +162,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 client.find_sessions(&query, size, token).await
             };
             let ids = targets.resolve(fetch, |session| session.id).await?;
-            bulk::delete(context, "session", &ids, DELETIONS_MAX, async |id| {
-                Ok(client.end_session(id, force).await?.value > 0)
-            })
-            .await
+            remove(context, &client, &ids, force).await
         }
         Verb::Export { id, out } => export(context, &id, out.as_deref()).await,
         Verb::Fork { id, at, new } => fork(context, &id, at, &new).await,
@@ -202,6 +202,27 @@ async fn list(context: &Context, args: List) -> Result {
         client.find_sessions(&query, size, token).await
     });
     context.table_of(&LISTED, COLUMNS, &sessions.await?)
+}
+
+async fn remove(context: &Context, client: &Client, ids: &[String], force: bool) -> Result {
+    let affected = Some(AffectedJobs {
+        field: "cancelled_jobs",
+        message: |id| format!("cancelled job {id}"),
+    });
+    let delete = async |id: &str| {
+        let query = JobQuery {
+            session: id.to_owned(),
+            ..JobQuery::in_states(&Job::OPEN)
+        };
+        let jobs = match client.list_jobs(&query, usize::MAX).await {
+            Err(error @ ClientError::Unavailable(_)) => return Err(error),
+            // The deletion reports a session that is missing or forbidden, and earlier releases have no jobs.
+            jobs => jobs.unwrap_or_default(),
+        };
+        let existed = client.end_session(id, force).await?.value > 0;
+        Ok(existed.then(|| jobs.iter().map(Job::id).collect()))
+    };
+    bulk::delete_with_jobs(context, "session", ids, DELETIONS_MAX, affected, delete).await
 }
 
 async fn export(context: &Context, id: &str, out: Option<&Path>) -> Result {

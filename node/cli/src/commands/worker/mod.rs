@@ -1,5 +1,6 @@
 //! `snakepit worker`: lists and controls the workers that run tools. Requests go to the node that runs a worker.
 
+mod logs;
 mod restart;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,15 @@ pub(crate) enum Verb {
         /// behind an external worker, and the last problem
         #[arg(short, long)]
         wide: bool,
+    },
+    /// Print the recent output of the workers on all nodes; needs the admin role
+    ///
+    /// Each node keeps about 1 MiB in memory, plus the last lines of workers that crashed. What a tool prints during a
+    /// call in a sealed session is left out. With `-o json`, each line is a JSON object.
+    Logs {
+        /// Keep printing new output until Ctrl-C
+        #[arg(short, long)]
+        follow: bool,
     },
     /// Restart workers gracefully to load new code: the new workers start first, then the old ones finish their calls
     Restart {
@@ -95,6 +105,9 @@ const NARROW: [&str; 9] = [
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = context.client()?;
+    if let Verb::Logs { follow } = verb {
+        return logs::run(context, &client, follow).await;
+    }
     let members = Members::fetch(&client, &BTreeSet::new()).await?;
     let began = Instant::now();
     let no_wait = Some(Duration::ZERO);
@@ -118,6 +131,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             };
             (WorkerAction::Restart, id, wait)
         }
+        Verb::Logs { .. } => unreachable!("it needs no list of workers"),
         Verb::Drain { id } => (WorkerAction::Drain, id, no_wait),
         Verb::Kill { id } => (WorkerAction::Kill, id, no_wait),
     };

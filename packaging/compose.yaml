@@ -8,7 +8,8 @@ x-node: &node
   pull_policy: never
   command: [node, --config, /etc/snakepit/node.toml]
   restart: on-failure
-  stop_grace_period: 30s
+  # Enough for pools with a drain_timeout_ms of up to five minutes.
+  stop_grace_period: 330s
 
 services:
   node-1:

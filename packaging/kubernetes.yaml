@@ -40,6 +40,8 @@ spec:
     metadata:
       labels: {app: snakepit}
     spec:
+      # Enough for pools with a drain_timeout_ms of up to five minutes. An idle node stops at once.
+      terminationGracePeriodSeconds: 330
       # The user of the image. Its group may read the node key and write to the volume.
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
       # Only a preference, so that a platform with fewer machines than pods can run them too.

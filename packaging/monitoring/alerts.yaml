@@ -118,6 +118,27 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of calls to pool {{ $labels.pool }} are being lost"
           runbook: docs/operations/operating.md#requests-or-calls-fail
+      - alert: SnakepitToolsFail
+        # A few exceptions in an idle pool are not enough.
+        expr: >-
+          sum by (job, pool) (increase(snakepit_call_total{result="raised"}[15m]))
+          / sum by (job, pool) (increase(snakepit_call_total[15m])) > 0.1
+          and sum by (job, pool) (increase(snakepit_call_total{result="raised"}[15m])) >= 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of calls to pool {{ $labels.pool }} are raising exceptions"
+          runbook: docs/operations/operating.md#tools-or-jobs-fail
+      - alert: SnakepitJobsFail
+        # Every node counts the jobs of the whole cluster.
+        expr: >-
+          max by (job, tool) (increase(snakepit_jobs_ended_total{outcome="failed"}[15m]))
+          / max by (job, tool) (sum without (outcome) (increase(snakepit_jobs_ended_total{outcome!="cancelled"}[15m]))) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of jobs for tool {{ $labels.tool }} in {{ $labels.job }} are failing"
+          runbook: docs/operations/operating.md#tools-or-jobs-fail
       - alert: SnakepitPoolWithoutWorkers
         # A pool that was removed or has the size 0 has no workers either, but none of them fails.
         expr: >-

@@ -89,3 +89,23 @@ def test_jobs_are_stuck_only_if_none_runs(
         f'snakepit_jobs_ended_total{{{labels},outcome="succeeded"}}': ended,
     }
     check(series, {9: [], 12: [alert("JobsStuck", "warning", job="a")] if is_stuck else [], 22: []})
+
+
+@pytest.mark.parametrize(
+    ("name", "metric", "good", "bad"),
+    [
+        ("ToolsFail", "call_total", 'pool="p",result="ok"', 'pool="p",result="raised"'),
+        ("JobsFail", "jobs_ended_total", 'tool="t",outcome="succeeded"', 'tool="t",outcome="failed"'),
+    ],
+)
+@pytest.mark.parametrize("failures_per_minute", [1, 50])
+def test_only_frequent_failures_fire(
+    check: Check, name: str, metric: str, good: str, bad: str, failures_per_minute: int
+) -> None:
+    series = running("a", 50) | {
+        f'snakepit_{metric}{{job="a",instance="a1",{good}}}': "0+100x50",
+        f'snakepit_{metric}{{job="a",instance="a1",{bad}}}': (
+            f"0+{failures_per_minute}x20 {20 * failures_per_minute}+0x29"
+        ),
+    }
+    check(series, {3: [], 15: [alert(name, "warning", job="a")] if failures_per_minute > 1 else [], 40: []})

@@ -50,6 +50,8 @@ _PROGRAMS = ["--bin=snakepit", "--example=tamper"]
 # Stages that only compute get the CPU time in which tests wait.
 _IN_SPARE_TIME = ["nice", "-n", "19"]
 _SIMULATION = str(TARGET / "debug/snakepit-simulation")
+# `soak` runs many more.
+_SIMULATION_SEEDS = "40"
 
 
 def plan(
@@ -77,8 +79,8 @@ def plan(
         spare["lints"] = ["scripts/verify"]
         spare["coverage"] = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
     if "faults" in selected and "rust" in languages:
-        spare["simulation"] = [_SIMULATION, "--seeds", "100"]
-        spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs"]
+        spare["simulation"] = [_SIMULATION, "--seeds", _SIMULATION_SEEDS]
+        spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS]
     # These also run one at a time. The simulation is last, because it can use all cores after the tests.
     for name, command in spare.items():
         stages.append(

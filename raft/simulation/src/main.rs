@@ -3,12 +3,16 @@
 //! machines. The seed determines the whole run.
 //!
 //! ```text
-//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--bugs | --bug NAME]
+//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--bugs | --bug NAME] [--passed N]
 //! ```
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
 //! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
-//! same seed passes without it. `--bug` does this for one of them.
+//! same seed passes without it. `--bug` does this for one of them. With `--passed`, seeds 1 to `N` are not run without
+//! a bug, because a separate run has checked them.
+//!
+//! The search for a bug starts with the seed that `bug_seeds.txt` lists for it. A stale entry only costs time. With
+//! `SNAKEPIT_RECORD=1`, the search updates the file.
 
 // The output is the result of this program.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
@@ -25,8 +29,11 @@ mod transfers;
 mod world;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use openraft_rt::AsyncRuntime as _;
@@ -40,7 +47,12 @@ struct Options {
     repeat: bool,
     /// The known bugs to find.
     bugs: Vec<Bug>,
+    /// Seeds from 1 to this one are known to pass without a bug.
+    passed: u64,
 }
+
+/// One line for each known bug: its name, and the seed that last found it.
+const BUG_SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bug_seeds.txt");
 
 const BUGS: [Bug; 20] = [
     Bug::ReadWithoutBarrier,
@@ -83,6 +95,7 @@ fn options() -> Result<Options, String> {
         from: 1,
         repeat: false,
         bugs: Vec::new(),
+        passed: 0,
     };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -95,6 +108,7 @@ fn options() -> Result<Options, String> {
         match argument.as_str() {
             "--seeds" => options.seeds = number()?,
             "--from" => options.from = number()?,
+            "--passed" => options.passed = number()?,
             "--repeat" => options.repeat = true,
             "--bugs" => options.bugs = [&BUGS[..], &JOB_BUGS].concat(),
             "--bug" => options
@@ -102,7 +116,7 @@ fn options() -> Result<Options, String> {
                 .push(bug_named(&arguments.next().unwrap_or_default())?),
             other => {
                 return Err(format!(
-                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --bugs, --bug NAME"
+                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --bugs, --bug NAME, --passed N"
                 ));
             }
         }
@@ -158,21 +172,31 @@ fn simulate(seed: u64) -> Result<Report, String> {
 
 /// Enable one known bug after another, and check that the simulation finds it.
 fn find_bugs(options: &Options) -> ExitCode {
-    let missed = AtomicU64::new(0);
-    let next = AtomicU64::new(0);
+    let recorded = parse_seeds(&std::fs::read_to_string(BUG_SEEDS).unwrap_or_default());
+    let found = Mutex::new(BTreeMap::new());
+    let [next, missed] = [0; 2].map(AtomicU64::new);
     let bugs = &options.bugs;
     let work = || {
         while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
+            let name = format!("{bug:?}");
             let seeds = options.from..options.from + options.seeds;
+            let seeds = starting_with(recorded.get(&name).copied(), seeds);
             let seeds = seeds.filter(|seed| jobs::is_in_seed(*seed) || !JOB_BUGS.contains(bug));
             let with_bug = |seed, is_planted: bool| {
+                if !is_planted && (1..=options.passed).contains(&seed) {
+                    return Ok(());
+                }
                 plant(is_planted.then_some(*bug));
                 run(seed).map(drop)
             };
             match search(seeds, with_bug) {
-                Ok(finding) => println!("{bug:?}: {finding}"),
+                Ok((seed, violation)) => {
+                    println!("{name}: found with seed {seed}: {violation}");
+                    let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+                    found.insert(name, seed);
+                }
                 Err(reason) => {
-                    println!("{bug:?}: {reason}");
+                    println!("{name}: {reason}");
                     missed.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -185,19 +209,60 @@ fn find_bugs(options: &Options) -> ExitCode {
     });
     let missed = missed.into_inner();
     println!("simulation: {} known bugs, {missed} not found", bugs.len());
+    let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if let Err(error) = record_seeds(recorded, found) {
+        eprintln!("error: cannot write {BUG_SEEDS}: {error}");
+        return ExitCode::FAILURE;
+    }
     ExitCode::from(u8::from(missed > 0))
 }
 
-/// Search for a seed that fails because of a bug. `run` takes a seed, and whether the bug is enabled.
+fn parse_seeds(text: &str) -> BTreeMap<String, u64> {
+    let entries = text.lines().filter_map(|line| {
+        let (name, seed) = line.split_once(' ')?;
+        Some((name.to_owned(), seed.parse().ok()?))
+    });
+    entries.collect()
+}
+
+/// With `SNAKEPIT_RECORD=1`, save the seeds that have found bugs. Otherwise, report how many recorded ones are stale.
+fn record_seeds(
+    mut recorded: BTreeMap<String, u64>,
+    mut found: BTreeMap<String, u64>,
+) -> std::io::Result<()> {
+    found.retain(|name, seed| recorded.get(name) != Some(&*seed));
+    if std::env::var_os("SNAKEPIT_RECORD").is_some_and(|value| value == "1") {
+        recorded.append(&mut found);
+        let lines = recorded.iter().map(|(name, seed)| format!("{name} {seed}"));
+        return std::fs::write(BUG_SEEDS, lines.collect::<Vec<_>>().join("\n") + "\n");
+    }
+    if !found.is_empty() {
+        let stale = found.len();
+        println!(
+            "{stale} bugs needed a search; hint: run with SNAKEPIT_RECORD=1 to save their seeds"
+        );
+    }
+    Ok(())
+}
+
+/// The seeds in order, but starting with `first` if it is one of them.
+fn starting_with(first: Option<u64>, seeds: Range<u64>) -> impl Iterator<Item = u64> {
+    let first = first.filter(|seed| seeds.contains(seed));
+    let others = seeds.filter(move |seed| Some(*seed) != first);
+    first.into_iter().chain(others)
+}
+
+/// Search for a seed that fails because of a bug, and return it with the violation. `run` takes a seed, and whether the
+/// bug is enabled.
 fn search(
     mut seeds: impl Iterator<Item = u64>,
     run: impl Fn(u64, bool) -> Result<(), String>,
-) -> Result<String, String> {
+) -> Result<(u64, String), String> {
     let failure = seeds.find_map(|seed| Some((seed, run(seed, true).err()?)));
     let (seed, violation) = failure.ok_or("not found")?;
     run(seed, false).map_err(|fault| format!("seed {seed} also fails without the bug: {fault}"))?;
     let violation = violation.lines().next().unwrap_or_default();
-    Ok(format!("found with seed {seed}: {violation}"))
+    Ok((seed, violation.to_owned()))
 }
 
 fn threads() -> usize {
@@ -277,9 +342,18 @@ mod tests {
             })
         };
         let found = search_in(|seed, is_planted| seed == 3 && is_planted);
-        assert_eq!(found.unwrap(), "found with seed 3: lost");
+        assert_eq!(found.unwrap(), (3, "lost".to_owned()));
         let real_fault = search_in(|seed, _| seed == 3).unwrap_err();
         assert_eq!(real_fault, "seed 3 also fails without the bug: lost");
         assert_eq!(search_in(|_, _| false).unwrap_err(), "not found");
+    }
+
+    #[test]
+    fn the_recorded_seed_is_tried_first_and_no_seed_is_left_out() {
+        let recorded = parse_seeds("ForgetVote 3\nNoFence 400\n");
+        let order = |name: &str| starting_with(recorded.get(name).copied(), 1..5);
+        assert!(order("ForgetVote").eq([3, 1, 2, 4]));
+        assert!(order("NoFence").eq(1..5));
+        assert!(order("StopEarly").eq(1..5));
     }
 }

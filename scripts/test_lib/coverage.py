@@ -33,7 +33,9 @@ def _listed(names: Collection[str] | None) -> list[str]:
     """The ids of the tests that these suites run. With `None`, all tests, including ignored ones."""
     selection = ["--run-ignored=all"] if names is None else ["-E", suites.filterset(names)]
     rust = _output("cargo", "nextest", "list", "--locked", "--workspace", "--tests", "-Tjson", *selection)
-    python = _output(*PYTEST, "--collect-only", *(pytest_suites(names) if names else ()), "--verbosity=-1")
+    # Without rewritten assertions, pytest uses the bytecode that scripts/setup has compiled.
+    collect = [*PYTEST, "--collect-only", "--assert=plain"]
+    python = _output(*collect, *(pytest_suites(names) if names else ()), "--verbosity=-1")
     return [
         *(
             f"{program['package-name']} {name}"

@@ -7,8 +7,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, NewSession, Registration, WatchQuery};
+use snakepit_cluster_tests::calls::get;
 use snakepit_cluster_tests::command::{snakepit, succeed, text};
+use snakepit_cluster_tests::raw::assert_refused;
 use snakepit_cluster_tests::{Cluster, Spec};
+use tonic::Code;
 
 /// Time to live of a session that expires while the cluster is down.
 const SHORT: Duration = Duration::from_secs(10);
@@ -86,8 +89,17 @@ async fn erased_subjects_stay_erased_and_expired_sessions_live_again() {
         assert_eq!(read(&copy, "short").await, Ok(json!(1)));
         let erased = read(&copy, "sealed:ada").await.unwrap_err();
         assert!(erased.contains("subject ada were erased"), "{erased}");
-        let sealed = read(&copy, "sealed:bo").await;
-        assert_eq!(sealed.is_ok(), has_keys, "{sealed:?}");
+        if has_keys {
+            assert_eq!(read(&copy, "sealed:bo").await, Ok(json!(1)));
+        } else {
+            // A `Client` would retry until its timeout.
+            let sealed = copy
+                .calls(1)
+                .bridge
+                .get_variable(get("sealed:bo", "x"))
+                .await;
+            assert_refused(sealed, Code::Unavailable, "has the key of subject bo");
+        }
     }
 }
 

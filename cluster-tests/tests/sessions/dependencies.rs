@@ -1,190 +1,63 @@
-//! Dependencies between variables: the same on every node, without cycles.
+//! The calls for dependencies between variables. The rules are tested in `raft/machine/tests`.
 
 use snakepit_cluster_tests::calls::{
     Calls, add_dependency, create, delete, get, register, remove_dependency,
 };
 use snakepit_cluster_tests::raw::assert_refused;
 use snakepit_cluster_tests::{Cluster, Spec};
+use snakepit_proto::bridge::Dependency;
 use tonic::Code;
 
-type Names = Vec<(String, String)>;
-
-/// The dependencies and the dependents of a variable, which must be the same on all nodes.
-async fn dependencies_of(nodes: &[Calls], name: &str) -> (Names, Names) {
-    let mut views = Vec::new();
-    for node in nodes {
-        let variable = node
-            .bridge
-            .clone()
-            .get_variable(get("s", name))
-            .await
-            .unwrap()
-            .into_inner()
-            .variable
-            .unwrap();
-        let names = |dependencies: Vec<snakepit_proto::bridge::Dependency>| {
-            dependencies
-                .into_iter()
-                .map(|each| (each.variable, each.kind))
-                .collect()
-        };
-        views.push((names(variable.dependencies), names(variable.dependents)));
-    }
-    assert!(
-        views.iter().all(|each| *each == views[0]),
-        "{name}: {views:?}"
-    );
-    views.remove(0)
+/// The dependencies and the dependents of a variable.
+async fn dependencies_of(node: &mut Calls, name: &str) -> [Vec<Dependency>; 2] {
+    let response = node.bridge.get_variable(get("s", name)).await.unwrap();
+    let variable = response.into_inner().variable.unwrap();
+    [variable.dependencies, variable.dependents]
 }
 
-fn pairs(pairs: &[(&str, &str)]) -> Names {
-    pairs
-        .iter()
-        .map(|(name, kind)| ((*name).to_owned(), (*kind).to_owned()))
-        .collect()
+fn on(variable: &str, kind: &str) -> Vec<Dependency> {
+    vec![Dependency {
+        variable: variable.into(),
+        kind: kind.into(),
+    }]
 }
 
 #[tokio::test]
-async fn dependencies_are_checked_and_replicated() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
-    let nodes = cluster.all_calls();
-    let node = |number: usize| nodes[number % 3].clone();
-    node(0)
-        .bridge
-        .initialize_session(create("s"))
-        .await
-        .unwrap();
-    for name in ["a", "b", "c", "d"] {
-        node(0)
-            .bridge
-            .register_variable(register("s", name, "integer", "0"))
-            .await
-            .unwrap();
+async fn dependencies_are_added_shown_and_removed() {
+    let cluster = Cluster::start(Spec::nodes(1)).await;
+    let mut node = cluster.calls(1);
+    node.bridge.initialize_session(create("s")).await.unwrap();
+    for name in ["a", "b", "c"] {
+        let request = register("s", name, "integer", "0");
+        node.bridge.register_variable(request).await.unwrap();
     }
-    for (step, (from, to, kind)) in [
-        ("a", "b", ""),
-        ("b", "c", "requires"),
-        ("a", "d", "relates"),
-        ("c", "d", "derives"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        assert!(
-            node(step)
-                .bridge
-                .add_dependency(add_dependency("s", from, to, kind))
-                .await
-                .unwrap()
-                .into_inner()
-                .success
-        );
+    for (from, to, kind) in [("a", "b", ""), ("b", "c", "requires")] {
+        let request = add_dependency("s", from, to, kind);
+        let response = node.bridge.add_dependency(request).await.unwrap();
+        assert!(response.into_inner().success);
     }
     assert_eq!(
-        dependencies_of(&nodes, "a").await,
-        (pairs(&[("b", "derives"), ("d", "relates")]), vec![])
+        dependencies_of(&mut node, "b").await,
+        [on("c", "requires"), on("a", "derives")]
     );
-    assert_eq!(
-        dependencies_of(&nodes, "d").await,
-        (vec![], pairs(&[("a", "relates"), ("c", "derives")]))
-    );
-    // Adding it again with another kind changes the kind.
-    node(1)
-        .bridge
-        .add_dependency(add_dependency("s", "a", "b", "requires"))
-        .await
-        .unwrap();
-    assert_eq!(
-        dependencies_of(&nodes, "b").await,
-        (pairs(&[("c", "requires")]), pairs(&[("a", "requires")]))
-    );
-    let before = cluster.agree().await;
-    for (step, (from, to, kind, code, reason)) in [
-        ("c", "a", "", Code::FailedPrecondition, "c -> a -> b -> c"),
-        ("d", "a", "", Code::FailedPrecondition, "-> d"),
-        ("a", "a", "", Code::FailedPrecondition, "a -> a"),
-        (
-            "a",
-            "c",
-            "needs",
-            Code::InvalidArgument,
-            "dependency_type is \"needs\"",
-        ),
-        ("a", "e", "", Code::NotFound, "Variable not found: e"),
-        ("e", "a", "", Code::NotFound, "Variable not found: e"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        assert_refused(
-            node(step)
-                .bridge
-                .add_dependency(add_dependency("s", from, to, kind))
-                .await,
-            code,
-            reason,
-        );
+    for (to, kind, code, reason) in [
+        ("a", "", Code::FailedPrecondition, "c -> a -> b -> c"),
+        ("a", "needs", Code::InvalidArgument, "dependency_type is"),
+        ("e", "", Code::NotFound, "Variable not found: e"),
+    ] {
+        let request = add_dependency("s", "c", to, kind);
+        assert_refused(node.bridge.add_dependency(request).await, code, reason);
     }
-    for (step, (name, reason)) in [("b", "a requires"), ("c", "b requires")]
-        .into_iter()
-        .enumerate()
-    {
-        assert_refused(
-            node(step).bridge.delete_variable(delete("s", name)).await,
-            Code::FailedPrecondition,
-            reason,
-        );
+    let deleted = node.bridge.delete_variable(delete("s", "c")).await;
+    assert_refused(deleted, Code::FailedPrecondition, "b requires");
+    for existed in [true, false] {
+        let request = remove_dependency("s", "a", "b");
+        let response = node.sessions.remove_dependency(request).await.unwrap();
+        assert_eq!(response.into_inner().existed, existed);
     }
     assert_eq!(
-        cluster.agree().await.chain_head,
-        before.chain_head,
-        "nothing has changed"
-    );
-
-    let leader = cluster.leader().await;
-    cluster.kill(&[leader]);
-    cluster.restart(&[leader]).await;
-    assert!(
-        node(2)
-            .sessions
-            .remove_dependency(remove_dependency("s", "a", "b"))
-            .await
-            .unwrap()
-            .into_inner()
-            .existed
-    );
-    assert!(
-        !node(0)
-            .sessions
-            .remove_dependency(remove_dependency("s", "a", "b"))
-            .await
-            .unwrap()
-            .into_inner()
-            .existed
-    );
-    // Without the dependency of `a` on `b`, this is not a cycle.
-    node(1)
-        .bridge
-        .add_dependency(add_dependency("s", "c", "a", ""))
-        .await
-        .unwrap();
-    node(2)
-        .bridge
-        .delete_variable(delete("s", "b"))
-        .await
-        .unwrap();
-    node(2)
-        .bridge
-        .delete_variable(delete("s", "d"))
-        .await
-        .unwrap();
-    assert_eq!(
-        dependencies_of(&nodes, "a").await,
-        (vec![], pairs(&[("c", "derives")]))
-    );
-    assert_eq!(
-        dependencies_of(&nodes, "c").await,
-        (pairs(&[("a", "derives")]), vec![])
+        dependencies_of(&mut node, "b").await,
+        [on("c", "requires"), vec![]]
     );
     cluster.verify().await;
 }

@@ -55,22 +55,6 @@ async fn check_locked(node: &Calls) {
         Code::FailedPrecondition,
         LOCKED,
     );
-    // Even the owner must send the id.
-    assert_refused(
-        bridge
-            .set_variable(with_metadata(set("s", "x", 9), &[ALICE]))
-            .await,
-        Code::FailedPrecondition,
-        LOCKED,
-    );
-    let wrong_id = [ALICE, (OPTIMIZATION_ID, "opt_x_999999")];
-    assert_refused(
-        bridge
-            .set_variable(with_metadata(set("s", "x", 9), &wrong_id))
-            .await,
-        Code::FailedPrecondition,
-        LOCKED,
-    );
     assert_refused(
         bridge
             .register_variable(register("s", "x", "integer", "9"))
@@ -97,31 +81,12 @@ async fn check_locked(node: &Calls) {
         !atomic.success && atomic.new_versions.is_empty() && atomic.errors["x"].contains(LOCKED),
         "{atomic:?}"
     );
-    let partial = bridge
-        .set_variables(set_all("s", &[("x", 9), ("y", 9)], false))
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(
-        partial.success && partial.errors["x"].contains(LOCKED),
-        "{partial:?}"
-    );
-    assert_eq!(partial.new_versions.keys().collect::<Vec<_>>(), ["y"]);
-    for (principal, optimizer) in [(BOB, "opt"), (ALICE, "other"), (BOB, "other")] {
-        let response = bridge
-            .start_optimization(with_metadata(
-                start_optimization("s", "x", optimizer),
-                &[principal],
-            ))
-            .await;
-        assert_refused(response, Code::FailedPrecondition, LOCKED);
-    }
-    for id in ["", "opt_x_999999"] {
-        let response = bridge
-            .stop_optimization(with_metadata(stop_optimization("s", "x", id), &[BOB]))
-            .await;
-        assert_refused(response, Code::FailedPrecondition, LOCKED);
-    }
+    let start = with_metadata(start_optimization("s", "x", "opt"), &[BOB]);
+    let response = bridge.start_optimization(start).await;
+    assert_refused(response, Code::FailedPrecondition, LOCKED);
+    let stop = with_metadata(stop_optimization("s", "x", ""), &[BOB]);
+    let response = bridge.stop_optimization(stop).await;
+    assert_refused(response, Code::FailedPrecondition, LOCKED);
     let response = bridge
         .cleanup_session(with_metadata(clean_up("s", false), &[BOB]))
         .await;
@@ -157,136 +122,67 @@ async fn check_locked(node: &Calls) {
     );
 }
 
+/// Each call once. The rules are tested in `raft/machine/tests`.
 #[tokio::test]
 async fn only_the_owner_writes() {
-    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let cluster = Cluster::start(Spec::nodes(1)).await;
     let nodes = cluster.all_calls();
     register_variables(&nodes).await;
-    let id = start_as_alice(&nodes[0], 60_000).await;
+    let (node, mut bridge) = (&nodes[0], nodes[0].bridge.clone());
+    let id = start_as_alice(node, 60_000).await;
+    check_locked(node).await;
+    assert_eq!(start_as_alice(node, 60_000).await, id, "it is renewed");
+
+    let expires = async || {
+        let response = node.bridge.clone().get_variable(get("s", "x")).await;
+        let x = response.unwrap().into_inner().variable.unwrap();
+        let at = x.optimization_status.unwrap().expires_at.unwrap();
+        (at.seconds, at.nanos)
+    };
+    let before = expires().await;
+    // Times are in milliseconds.
+    tokio::time::sleep(Duration::from_millis(5)).await;
     let owner = [ALICE, (OPTIMIZATION_ID, id.as_str())];
-    for (node, value) in nodes.iter().zip(1..) {
-        check_locked(node).await;
-        assert_eq!(
-            start_as_alice(node, 60_000).await,
-            id,
-            "a renewal gives the same id"
-        );
-        let response = node
-            .bridge
-            .clone()
-            .set_variable(with_metadata(set("s", "x", value), &owner))
-            .await
-            .unwrap();
-        assert_eq!(i64::from(response.into_inner().new_version), 1 + value);
-    }
-    let leader = cluster.leader().await;
-    cluster.kill(&[leader]);
-    cluster.leader().await;
-    for node_id in cluster.up() {
-        check_locked(&cluster.calls(node_id)).await;
-    }
-    cluster.restart(&[leader]).await;
-    let node = |number: usize| nodes[number].bridge.clone();
-    check_locked(&nodes[usize::try_from(leader).unwrap() - 1]).await;
+    let write = with_metadata(set("s", "x", 9), &owner);
+    bridge.set_variable(write).await.unwrap();
+    assert!(expires().await > before, "a write renews the lease");
     let batch = with_metadata(set_all("s", &[("x", 10), ("y", 10)], true), &owner);
-    assert!(
-        node(1)
-            .set_variables(batch)
-            .await
-            .unwrap()
-            .into_inner()
-            .success
-    );
+    let response = bridge.set_variables(batch).await.unwrap();
+    assert!(response.into_inner().success);
 
     // Stop the optimization by its owner, then by its id, then by force.
-    let response = node(2)
-        .stop_optimization(with_metadata(stop_optimization("s", "x", ""), &[ALICE]))
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(
-        (response.success, response.final_value.unwrap().value),
-        (true, b"10".to_vec())
-    );
-    let response = node(0)
-        .stop_optimization(with_metadata(stop_optimization("s", "x", ""), &[ALICE]))
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(!response.success, "there is nothing to stop");
-    node(1)
-        .set_variable(with_metadata(set("s", "x", 11), &[BOB]))
-        .await
-        .unwrap();
-    let new_id = start_as_alice(&nodes[1], 60_000).await;
-    assert_ne!(new_id, id);
-    // The id of the previous optimization is not valid any more.
-    assert_refused(
-        node(2)
-            .set_variable(with_metadata(set("s", "x", 9), &owner))
-            .await,
-        Code::FailedPrecondition,
-        LOCKED,
-    );
-    assert!(
-        node(2)
-            .stop_optimization(with_metadata(stop_optimization("s", "x", &new_id), &[BOB]))
-            .await
-            .unwrap()
-            .into_inner()
-            .success
-    );
-    start_as_alice(&nodes[2], 60_000).await;
-    let force = StopOptimizationRequest {
-        force: true,
-        ..stop_optimization("s", "x", "")
+    let stop = async |principal: (&'static str, &'static str), id: &str, force: bool| {
+        let request = StopOptimizationRequest {
+            force,
+            ..stop_optimization("s", "x", id)
+        };
+        let request = with_metadata(request, &[principal]);
+        let response = node.bridge.clone().stop_optimization(request).await;
+        response.unwrap().into_inner()
     };
-    assert!(
-        node(0)
-            .stop_optimization(with_metadata(force, &[BOB]))
-            .await
-            .unwrap()
-            .into_inner()
-            .success
-    );
-    node(0).set_variable(set("s", "x", 12)).await.unwrap();
+    let stopped = stop(ALICE, "", false).await;
+    assert!(stopped.success);
+    assert_eq!(stopped.final_value.unwrap().value, b"10");
+    assert!(!stop(ALICE, "", false).await.success, "nothing is left");
+    let new_id = start_as_alice(node, 60_000).await;
+    assert_ne!(new_id, id);
+    assert!(stop(BOB, &new_id, false).await.success);
+    start_as_alice(node, 60_000).await;
+    assert!(stop(BOB, "", true).await.success);
+    bridge.set_variable(set("s", "x", 12)).await.unwrap();
 
-    for (lease_ms, reason) in [
-        (-1, "lease_ms is -1"),
-        (999, "lease_ms is 999"),
-        (i64::MAX, "lease_ms is"),
-    ] {
+    for (lease_ms, reason) in [(-1, "lease_ms is -1"), (i64::MAX, "lease_ms is")] {
         let request = StartOptimizationRequest {
             lease_ms,
             ..start_optimization("s", "x", "opt")
         };
-        assert_refused(
-            node(1).start_optimization(request).await,
-            Code::InvalidArgument,
-            reason,
-        );
+        let response = bridge.start_optimization(request).await;
+        assert_refused(response, Code::InvalidArgument, reason);
     }
-    assert_refused(
-        node(1)
-            .start_optimization(start_optimization("s", "x", ""))
-            .await,
-        Code::InvalidArgument,
-        "optimizer_id is empty",
-    );
-    start_as_alice(&nodes[0], 60_000).await;
-    assert_refused(
-        node(1)
-            .cleanup_session(with_metadata(clean_up("s", false), &[BOB]))
-            .await,
-        Code::FailedPrecondition,
-        "force",
-    );
-    let response = node(1)
-        .cleanup_session(with_metadata(clean_up("s", true), &[BOB]))
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(response.resources_cleaned, 3);
+    start_as_alice(node, 60_000).await;
+    let force = with_metadata(clean_up("s", true), &[BOB]);
+    let response = bridge.cleanup_session(force).await.unwrap();
+    assert_eq!(response.into_inner().resources_cleaned, 3);
     cluster.verify().await;
 }
 
@@ -396,39 +292,4 @@ async fn a_lease_ends_only_after_its_last_renewal() {
         starts > 16 && writes >= accepted,
         "{starts} starts, {writes} of {accepted} writes"
     );
-}
-
-#[tokio::test]
-async fn the_owners_writes_renew_the_lease() {
-    let cluster = Cluster::start(Spec::nodes(1)).await;
-    let nodes = cluster.all_calls();
-    register_variables(&nodes).await;
-    let id = start_as_alice(&nodes[0], 60_000).await;
-    let mut before = None;
-    let node = &nodes[0];
-    for value in 1..=3 {
-        let owner = [ALICE, (OPTIMIZATION_ID, id.as_str())];
-        node.bridge
-            .clone()
-            .set_variable(with_metadata(set("s", "x", value), &owner))
-            .await
-            .unwrap();
-        let x = node
-            .bridge
-            .clone()
-            .get_variable(get("s", "x"))
-            .await
-            .unwrap()
-            .into_inner()
-            .variable
-            .unwrap();
-        let expires = x
-            .optimization_status
-            .unwrap()
-            .expires_at
-            .map(|at| (at.seconds, at.nanos));
-        assert!(expires > before, "{expires:?} after {before:?}");
-        before = expires;
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }

@@ -331,8 +331,9 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
         json!({"binary_format": format, "shape": [1], "dtype": "float64"}).to_string()
     };
     let empty: Vec<u8> = Vec::new();
-    let deep = format!("{}{}", "[".repeat(101), "]".repeat(101));
-    // Type, constraints, a valid value, an invalid value with its binary data, and the error.
+    // Type, constraints, a valid value, an invalid value with its binary data, and the error. The rules of all types are
+    // tested in `raft/machine/src/types` and `proto/src/values`.
+    let tensor = r#"{"shape": [1], "data": [1]}"#;
     let cases = [
         (
             "float",
@@ -348,59 +349,9 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             "NaN",
             "0",
             &empty,
-            "value 0.0 is below minimum 0.5",
-        ),
-        ("float", "", "1", "\"x\"", &empty, "must be a number"),
-        ("float", "", "1", "1e400", &empty, "does not fit a float"),
-        (
-            "integer",
-            r#"{"min": 3}"#,
-            "3",
-            "2",
-            &empty,
-            "value 2 is below minimum 3",
-        ),
-        (
-            "integer",
-            r#"{"max": 3, "other_format": []}"#,
-            "3",
-            "4",
-            &empty,
-            "value 4 is above maximum 3",
-        ),
-        (
-            "integer",
-            "",
-            "3",
-            "1.5",
-            &empty,
-            "must be a whole number, got 1.5",
+            "below minimum 0.5",
         ),
         ("integer", "", "3", "true", &empty, "must be an integer"),
-        (
-            "string",
-            r#"{"min_length": 2}"#,
-            "\"e\u{301}e\"",
-            "\"e\u{301}\"",
-            &empty,
-            "must be at least 2 characters, got 1",
-        ),
-        (
-            "string",
-            r#"{"max_length": 2}"#,
-            "\"ab\"",
-            "\"abc\"",
-            &empty,
-            "must be at most 2 characters, got 3",
-        ),
-        (
-            "string",
-            r#"{"pattern": "^a+$"}"#,
-            "\"aa\"",
-            "\"ab\"",
-            &empty,
-            "must match pattern: ^a+$",
-        ),
         (
             "string",
             r#"{"pattern": "a("}"#,
@@ -409,76 +360,11 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             &empty,
             "must match pattern: a(",
         ),
-        (
-            "string",
-            r#"{"enum": ["a", "b"]}"#,
-            "\"b\"",
-            "\"c\"",
-            &empty,
-            "must be one of: a, b",
-        ),
-        ("string", "", "\"x\"", "null", &empty, "cannot be nil"),
-        (
-            "boolean",
-            "",
-            "true",
-            "2",
-            &empty,
-            "must be a boolean (true or false)",
-        ),
-        (
-            "choice",
-            r#"{"choices": ["a", "b"]}"#,
-            "\"a\"",
-            "\"c\"",
-            &empty,
-            "must be one of: a, b",
-        ),
-        ("choice", "", "\"a\"", "1", &empty, "must be a string"),
-        (
-            "module",
-            r#"{"allowed_modules": ["A"]}"#,
-            "\"A\"",
-            "\"B\"",
-            &empty,
-            "must be one of the allowed modules: A",
-        ),
-        (
-            "embedding",
-            r#"{"dimensions": 2}"#,
-            "[1, 2]",
-            "[1]",
-            &empty,
-            "must have exactly 2 dimensions",
-        ),
-        (
-            "embedding",
-            "",
-            "[1]",
-            "[\"x\"]",
-            &empty,
-            "must be a list of numbers",
-        ),
-        (
-            "tensor",
-            r#"{"shape": [1]}"#,
-            r#"{"shape": [1], "data": [1]}"#,
-            r#"{"shape": [2], "data": [1, 2]}"#,
-            &empty,
-            "shape must be [1]",
-        ),
+        ("map", "", "{}", "{\"x\": }", &empty, "not JSON"),
         (
             "tensor",
             "",
-            r#"{"shape": [1], "data": [1]}"#,
-            r#"{"shape": [3], "data": [1]}"#,
-            &empty,
-            "data size doesn't match shape",
-        ),
-        (
-            "tensor",
-            "",
-            r#"{"shape": [1], "data": [1]}"#,
+            tensor,
             &raw(&[2]),
             &eight_bytes,
             "data size doesn't match shape",
@@ -486,15 +372,7 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
         (
             "tensor",
             "",
-            r#"{"shape": [1], "data": [1]}"#,
-            &other_format("pickle"),
-            &eight_bytes,
-            "pickle",
-        ),
-        (
-            "tensor",
-            "",
-            r#"{"shape": [1], "data": [1]}"#,
+            tensor,
             &other_format("erlang_binary"),
             &eight_bytes,
             "erlang_binary",
@@ -507,11 +385,6 @@ async fn invalid_values_are_refused_with_snakepits_messages() {
             &eight_bytes,
             "pickle",
         ),
-        ("map", "", "{}", "[]", &empty, "must be a map"),
-        ("map", "", "{}", "{\"x\": }", &empty, "not JSON"),
-        ("list", "", "[]", "{}", &empty, "must be a list"),
-        ("list", "", "[]", &deep, &empty, "101 levels deep"),
-        ("null", "", "null", "0", &empty, "must be null"),
     ];
     let mut expected = BTreeMap::new();
     for (number, (type_name, constraints, valid, cases, payload, reason)) in

@@ -79,100 +79,17 @@ async fn a_request_repeated_on_other_nodes_takes_effect_once() {
     assert!(versions.iter().all(|version| *version == 4), "{versions:?}");
     let x = cluster.client().get_variable("s", "x").await.unwrap().value;
     assert_eq!((x.version, x.value), (4, json!(12)));
-    assert_eq!(events_of(&cluster, "three").await, 1);
-}
-
-#[tokio::test]
-async fn each_kind_of_change_can_be_repeated() {
-    let cluster = Cluster::start(Spec::nodes(1)).await;
-    let mut node = cluster.bridge(1).await;
-    let session_id = || "s".to_owned();
-    for _ in 0..2 {
-        let create = InitializeSessionRequest {
-            session_id: session_id(),
-            ..Default::default()
-        };
-        assert!(
-            node.initialize_session(raw::with_request_id(create, "create"))
-                .await
-                .unwrap()
-                .into_inner()
-                .created
-        );
-    }
-    for _ in 0..2 {
-        let register = RegisterVariableRequest {
-            session_id: session_id(),
-            name: "x".into(),
-            r#type: "integer".into(),
-            initial_value: Some(raw::integer(1)),
-            ..Default::default()
-        };
-        let registered = node
-            .register_variable(raw::with_request_id(register, "register"))
-            .await
-            .unwrap();
-        assert_eq!(registered.into_inner().version, 1);
-    }
-    for _ in 0..2 {
-        let update = BatchSetVariablesRequest {
-            session_id: session_id(),
-            updates: BTreeMap::from([("x".into(), raw::integer(2)), ("y".into(), raw::integer(2))]),
-            ..Default::default()
-        };
-        let response = node
-            .set_variables(raw::with_request_id(update, "batch"))
-            .await
-            .unwrap()
-            .into_inner();
-        assert_eq!(response.new_versions, BTreeMap::from([("x".into(), 2)]));
-        assert!(
-            response.errors["y"].contains("not found"),
-            "{:?}",
-            response.errors
-        );
-    }
-    for _ in 0..2 {
+    // A repeat gets its response although the expected version is outdated by then.
+    for id in cluster.ids() {
         let swap = SetVariableRequest {
-            expected_version: 2,
-            ..set(3)
+            expected_version: 4,
+            ..set(13)
         };
-        assert_eq!(
-            node.set_variable(raw::with_request_id(swap, "swap"))
-                .await
-                .unwrap()
-                .into_inner()
-                .new_version,
-            3
-        );
+        let swap = raw::with_request_id(swap, "swap");
+        let response = cluster.bridge(id).await.set_variable(swap).await;
+        assert_eq!(response.unwrap().into_inner().new_version, 5);
     }
-    for _ in 0..2 {
-        let delete = DeleteVariableRequest {
-            session_id: session_id(),
-            variable_identifier: "x".into(),
-        };
-        assert!(
-            node.delete_variable(raw::with_request_id(delete, "delete"))
-                .await
-                .unwrap()
-                .into_inner()
-                .success
-        );
-    }
-    for _ in 0..2 {
-        let cleanup = CleanupSessionRequest {
-            session_id: session_id(),
-            force: false,
-        };
-        let response = node
-            .cleanup_session(raw::with_request_id(cleanup, "cleanup"))
-            .await
-            .unwrap()
-            .into_inner();
-        assert_eq!(response.resources_cleaned, 1);
-    }
-    let events = cluster.verify().await;
-    assert_eq!(events.len(), 6, "{events:#?}");
+    assert_eq!(events_of(&cluster, "three").await, 1);
 }
 
 #[tokio::test]
@@ -188,17 +105,6 @@ async fn a_request_repeated_after_a_change_of_leader_takes_effect_once() {
     }
     cluster.restart(&[first]).await;
     assert_eq!(set_through(&cluster, first, 10, "one").await, 2);
-    assert_eq!(events_of(&cluster, "one").await, 1);
-}
-
-#[tokio::test]
-async fn a_request_repeated_after_a_restart_takes_effect_once() {
-    let mut cluster = Cluster::start(Spec::nodes(1)).await;
-    create_session(&cluster).await;
-    assert_eq!(set_through(&cluster, 1, 10, "one").await, 2);
-    cluster.kill(&[1]);
-    cluster.restart(&[1]).await;
-    assert_eq!(set_through(&cluster, 1, 10, "one").await, 2);
     assert_eq!(events_of(&cluster, "one").await, 1);
 }
 

@@ -12,7 +12,8 @@ use snakepit_proto::headers::{PRINCIPAL, REQUEST_ID};
 use tonic::Code;
 
 const WRITERS: usize = 25;
-const WRITES: usize = 80;
+/// Enough for more than 1,024 versions, and for two pages of the largest size.
+const WRITES: usize = 44;
 const VERSIONS: usize = 1 + WRITERS * WRITES;
 
 /// A change that a writer has made.

@@ -7,6 +7,7 @@ use std::fs;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
+use futures_util::future::join_all;
 use prost::Message as _;
 use prost::encoding::{message, string, uint32};
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -210,15 +211,17 @@ async fn each_role_allows_what_the_file_says() {
     let mut text = HEADER.to_owned();
     for method in schema.methods() {
         let (path, request) = &method;
-        for token in &refused {
+        // A node delays refusals, and concurrent requests share that delay.
+        let refusals = refused.iter().map(async |token| {
             let message = schema.request(request, SESSIONS[0].1);
             let code = send(&channel, path, message, token.as_deref()).await;
             assert_eq!(code, Code::Unauthenticated, "{path} with {token:?}");
-        }
-        let mut roles = Vec::new();
-        for user in &users {
-            roles.extend(allowed(&channel, &schema, &method, user).await);
-        }
+        });
+        let roles = users
+            .iter()
+            .map(|user| allowed(&channel, &schema, &method, user));
+        let (_, roles) = tokio::join!(join_all(refusals), join_all(roles));
+        let roles: Vec<_> = roles.into_iter().flatten().collect();
         let roles = match roles.is_empty() {
             true => "-".to_owned(),
             false => roles.join(" "),

@@ -41,11 +41,6 @@ async fn the_submitter_keeps_a_job_that_an_operator_retries() {
     shop.submit("s", sum()).await.unwrap();
     assert_eq!(shop.get("s", "sum").await.position, retried.position);
     assert_eq!(bob.get("s", "sum").await.refusal_kind, "denied");
-    assert_refused(
-        bob.submit("s", sum()).await,
-        Code::AlreadyExists,
-        "another user",
-    );
 
     next_steps_have_derived_keys(&cluster, &shop).await;
 }

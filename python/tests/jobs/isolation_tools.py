@@ -12,6 +12,8 @@ from tests.jobs.outside import Outside
 if gate := os.environ.get("START_GATE"):
     while not Path(gate).exists():
         time.sleep(0.02)
+    if Path(gate).read_text():
+        raise ImportError("this version is broken")
 
 
 @tool

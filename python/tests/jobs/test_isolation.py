@@ -122,7 +122,8 @@ def test_atomic_jobs_queue_after_a_conflict(session: Session, outside: Outside) 
     assert len(outside.visits()) < 400
 
 
-def test_a_loading_pool_keeps_its_jobs_after_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_a_pool_without_workers_keeps_its_jobs_after_a_restart(tmp_path: Path, is_broken: bool) -> None:
     gate = tmp_path / "gate"
     gate.touch()
     with running(1, isolation_tools, 1, env={"START_GATE": str(gate)}) as nodes:
@@ -130,13 +131,13 @@ def test_a_loading_pool_keeps_its_jobs_after_a_restart(tmp_path: Path) -> None:
         client.put_pool("any", pool_of(old_tools, 1) | {"adapter": "tests.support.adapters.AsyncPlain"})
         client.pause_jobs()
         job = client.submit("echo", text="mine")
-        gate.unlink()
+        gate.write_text("broken") if is_broken else gate.unlink()
         nodes.cluster.kill(1)
         nodes.cluster.start(1)
         client.resume_jobs()
-        assert client.submit("other").result(WAIT_S) == ["other", {}]
+        assert client.submit("other", pool="" if is_broken else "any").result(WAIT_S) == ["other", {}]
         assert job.status().state == "ready"
-        gate.touch()
+        gate.write_text("")
         assert job.result(WAIT_S) == "mine"
 
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs,
-    StopOutcome, StoppedJob,
+    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs, StopOutcome,
+    StoppedJob,
 };
 
 use super::index::{OpenAttempt, open_job};

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, Rejection, RejectionKind,
+    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, Rejection,
+    RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;

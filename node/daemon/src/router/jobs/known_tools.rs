@@ -1,5 +1,5 @@
-//! Remembers the tools of this node's pools across restarts, in `tools.json` in the data directory. While a pool loads or is
-//! broken, this keeps its jobs from an adapter that accepts any name, or from an offer with the same tool.
+//! Remembers the tools of this node's pools across restarts, in `tools.json` in the data directory. While a pool cannot
+//! start, this keeps its jobs from an adapter that accepts any name, or from an offer with the same tool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -47,11 +47,6 @@ impl KnownTools {
             }
         }));
         known
-    }
-
-    /// Whether a pool had a tool when it last ran. `None` if it has never run here.
-    pub(super) fn had(&self, pool: &str, tool: &str) -> Option<bool> {
-        Some(self.0.locked().get(pool)?.contains(tool))
     }
 
     /// Whether any pool had a tool when it last ran.

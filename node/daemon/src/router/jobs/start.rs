@@ -70,11 +70,11 @@ impl JobWorkers {
     /// accept any name, and the result of a job that they take in its place would be final.
     fn may_have_owner(&self, tool: &str) -> bool {
         let (router, known) = (&self.router, &self.known_tools);
-        let mut starting = router.starting_pools("").into_iter();
         !router.peers.are_polled()
             || router.peers.is_late_with(tool, "")
             || known.any_had(tool)
-            || starting.any(|pool| known.had(&pool.name, tool).is_none())
+            // New code may have any tool.
+            || !router.starting_pools("").is_empty()
     }
 
     /// `None` if the pool no longer has the tool.

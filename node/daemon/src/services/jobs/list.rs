@@ -39,10 +39,13 @@ pub(crate) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<List
             "a tool cannot list the jobs of all sessions; hint: name its session".into(),
         ));
     }
-    let (states, size) = (
+    let (mut states, size) = (
         states(&request.states)?,
         page_size("page_size", request.page_size, PAGE_SIZE)?,
     );
+    // A prefetched job has a running attempt, but shows as ready. Both filters select it.
+    let hides_running = states.contains(&JobState::Ready) && !states.contains(&JobState::Running);
+    states.extend(hides_running.then_some(JobState::Running));
     let search = Search {
         state: node.replica.state.clone(),
         states,
@@ -58,6 +61,8 @@ pub(crate) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<List
         .read_blocking(move |state| Ok(state.with_view(|rows| search.page(rows, barrier.time_ms))));
     let mut page = read.await??;
     reasons::add(node, &mut page.jobs).await?;
+    page.jobs
+        .retain(|job| !hides_running || job.state != JobState::Running.name());
     Ok((barrier.index, page))
 }
 

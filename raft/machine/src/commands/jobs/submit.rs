@@ -13,7 +13,8 @@ use crate::commands::{Context, DecideError, Work};
 use crate::job::{Waiters, stored_digest};
 use crate::{
     DIGEST_BYTES, EVENT_BYTES, ISOLATION_SINCE, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
-    JobRow, JobRows as _, Limits, Payload, Rejection, Rows, check_job_name, stored, submit_digest,
+    JobRow, JobRows as _, JobState, Limits, Payload, Rejection, Rows, check_job_name, stored,
+    submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -68,7 +69,8 @@ pub struct SubmitJob {
 /// What a submit does if its name is in use, by an open job or by an ended one that is still stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Replace {
-    /// Nothing, if that job is equal and [belongs to](JobRow::belongs_to) the same user. Otherwise the rejection is `AlreadyExists`.
+    /// Nothing, if that job is equal. Otherwise the rejection is `AlreadyExists`, as it is for another user's job that has
+    /// failed or was cancelled.
     #[default]
     Never,
     /// It takes the name, and cancels that job if it is open. But an equal, open cron job is left alone.
@@ -236,13 +238,14 @@ impl SubmitJob {
         }
     }
 
-    /// The equal job of another user must not stand for this submit, whose caller could neither read nor retry it.
+    /// The failed or cancelled job of another user must not stand for this submit, whose caller could not retry it.
     fn check_same_user(&self, job: &JobRow, submitter: &str) -> Result<(), Rejection> {
-        if job.belongs_to(&self.user) || job.belongs_to(submitter) {
+        let is_given_up = matches!(job.state(), JobState::Failed | JobState::Cancelled);
+        if !is_given_up || job.belongs_to(&self.user) || job.belongs_to(submitter) {
             return Ok(());
         }
         Err(Rejection::already_exists(format!(
-            "job {} exists, and belongs to another user; hint: choose another name, or replace the job",
+            "job {} belongs to another user, and has failed or was cancelled; hint: choose another name, or replace the job",
             job.id()
         )))
     }

@@ -22,13 +22,12 @@ fn retry_as(machine: &mut Machine, user: &str, name: &str) {
 }
 
 #[test]
-fn the_equal_job_of_another_user_does_not_stand_for_a_submit() {
+fn the_cancelled_job_of_another_user_does_not_stand_for_a_submit() {
     let mut machine = with_jobs(vec![of("ann", "a")]);
-    for _ in ["open", "ended"] {
-        let effects = machine.run(T0, submit(vec![of("bob", "a")]));
-        assert_refused(&effects, RejectionKind::AlreadyExists, "another user");
-        machine.accept(T0, cancel("a"));
-    }
+    machine.accept(T0, submit(vec![of("bob", "a")]));
+    machine.accept(T0, cancel("a"));
+    let effects = machine.run(T0, submit(vec![of("bob", "a")]));
+    assert_refused(&effects, RejectionKind::AlreadyExists, "another user");
     machine.version = Some(JOBS_SINCE);
     machine
         .run(T0, submit(vec![of("bob", "a")]))

@@ -137,21 +137,26 @@ impl State {
         }
     }
 
-    /// Close the circuits that a call has passed, and forget their failures.
+    /// A tool has returned. This ends every run of failures, and closes the circuits that the call has passed.
     pub(super) fn record_success(&mut self, ticket: &Ticket) {
         let tool = ticket.call.tool();
-        let Some(circuits) = self.circuits.get_mut(tool).filter(|_| !ticket.is_job()) else {
+        let Some(circuits) = self.circuits.get_mut(tool) else {
             return;
         };
-        let mut was_tripped = std::mem::take(&mut circuits.shared).is_tripped();
-        if let Some(circuit) = circuits.of_caller(ticket) {
-            was_tripped |= circuit.is_tripped();
-            circuits.callers.remove(&ticket.call.principal.name);
+        let mut has_closed = false;
+        if !ticket.is_job() || !circuits.shared.is_tripped() {
+            has_closed = std::mem::take(&mut circuits.shared).is_tripped();
         }
-        if circuits.callers.is_empty() {
+        if let Some(circuit) = circuits.of_caller(ticket) {
+            has_closed |= std::mem::take(circuit).is_tripped();
+        }
+        circuits
+            .callers
+            .retain(|_, (circuit, _)| circuit.is_tripped());
+        if circuits.callers.is_empty() && !circuits.shared.is_tripped() {
             self.circuits.remove(tool);
         }
-        if was_tripped {
+        if has_closed {
             let change = (tool.to_owned(), Circuit::default());
             self.effects.circuit_changes.push(change);
         }

@@ -133,6 +133,16 @@ fn own_timeouts_open_a_circuit_only_for_that_user_and_that_timeout() {
 }
 
 #[test]
+fn any_success_ends_a_callers_run_of_timeouts() {
+    let mut bench = Bench::new(1, 8, 8);
+    for _ in 0..3 {
+        bench.time_out("ann", Some(250));
+        let key = bench.call_as("bob", None).unwrap();
+        bench.send_result(1, key, 50_000, None);
+    }
+}
+
+#[test]
 fn the_pools_own_timeout_opens_the_circuit_for_everyone() {
     let mut bench = Bench::new(1, 8, 8);
     bench.time_out("ann", None);

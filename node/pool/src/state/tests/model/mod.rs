@@ -9,6 +9,7 @@ mod job_log;
 mod workers;
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -53,6 +54,7 @@ const FOREVER: Duration = Duration::from_secs(1_000_000);
 type Event = Box<dyn FnOnce(&mut World)>;
 
 struct World {
+    seed: u64,
     state: State,
     now: Instant,
     random: StdRng,
@@ -77,7 +79,6 @@ struct World {
 
 impl World {
     fn new(seed: u64, size: usize, slots: u32, is_asyncio: bool) -> Self {
-        println!("seed {seed}: {size} workers with {slots} slots, asyncio: {is_asyncio}");
         let settings = PoolSettings {
             size,
             slots,
@@ -86,6 +87,7 @@ impl World {
         };
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = Self {
+            seed,
             state: State::new(Arc::new(settings)),
             now: Instant::now(),
             import_time: ms(random.random_range(20..3_000)),
@@ -138,6 +140,11 @@ impl World {
 
     /// Run until all work has ended.
     fn run(&mut self) {
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| self.run_events()));
+        assert!(result.is_ok(), "seed {}", self.seed);
+    }
+
+    fn run_events(&mut self) {
         let began = self.now;
         while self.open > 0 {
             let ((time, _), event) = self.events.pop_first().unwrap();

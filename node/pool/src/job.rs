@@ -9,8 +9,6 @@ use prost::Message as _;
 use snakepit_proto::worker;
 use tokio::sync::SetOnce;
 
-use crate::state::CallKey;
-
 /// Maximum size of the progress of an attempt.
 const PROGRESS_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for the report of a timeout. A worker that is stuck in native code or is older sends none.
@@ -52,7 +50,7 @@ pub struct JobCapacity {
 #[derive(Debug)]
 pub struct JobAttempt {
     /// The key of its reservation.
-    pub(crate) key: CallKey,
+    pub(crate) key: u64,
     pub(crate) description: worker::JobAttempt,
     pub(crate) terms: JobTerms,
     deadline: Mutex<Option<Instant>>,
@@ -66,7 +64,7 @@ impl JobAttempt {
     pub const TINY_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// An attempt that has no worker yet. The tool gets `description`.
-    pub(crate) fn new(key: CallKey, description: worker::JobAttempt, terms: JobTerms) -> Self {
+    pub(crate) fn new(key: u64, description: worker::JobAttempt, terms: JobTerms) -> Self {
         Self {
             key,
             description,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::assignment::Assigned;
 use crate::error::CallError;
 use crate::events;
-use crate::state::ticket::Dispatched;
+use crate::state::effects::Dispatched;
 use crate::state::worker::{HeldCall, Worker};
 use crate::state::{CallKey, ResultSender, State, Ticket};
 

@@ -15,8 +15,6 @@ use crate::state::{
 };
 use crate::stream::connection::WorkerKey;
 
-/// The queue timeout of reservations and jobs. After it, another node can have the job.
-pub(crate) const JOB_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long after their last result slots are offered to jobs although calls have them. Otherwise, a steady stream of calls
 /// would starve jobs.
 pub(super) const TURNOVER: Duration = Duration::from_secs(1);

@@ -18,6 +18,7 @@ mod admission;
 mod cancelled;
 pub(crate) mod circuit;
 mod dispatch;
+mod effects;
 mod jobs;
 mod quarantine;
 mod results;
@@ -33,10 +34,10 @@ use snakepit_proto::bridge::ToolSpec;
 
 pub(crate) use self::admission::Timer;
 use self::circuit::Circuits;
+pub(crate) use self::effects::Effects;
 use self::jobs::Credit;
-pub(crate) use self::jobs::JOB_WAIT_MAX;
 use self::quarantine::Quarantine;
-pub(crate) use self::ticket::{Effects, ResultSender, Ticket, split_token};
+pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
 use crate::settings::PoolSettings;
 use crate::stream::connection::WorkerKey;
@@ -53,6 +54,8 @@ const NEWEST_WEIGHT: f32 = 0.125;
 /// Maximum number of replaced workers of one place that still finish their calls. Another one is replaced only when one
 /// of them has ended.
 pub(crate) const REPLACED_MAX: usize = 4;
+/// The queue timeout of reservations and jobs. After it, another node can have the job.
+pub(crate) const JOB_WAIT_MAX: Duration = Duration::from_millis(500);
 /// A worker without a result for this long loses the calls that wait there.
 pub(crate) const STALL: Duration = Duration::from_millis(20);
 

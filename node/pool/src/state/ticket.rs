@@ -1,19 +1,16 @@
-//! An admitted call, and the effects of state changes.
+//! An admitted call.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use snakepit_proto::worker as worker_proto;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::call::{CallContext, CallOutcome, CallResult, ToolCall};
+use crate::call::{CallContext, CallOutcome, ToolCall};
 use crate::error::CallError;
 use crate::job::JobAttempt;
 use crate::settings::{Affinity, PoolSettings};
-use crate::state::circuit::Circuit;
 use crate::state::{CallKey, JOB_WAIT_MAX};
-use crate::stream::connection::Connection;
 
 /// Maximum size of a call, in bytes, that is kept after it was sent, so that it can move to another worker.
 /// Larger calls never wait at a worker.
@@ -215,42 +212,4 @@ pub(crate) fn split_token(token: &str) -> Option<(CallKey, u128)> {
     }
     let key = u64::from_str_radix(&token[..16], 16).ok()?;
     Some((key, u128::from_str_radix(&token[16..], 16).ok()?))
-}
-
-/// A call that was assigned to a worker. Only recorded if events have a subscriber.
-pub(crate) struct Dispatched {
-    pub(crate) queue_time: Duration,
-    pub(crate) context: CallContext,
-    pub(crate) correlation_id: String,
-}
-
-/// What must follow a change of the state, without the lock.
-#[derive(Default)]
-pub(crate) struct Effects {
-    pub(crate) answers: Vec<(ResultSender, Result<CallOutcome, CallError>)>,
-    /// Reservations that have got a slot.
-    pub(crate) granted: Vec<oneshot::Sender<()>>,
-    pub(crate) wake: Vec<Arc<Connection>>,
-    pub(crate) queue_times: Vec<Duration>,
-    /// From admission to answer.
-    pub(crate) finished: Vec<(Duration, CallResult)>,
-    pub(crate) calls_moved: u64,
-    /// Tools whose circuit has changed, with the new circuit.
-    pub(crate) circuit_changes: Vec<(String, Circuit)>,
-    pub(crate) dispatched: Vec<Dispatched>,
-}
-
-impl Effects {
-    /// Answer the callers and wake the workers. Call this without the lock.
-    pub(crate) fn apply(self) {
-        for (reply, answer) in self.answers {
-            reply.send(answer);
-        }
-        for granted in self.granted {
-            let _ = granted.send(());
-        }
-        for connection in self.wake {
-            connection.wake();
-        }
-    }
 }

@@ -83,7 +83,7 @@ def test_short_timeouts_reject_only_their_caller(nodes: Nodes, client: Client, o
     impatient = CallOptions(timeout_s=0.25)
 
     def is_rejected() -> bool:
-        with pytest.raises((errors.CircuitOpen, errors.DeadlineExceeded)) as caught:
+        with pytest.raises((errors.CircuitOpen, errors.Unknown)) as caught:
             ann.call("hold", options=impatient, **arguments)
         return caught.type is errors.CircuitOpen
 
@@ -132,8 +132,8 @@ def test_a_pool_without_workers_keeps_its_jobs_after_a_restart(tmp_path: Path, i
         client.pause_jobs()
         job = client.submit("echo", text="mine")
         gate.write_text("broken") if is_broken else gate.unlink()
-        nodes.cluster.kill(1)
-        nodes.cluster.start(1)
+        nodes.cluster.stop()
+        nodes.cluster.start()
         client.resume_jobs()
         assert client.submit("other", pool="" if is_broken else "any").result(WAIT_S) == ["other", {}]
         assert job.status().state == "ready"

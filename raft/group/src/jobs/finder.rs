@@ -65,9 +65,9 @@ async fn serve(
     let mut known: Option<Queues> = None;
     let mut waiting: Vec<Waiting> = Vec::new();
     loop {
-        let wake_at = waiting.first().map(|first| {
+        let wake_at = waiting.iter().map(|it| it.deadline).min().map(|deadline| {
             let release = known.as_ref().and_then(Queues::next_release);
-            release.map_or(first.deadline, |release| release.min(first.deadline))
+            release.map_or(deadline, |release| release.min(deadline))
         });
         tokio::select! {
             biased;
@@ -100,14 +100,17 @@ async fn serve(
     }
 }
 
-/// Answer the requests that get jobs or have waited long enough, the oldest one first. Returns the others.
+/// Answer the requests that get jobs or have waited long enough. Returns the others.
+///
+/// Pools take turns. Otherwise, one that cannot run a job could get it again each time its reservation ends.
 fn answer(
     store: &StateBackend,
     queues: &mut Queues,
-    asked: Vec<Waiting>,
+    mut asked: Vec<Waiting>,
     now: Instant,
 ) -> io::Result<Vec<Waiting>> {
     let mut left = Vec::new();
+    asked.sort_by_cached_key(|waiting| queues.last_turn_of(&waiting.request));
     for waiting in asked {
         let jobs = queues.choose(store, &waiting.request, now)?;
         if jobs.is_empty() && now < waiting.deadline {

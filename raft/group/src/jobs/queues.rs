@@ -33,6 +33,8 @@ pub(super) struct Queues {
     lanes: BTreeMap<LaneId, Lane>,
     /// Number of jobs that were suggested.
     turns: u64,
+    /// The number of the last turn of each pool, by node and name.
+    pool_turns: BTreeMap<(u64, String), u64>,
 }
 
 /// The queues of one tool and pool. There is one for each principal.
@@ -92,8 +94,9 @@ struct Source<'a> {
 impl Queues {
     /// Follow the changes of the rows. Without them, begin again.
     pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
-        if changes.is_none() || self.lanes.len() > LANES_MAX {
+        if changes.is_none() || self.lanes.len().max(self.pool_turns.len()) > LANES_MAX {
             self.lanes.clear();
+            self.pool_turns.clear();
         }
         for (key, exists) in changes.into_iter().flatten() {
             let RowKey::Ready(key) = key else {
@@ -124,6 +127,12 @@ impl Queues {
     pub(super) fn next_release(&self) -> Option<Instant> {
         let ends = self.lanes.values().flat_map(|lane| lane.reserved.values());
         ends.min().copied()
+    }
+
+    /// When the pool of a request last got a job; 0 if never.
+    pub(super) fn last_turn_of(&self, request: &FindJobsRequest) -> u64 {
+        let pool = (request.node_id, request.pool.clone());
+        self.pool_turns.get(&pool).copied().unwrap_or(0)
     }
 
     /// Choose jobs for a request, and reserve them.
@@ -163,6 +172,10 @@ impl Queues {
             *allowed -= 1;
             room = room.saturating_sub(source.shares);
             sources.push_back(source);
+        }
+        if !jobs.is_empty() {
+            self.pool_turns
+                .insert((request.node_id, request.pool.clone()), self.turns);
         }
         Ok(jobs)
     }

@@ -122,20 +122,27 @@ def test_atomic_jobs_queue_after_a_conflict(session: Session, outside: Outside) 
     assert len(outside.visits()) < 400
 
 
-@pytest.mark.parametrize("is_broken", [False, True])
-def test_a_pool_without_workers_keeps_its_jobs_after_a_restart(tmp_path: Path, is_broken: bool) -> None:
+def test_a_loading_or_broken_pool_keeps_its_jobs(tmp_path: Path) -> None:
     gate = tmp_path / "gate"
-    gate.touch()
-    with running(1, isolation_tools, 1, env={"START_GATE": str(gate)}) as nodes:
+    with running(1, old_tools, 1) as nodes:
         client = nodes.client
         client.put_pool("any", pool_of(old_tools, 1) | {"adapter": "tests.support.adapters.AsyncPlain"})
+        client.put_pool("late", pool_of(isolation_tools, 1) | {"env": {"START_GATE": str(gate)}})
+        wait_until(lambda: {"any", "late"} <= {worker.pool for worker in client.workers()})
+        assert client.submit("other", pool="any").result(WAIT_S) == ["other", {}]
+        job = client.submit("echo", text="mine")
+        # The catch-all pool learns of the tools that have jobs once a second.
+        time.sleep(1.5)
+        gate.touch()
+        assert job.result(WAIT_S) == "mine"
+
         client.pause_jobs()
         job = client.submit("echo", text="mine")
-        gate.write_text("broken") if is_broken else gate.unlink()
+        gate.write_text("broken")
         nodes.cluster.stop()
         nodes.cluster.start()
         client.resume_jobs()
-        assert client.submit("other", pool="" if is_broken else "any").result(WAIT_S) == ["other", {}]
+        assert client.submit("other").result(WAIT_S) == ["other", {}]
         assert job.status().state == "ready"
         gate.write_text("")
         assert job.result(WAIT_S) == "mine"

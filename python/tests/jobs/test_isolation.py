@@ -22,8 +22,9 @@ pytestmark = needs_nodes
 THREADS = {"concurrency": "thread", "slots": 16, "breaker_failures": 5}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def nodes() -> Iterator[Nodes]:
+    """A new node for each test, because most of them leave workers that are being replaced."""
     with running(1, isolation_tools, 1, **THREADS) as nodes:
         yield nodes
 
@@ -83,7 +84,7 @@ def test_short_timeouts_reject_only_their_caller(nodes: Nodes, client: Client, o
     impatient = CallOptions(timeout_s=0.25)
 
     def is_rejected() -> bool:
-        with pytest.raises((errors.CircuitOpen, errors.Unknown)) as caught:
+        with pytest.raises(errors.SnakepitError) as caught:
             ann.call("hold", options=impatient, **arguments)
         return caught.type is errors.CircuitOpen
 

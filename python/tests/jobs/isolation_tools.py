@@ -8,23 +8,13 @@ from pathlib import Path
 
 from snakepit import Transaction, durable, tool
 from tests.jobs.outside import Outside
+from tests.jobs.waiting_tools import echo, hold  # noqa: F401
 
 if gate := os.environ.get("START_GATE"):
     while not Path(gate).exists():
         time.sleep(0.02)
     if Path(gate).read_text():
         raise ImportError("this version is broken")
-
-
-@tool
-def hold(outside: str, text: str) -> str:
-    Outside(outside).hold(text)
-    return text
-
-
-@tool
-def echo(text: str = "") -> str:
-    return text
 
 
 @tool

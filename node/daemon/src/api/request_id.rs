@@ -25,12 +25,12 @@ pub(super) async fn with_content(
     if is_sealed(session_id) && !WITHOUT_VALUES.contains(&context.name) {
         // The log keeps the id for ever. With a plain digest, anybody could try out values.
         context.check_session(session_id)?;
-        let key = replica.session_key(context, session_id).await?;
+        let key = replica.sealer().session_key(context, session_id).await?;
         let key = key.ok_or_else(|| Rejection::no_session(session_id))?;
         id = format!("{prefix}:{:.32}", hex(&key.digest(id.as_bytes())));
     }
     let session_id = match session_id {
-        "" => replica.enter_jobs(context, "").await?,
+        "" => scope.node.jobs.enter_jobs(context, "").await?,
         id => id.to_owned(),
     };
     let prefix = prefix.to_owned();

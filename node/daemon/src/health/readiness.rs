@@ -85,7 +85,7 @@ impl ReadyChecks for Readiness {
             }
             _ => leader(&status, has_leader),
         };
-        let missing = replica.missing().describe();
+        let missing = replica.completeness.missing().describe();
         let (log, log_detail) = log(replica.integrity.standing());
         let (space, free_bytes) = replica.space();
         let disk_detail = format!("{} MiB are free", free_bytes >> 20);

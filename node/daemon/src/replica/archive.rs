@@ -30,15 +30,22 @@ pub(super) enum ArchiveRepair {
     Incomplete,
 }
 
-impl Replica {
+/// This node's archived segments.
+#[derive(Debug)]
+pub(crate) struct Archive {
+    pub replica: Arc<Replica>,
+}
+
+impl Archive {
     /// Archive events up to a position or a time. Returns the new segments.
     pub(crate) async fn archive_events(
         &self,
         context: &RequestContext,
         through: Option<Through>,
     ) -> Result<(u64, cluster::ArchiveEventsResponse), Failure> {
-        let mut index = self.barrier(context).await?.index;
+        let mut index = self.replica.barrier(context).await?.index;
         let (archived, through) = self
+            .replica
             .read_blocking(move |state| {
                 let through = match through {
                     Some(Through::Position(position)) => position,
@@ -48,7 +55,7 @@ impl Replica {
                 Ok((state.head().archived, through))
             })
             .await?;
-        let position = self.state.head().position;
+        let position = self.replica.state.head().position;
         if through == 0 || through > position {
             return Err(Failure::Invalid(format!(
                 "events up to {through} cannot be archived, the log has {position} events; hint: use a position or a time that exists"
@@ -58,6 +65,7 @@ impl Replica {
         while first <= through {
             let last = through.min(first + SEGMENT_EVENTS_MAX - 1);
             let segment = self
+                .replica
                 .read_blocking(move |state| state.seal(first, last))
                 .await?;
             let body = Body::ArchiveEvents(ArchiveEvents {
@@ -69,20 +77,24 @@ impl Replica {
             // Without the request id, because one request can propose several segments. A retry skips archived events.
             let mut origin = context.origin.as_ref().clone();
             origin.request_id.clear();
-            match self.propose_with_origin(context, origin, body).await? {
+            match self
+                .replica
+                .propose_with_origin(context, origin, body)
+                .await?
+            {
                 (proposed_index, Answer::Done { .. }) => index = proposed_index,
                 _ => return Err(request_id_reused()),
             }
             first = last + 1;
         }
-        self.wait_until_applied(context, index).await?;
+        self.replica.wait_until_applied(context, index).await?;
         let segments = self.read_segments(archived).await?;
         Ok((index, cluster::ArchiveEventsResponse { segments }))
     }
 
     /// The segments with events after a position.
     async fn read_segments(&self, after: u64) -> Result<Vec<cluster::Segment>, Failure> {
-        let read = self.read_blocking(move |state| {
+        let read = self.replica.read_blocking(move |state| {
             let mut rows = state.segments()?;
             rows.retain(|row| row.first > after);
             rows.iter().map(|row| to_message(state, row)).collect()
@@ -93,18 +105,18 @@ impl Replica {
     /// The segments of the log, and where this node stores the events of each.
     pub(crate) async fn list_segments(&self) -> Result<cluster::ListSegmentsResponse, Failure> {
         Ok(cluster::ListSegmentsResponse {
-            node_id: self.id(),
+            node_id: self.replica.id(),
             segments: self.read_segments(0).await?,
         })
     }
 
     /// Move archived events to segment files, copy missing segments, and free disk space, until `stop`.
-    pub async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
         // The last archived position that was checked, and until when this check is enough.
         let mut settled: Option<(u64, Instant)> = None;
         let (mut freed, mut reread_for) = (None, Vec::new());
-        while let Some(index) = self.next_check(&stop).await {
-            let leaving = self.leaving_members();
+        while let Some(index) = self.replica.completeness.next_check(&stop).await {
+            let leaving = self.replica.completeness.leaving_members();
             if leaving.iter().any(|id| !reread_for.contains(id)) {
                 if let Err(failure) = self.find_damaged_segments().await {
                     tracing::error!(?failure, "the archive cannot be read");
@@ -112,12 +124,14 @@ impl Replica {
                 }
                 reread_for = leaving;
             }
-            let archived = self.state.head().archived;
+            let archived = self.replica.state.head().archived;
             let is_settled =
                 settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
             let mut has_moved = false;
-            if is_settled && !self.members_change() {
-                self.update_completeness(|completeness| completeness.segments.index = index);
+            if is_settled && !self.replica.completeness.members_change() {
+                self.replica
+                    .completeness
+                    .update(|completeness| completeness.segments.index = index);
             } else {
                 let is_done = self.sync_segments(index, &mut has_moved).await;
                 let is_done = is_done
@@ -126,20 +140,23 @@ impl Replica {
                     .unwrap_or(false)
                     .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
-            self.free_space(&mut freed, has_moved).await;
+            self.replica.free_space(&mut freed, has_moved).await;
         }
     }
 
     /// Read all segments, and remember those that are damaged.
     async fn find_damaged_segments(&self) -> Result<Vec<SegmentRow>, Failure> {
-        let damaged = self.read_blocking(|state| state.damaged_segments()).await?;
-        self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
+        let damaged = self
+            .replica
+            .read_blocking(|state| state.damaged_segments())
+            .await?;
+        self.replica.completeness.current().damaged = damaged.iter().map(|row| row.first).collect();
         Ok(damaged)
     }
 
     /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
     async fn sync_segments(&self, index: u64, has_moved: &mut bool) -> Result<bool, Failure> {
-        let read = self.read_blocking(|state| {
+        let read = self.replica.read_blocking(|state| {
             let rows = state.segments()?.into_iter();
             rows.map(|row| match state.standing(&row)? {
                 SegmentStanding::Moved if !state.opens(&row) => Ok((SegmentStanding::Missing, row)),
@@ -149,16 +166,20 @@ impl Replica {
         });
         let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
         // An operator may have brought an intact file.
-        if !self.completeness().damaged.is_empty() && !self.members_change() {
-            let known = self.completeness().damaged.clone();
+        if !self.replica.completeness.current().damaged.is_empty()
+            && !self.replica.completeness.members_change()
+        {
+            let known = self.replica.completeness.current().damaged.clone();
             let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
             rows.retain(|row| known.contains(&row.first));
             let damaged = self
+                .replica
                 .read_blocking(|state| state.damaged_among(rows))
                 .await?;
-            self.completeness().damaged = damaged.iter().map(|row| row.first).collect();
+            self.replica.completeness.current().damaged =
+                damaged.iter().map(|row| row.first).collect();
         }
-        let damaged = self.completeness().damaged.clone();
+        let damaged = self.replica.completeness.current().damaged.clone();
         let missing = segments.iter().filter(|(standing, row)| {
             *standing == SegmentStanding::Missing || damaged.contains(&row.first)
         });
@@ -167,7 +188,7 @@ impl Replica {
             ..Lack::default()
         };
         for (_, row) in missing {
-            self.update_completeness(|completeness| {
+            self.replica.completeness.update(|completeness| {
                 completeness.segments.missing = lack.missing;
                 completeness.segments.lost = completeness.segments.lost.min(lack.missing);
             });
@@ -179,14 +200,20 @@ impl Replica {
                 }
             }
         }
-        let mut is_done =
-            self.update_completeness(|completeness| completeness.segments.settle(lack, index));
+        let mut is_done = self
+            .replica
+            .completeness
+            .update(|completeness| completeness.segments.settle(lack, index));
         let held = segments
             .into_iter()
             .filter(|(standing, _)| *standing == SegmentStanding::Held);
         for (_, row) in held {
             let (first, last) = (row.first, row.last);
-            match self.read_blocking(move |state| state.move_out(&row)).await {
+            match self
+                .replica
+                .read_blocking(move |state| state.move_out(&row))
+                .await
+            {
                 Ok(()) => {
                     tracing::info!(first, last, "events were moved to the archive");
                     *has_moved = true;
@@ -227,16 +254,16 @@ impl Replica {
         unasked: &mut BTreeSet<u64>,
     ) -> io::Result<bool> {
         let (first, last) = (row.first, row.last);
-        for member in self.group.status().members {
+        for member in self.replica.group.status().members {
             let from = member.id;
-            if from == self.id() || unasked.contains(&from) {
+            if from == self.replica.id() || unasked.contains(&from) {
                 continue;
             }
-            let client = CopyClient::new(self.group.local(), from, &member.address);
-            match client.pull_segment(&self.state, row).await {
+            let client = CopyClient::new(self.replica.group.local(), from, &member.address);
+            match client.pull_segment(&self.replica.state, row).await {
                 Ok(()) => {
                     tracing::info!(first, last, from, "a segment was copied into the archive");
-                    self.completeness().damaged.remove(&first);
+                    self.replica.completeness.current().damaged.remove(&first);
                     return Ok(true);
                 }
                 Err(error) if error.is_not_found() => {}

@@ -2,15 +2,15 @@
 //! members only when it has all of them that any member can give it.
 
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use snakepit_proto::cluster::Missing;
-use snakepit_storage::StateStorage as _;
+use snakepit_raft::Group;
+use snakepit_storage::{StateStorage as _, StateStore};
 use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
-use crate::replica::Replica;
 
 /// Time between two checks, and the same while the members change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,14 +59,34 @@ impl Lack {
     }
 }
 
-impl Replica {
-    pub(super) fn completeness(&self) -> MutexGuard<'_, Completeness> {
+/// Keeps track of what this node lacks, and reports it to the leader.
+pub(crate) struct CompletenessTracker {
+    node_id: u64,
+    group: Group,
+    state: Arc<StateStore>,
+    completeness: Mutex<Completeness>,
+}
+
+impl CompletenessTracker {
+    pub(super) fn new(node_id: u64, group: Group, state: Arc<StateStore>) -> Self {
+        let tracker = Self {
+            node_id,
+            group,
+            state,
+            completeness: Mutex::default(),
+        };
+        // Nothing is checked yet, and the leader must not assume otherwise.
+        tracker.update(|_| {});
+        tracker
+    }
+
+    pub(super) fn current(&self) -> MutexGuard<'_, Completeness> {
         self.completeness.locked()
     }
 
     /// Record the result of a check, for the leader and the metrics.
-    pub(super) fn update_completeness<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
-        let mut completeness = self.completeness();
+    pub(super) fn update<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
+        let mut completeness = self.current();
         let result = update(&mut completeness);
         let Completeness { keys, segments, .. } = &*completeness;
         let with_losses = [keys, segments].into_iter().filter(|lack| lack.lost > 0);
@@ -82,7 +102,7 @@ impl Replica {
 
     /// What this node lacks.
     pub(crate) fn missing(&self) -> Missing {
-        let Completeness { keys, segments, .. } = &*self.completeness();
+        let Completeness { keys, segments, .. } = &*self.current();
         Missing {
             keys: keys.missing,
             segments: segments.missing,
@@ -126,6 +146,6 @@ impl Replica {
     pub(super) fn other_members(&self) -> Vec<u64> {
         let members = self.group.status().members.into_iter();
         let ids = members.map(|member| member.id);
-        ids.filter(|id| *id != self.id()).collect()
+        ids.filter(|id| *id != self.node_id).collect()
     }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::completeness::Lack;
+use super::subjects::Subjects;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
-use crate::replica::Replica;
-use crate::subject_keys::{Key, KeyId};
+use crate::subject_keys::KeyId;
 
 /// Time after which unused keys are searched for, even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -23,19 +23,19 @@ const UNUSED_KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Number of subjects that are read at once.
 const ROWS_PER_READ: usize = 1_024;
 
-impl Replica {
+impl Subjects {
     /// Keep the keys of this node up to date with the subjects, until `stop`.
-    pub async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
         // The position of the last change of a subject that was checked, and until when this check is enough.
         let mut settled: Option<(u64, Instant)> = None;
         // The leaving members for which the files were read, and when.
         let mut reread = (Vec::new(), Instant::now());
-        while let Some(index) = self.next_check(&stop).await {
-            let leaving = self.leaving_members();
+        while let Some(index) = self.replica.completeness.next_check(&stop).await {
+            let leaving = self.replica.completeness.leaving_members();
             if leaving.iter().any(|id| !reread.0.contains(id))
                 || reread.1.elapsed() > FULL_CHECK_INTERVAL
             {
-                let keys = self.keys.clone();
+                let keys = self.replica.keys.clone();
                 let repaired = tokio::task::spawn_blocking(move || keys.repair()).await;
                 if let Err(error) = repaired.map_err(io::Error::other).flatten() {
                     tracing::error!(%error, "the key files cannot be repaired");
@@ -43,12 +43,15 @@ impl Replica {
                 }
                 reread = (leaving, Instant::now());
             }
-            let position = self.state.head().subjects_position;
+            let position = self.replica.state.head().subjects_position;
             let is_settled =
                 settled.is_some_and(|(at, until)| at == position && Instant::now() < until);
-            let may_have_returned = self.missing().lost_keys > 0 && self.members_change();
+            let may_have_returned = self.replica.completeness.missing().lost_keys > 0
+                && self.replica.completeness.members_change();
             if is_settled && !may_have_returned {
-                self.update_completeness(|completeness| completeness.keys.index = index);
+                self.replica
+                    .completeness
+                    .update(|completeness| completeness.keys.index = index);
                 continue;
             }
             settled = None;
@@ -60,7 +63,9 @@ impl Replica {
                         LOST_INTERVAL
                     };
                     if self
-                        .update_completeness(|completeness| completeness.keys.settle(lack, index))
+                        .replica
+                        .completeness
+                        .update(|completeness| completeness.keys.settle(lack, index))
                     {
                         settled = Some((position, Instant::now() + time));
                     }
@@ -78,40 +83,19 @@ impl Replica {
             ..Lack::default()
         };
         for batch in missing.chunks(KEYS_PER_REQUEST_MAX) {
-            self.update_completeness(|completeness| {
+            self.replica.completeness.update(|completeness| {
                 completeness.keys.missing = lack.missing;
                 completeness.keys.lost = completeness.keys.lost.min(lack.missing);
             });
-            let lost = self.copy_keys(batch.to_vec(), &mut lack.unasked).await?;
+            let lost = self
+                .replica
+                .sealer()
+                .copy_keys(batch.to_vec(), &mut lack.unasked)
+                .await?;
             lack.missing -= (batch.len() - lost) as u64;
         }
         lack.lost = lack.missing;
         Ok(lack)
-    }
-
-    /// Copy keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
-    /// respond are added to `unasked`, and those that are already there are skipped.
-    pub(super) async fn copy_keys(
-        &self,
-        mut ids: Vec<KeyId>,
-        unasked: &mut BTreeSet<u64>,
-    ) -> Result<usize, Failure> {
-        for member in self.other_members() {
-            if ids.is_empty() || unasked.contains(&member) {
-                continue;
-            }
-            let Ok(found) = self.peers.get_keys(member, &ids).await else {
-                unasked.insert(member);
-                continue;
-            };
-            let found = found.iter().filter_map(|bytes| Key::from_bytes(bytes));
-            let found: Vec<_> = found.filter(|key| ids.contains(key.id())).collect();
-            ids.retain(|id| found.iter().all(|key| key.id() != id));
-            let keys = self.keys.clone();
-            let stored = tokio::task::spawn_blocking(move || keys.put_all(found)).await;
-            stored.map_err(io::Error::other)??;
-        }
-        Ok(ids.len())
     }
 
     /// Destroy the keys of erased subjects, and those that have had no subject for long. Returns the missing keys.
@@ -121,6 +105,7 @@ impl Replica {
         loop {
             let after_name = last_name.clone();
             let rows = self
+                .replica
                 .read_blocking(move |state| {
                     state.with_view(|view| view.list_subjects(after_name.as_deref(), ROWS_PER_READ))
                 })
@@ -133,7 +118,7 @@ impl Replica {
                 };
                 if row.erased_ms == 0 {
                     used.insert(id);
-                } else if self.keys.destroy(&id)? {
+                } else if self.replica.keys.destroy(&id)? {
                     tracing::info!(subject = row.name, key = %id, "a key was destroyed");
                 }
             }
@@ -141,10 +126,10 @@ impl Replica {
                 break;
             }
         }
-        let mut unused = self.keys.list();
+        let mut unused = self.replica.keys.list();
         unused.retain(|id| !used.remove(id));
         for id in self.expired_keys(unused) {
-            self.keys.destroy(&id)?;
+            self.replica.keys.destroy(&id)?;
         }
         Ok(used.into_iter().collect())
     }
@@ -153,7 +138,7 @@ impl Replica {
     /// rows: a key may belong to a new subject, and this may be its last copy.
     fn expired_keys(&self, unused: Vec<KeyId>) -> Vec<KeyId> {
         let mut unused_since = self.unused_keys.locked();
-        if !self.leader_confirmed() {
+        if !self.replica.leader_confirmed() {
             unused_since.clear();
             return Vec::new();
         }

@@ -4,6 +4,8 @@
 //!   answer comes when the leader has applied the command.
 //! - **Read**: wait for a barrier, so that this node has every write that the read must see. Then read the local rows.
 //!
+//! [`Jobs`], [`Subjects`], [`Archive`], [`IntegrityChecker`] and [`Monitor`] build on these two paths.
+//!
 //! | Module | |
 //! |---|---|
 //! | `request` | the context of a request: caller, deadline, consistency |
@@ -49,7 +51,7 @@ mod status;
 mod subjects;
 mod touches;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -66,22 +68,28 @@ use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::archive::Archive;
+use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, too_full};
+pub(crate) use self::integrity::IntegrityChecker;
 pub use self::integrity::{Integrity, Standing};
 use self::jobs::effects::JobEffect;
 pub(crate) use self::jobs::{
-    MarkedSubmit, Serial, cron, job_state, lasting_hash, response_of, submit_of,
+    Jobs, MarkedSubmit, Serial, cron, job_state, lasting_hash, response_of, submit_of,
 };
+pub(crate) use self::monitor::Monitor;
 pub use self::options::VerifiedUser;
 pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
 pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
+use self::sealing::Sealer;
 pub(crate) use self::sealing::is_sealed;
+pub(crate) use self::subjects::Subjects;
 use crate::config::Settings;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
-use crate::subject_keys::{KeyId, KeyStore};
+use crate::subject_keys::KeyStore;
 use crate::telemetry::trace;
 
 /// Maximum time that an operator's request waits for the leader.
@@ -110,14 +118,12 @@ pub struct Replica {
     request_permits: Arc<Semaphore>,
     /// Limits the number of watches, and of requests that wait for jobs.
     watch_permits: Arc<Semaphore>,
-    job_ends: Arc<jobs::JobEnds>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
     /// Ids of the sessions whose touch is in progress.
     touches: Arc<Mutex<BTreeSet<String>>>,
-    completeness: Mutex<completeness::Completeness>,
-    /// Keys that belong to no subject, and when each of them was first noticed.
-    unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
+    /// The keys and segments that this node lacks.
+    pub(crate) completeness: CompletenessTracker,
     /// Start of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
     /// The highest log index of a write to a sealed session through this node.
@@ -146,7 +152,8 @@ impl Replica {
         let watch_permits = Arc::new(Semaphore::new(settings.limits.watches_max));
         let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
-        let replica = Arc::new(Self {
+        Arc::new(Self {
+            completeness: CompletenessTracker::new(settings.node.id, group.clone(), state.clone()),
             settings,
             group,
             state,
@@ -157,22 +164,21 @@ impl Replica {
             user,
             request_permits,
             watch_permits,
-            job_ends: Arc::default(),
             check_permits: Arc::new(Semaphore::new(processors)),
             touches: Arc::default(),
-            unused_keys: Mutex::default(),
             confirmed_read: Mutex::default(),
             last_sealed_write: AtomicU64::new(0),
-            completeness: Mutex::default(),
-        });
-        // Nothing is checked yet, and the leader must not assume otherwise.
-        replica.update_completeness(|_| {});
-        replica
+        })
     }
 
     /// This node's id.
     pub fn id(&self) -> u64 {
         self.settings.node.id
+    }
+
+    /// Encryption for sealed sessions.
+    pub(crate) fn sealer(&self) -> Sealer<'_> {
+        Sealer { replica: self }
     }
 
     /// Propose a change. Returns the answer, and the log index at which it is valid.
@@ -433,7 +439,7 @@ impl Replica {
         context.check_session(session_id)?;
         record_session(session_id);
         let barrier = self.barrier(context).await?;
-        self.session_key(context, session_id).await?;
+        self.sealer().session_key(context, session_id).await?;
         Ok((barrier.index, context.view(barrier.time_ms)))
     }
 

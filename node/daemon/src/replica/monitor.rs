@@ -86,24 +86,34 @@ impl Replica {
         let mut latest = self.confirmed_read.locked();
         *latest = (*latest).max(Some(started));
     }
+}
 
+/// The background task that checks for a leader and updates the metrics.
+pub(crate) struct Monitor {
+    pub replica: Arc<Replica>,
+}
+
+impl Monitor {
     async fn confirm_leader(&self) {
         let started = Instant::now();
         let deadline = tokio::time::Instant::now() + CONFIRM_TIMEOUT;
-        let barrier = self.group.barrier(Consistency::Linearizable, deadline);
+        let barrier = self
+            .replica
+            .group
+            .barrier(Consistency::Linearizable, deadline);
         if barrier.await.is_ok() {
-            self.record_confirmed_read(started);
+            self.replica.record_confirmed_read(started);
         }
     }
 
     /// Check for a leader and update the metrics, until `stop`.
-    pub async fn run_monitor(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn run_monitor(self, stop: CancellationToken) {
         let mut warned = false;
         let mut members = MemberMetrics::default();
         loop {
             self.confirm_leader().await;
-            self.group.leader_silence();
-            let (status, head) = (self.group.status(), self.state.head());
+            self.replica.group.leader_silence();
+            let (status, head) = (self.replica.group.status(), self.replica.state.head());
             let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
             let is_leader = u64::from(status.role == Role::Leader);
             let index = |name, index: Option<u64>| set(name, index.unwrap_or(0));
@@ -117,11 +127,11 @@ impl Replica {
             set("snakepit_events", head.position);
             set("snakepit_machine_version", head.machine_version.into());
             set("snakepit_sessions", head.sessions);
-            let backup = self.last_backup().await;
+            let backup = self.replica.last_backup().await;
             set("snakepit_backup_timestamp_seconds", backup.time_ms / 1_000);
-            members.record(&status, self.group.spare_voters());
+            members.record(&status, self.replica.group.spare_voters());
             self.check_session_count(head.sessions, &mut warned);
-            let interval = if self.leader_confirmed() {
+            let interval = if self.replica.leader_confirmed() {
                 CHECK_INTERVAL
             } else {
                 CHECK_INTERVAL_WITHOUT_LEADER
@@ -135,12 +145,12 @@ impl Replica {
 
     /// Update the metrics of sessions and clock. Warns once each time the number of sessions comes near its limit.
     fn check_session_count(&self, sessions: u64, warned: &mut bool) {
-        let sessions_max = self.settings.limits.sessions_max;
-        let offset_ms = self.group.status().clock_offset_ms;
+        let sessions_max = self.replica.settings.limits.sessions_max;
+        let offset_ms = self.replica.group.status().clock_offset_ms;
         metrics::gauge!("snakepit_clock_offset_seconds").set(offset_ms as f64 / 1_000.0);
         metrics::gauge!("snakepit_sessions_used_ratio").set(sessions as f64 / sessions_max as f64);
         let warn = sessions.saturating_mul(100)
-            >= sessions_max.saturating_mul(self.settings.session.warn_percent);
+            >= sessions_max.saturating_mul(self.replica.settings.session.warn_percent);
         if warn && !*warned {
             tracing::warn!(
                 sessions,

@@ -23,7 +23,7 @@ impl Replica {
         if let Body::RollbackVariable(_) = command.body
             && super::sealing::is_sealed(session_id)
         {
-            command.body = Box::pin(self.open_rollback(context, command.body)).await?;
+            command.body = Box::pin(self.sealer().open_rollback(context, command.body)).await?;
         }
         let limits = self.settings.limits.machine_limits();
         let rows = self.state.cached_rows();
@@ -35,7 +35,7 @@ impl Replica {
         if prepared != Prepared::Fully {
             command = Box::pin(self.prepare_on_thread(context, command, prepared)).await?;
         }
-        command.body = self.seal_command(context, command.body).await?;
+        command.body = self.sealer().seal_command(context, command.body).await?;
         Ok(command)
     }
 

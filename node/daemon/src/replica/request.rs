@@ -139,7 +139,7 @@ impl Replica {
             own_jobs: OnceLock::new(),
             is_use: !options.is_no_use,
             message_bytes_max: self.settings.limits.message_bytes_max,
-            decryptor: self.decryptor(),
+            decryptor: self.sealer().decryptor(),
             value_bytes_max: self.settings.limits.value_bytes_max,
             permit: None,
             queued: None,

@@ -5,6 +5,8 @@ mod commit;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,9 +17,9 @@ use snakepit_machine::{
 use snakepit_proto::events;
 use snakepit_raft::Consistency;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
 use crate::replica::{Replica, RequestContext};
-use crate::subject_keys::{Decryptor, Key, damaged, program_aad, variable_aad};
+use crate::subject_keys::{Decryptor, Key, KeyId, damaged, program_aad, variable_aad};
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
@@ -48,10 +50,15 @@ fn seal_value(key: &Key, aad: &[u8], value: &Value) -> Value {
     })
 }
 
-impl Replica {
+/// Encrypts and decrypts the values of sealed sessions, and finds their keys. It is a step of the replica's reads and writes.
+pub(crate) struct Sealer<'a> {
+    pub(super) replica: &'a Replica,
+}
+
+impl Sealer<'_> {
     /// Decrypts values with the keys that this node has.
     pub(crate) fn decryptor(&self) -> Decryptor {
-        Decryptor(self.keys.clone())
+        Decryptor(self.replica.keys.clone())
     }
 
     /// The key of a session, copied from another node if it is missing here. `None` if the session is not sealed or
@@ -76,7 +83,7 @@ impl Replica {
         let mut subject = self.subject_of_session(session_id)?;
         if subject.is_none() {
             // Another node may have created the session a moment ago.
-            self.barrier(context).await?;
+            self.replica.barrier(context).await?;
             subject = self.subject_of_session(session_id)?;
         }
         match subject {
@@ -85,21 +92,8 @@ impl Replica {
         }
     }
 
-    /// Copy the keys that are needed to read a past state of a session from other nodes, if they are missing here.
-    pub(crate) async fn copy_past_keys(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-    ) -> Result<(), Failure> {
-        if !is_sealed(session_id) || self.session_key(context, session_id).await?.is_some() {
-            return Ok(());
-        }
-        // The session has ended, so its subject is unknown: copy all missing keys.
-        self.sync_keys().await.map(drop)
-    }
-
     fn subject_of_session(&self, session_id: &str) -> Result<Option<String>, Failure> {
-        let session = self.state.rows().session(session_id)?;
+        let session = self.replica.state.rows().session(session_id)?;
         Ok(session.map(|session| session.subject.clone()))
     }
 
@@ -165,6 +159,7 @@ impl Replica {
                     self.convert_like_current(context, &session_id, update)
                         .await?;
                     let row = self
+                        .replica
                         .state
                         .rows()
                         .variable(&session_id, &update.identifier)?;
@@ -173,7 +168,7 @@ impl Replica {
                 Body::SetVariables(body)
             }
             Body::RollbackVariable(mut body) => {
-                let row = self.state.rows().variable(&session_id, &body.id)?;
+                let row = self.replica.state.rows().variable(&session_id, &body.id)?;
                 let row = row.ok_or_else(|| Rejection::no_variable(&body.id))?;
                 let aad = variable_aad(&session_id, &row.name);
                 body.value = seal_value(&key, &aad, &body.value);
@@ -226,7 +221,11 @@ impl Replica {
             return Ok(());
         };
         let free_row = || {
-            let row = self.state.rows().variable(session_id, &update.identifier);
+            let row = self
+                .replica
+                .state
+                .rows()
+                .variable(session_id, &update.identifier);
             row.map(|row| row.filter(|row| row.type_name == types::ANY))
         };
         // Long texts are never converted.
@@ -243,11 +242,12 @@ impl Replica {
             Ok::<_, Failure>(types::like(&current, value.clone()))
         };
         // The caller's own last write must count. A barrier would make each of these writes much slower.
-        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
-        self.wait_until_applied(context, own_writes).await?;
+        let own_writes = self.replica.last_sealed_write.load(Ordering::Relaxed);
+        self.replica.wait_until_applied(context, own_writes).await?;
         if converted()? != *value {
             // But a value that others have replaced must never change the new one.
-            self.group
+            self.replica
+                .group
                 .barrier(Consistency::Linearizable, context.deadline)
                 .await?;
             *value = converted()?;
@@ -267,7 +267,11 @@ impl Replica {
         if self.session_key(context, &body.session_id).await?.is_none() {
             return Err(Rejection::no_session(&body.session_id).into());
         }
-        let row = self.state.rows().variable(&body.session_id, &body.id)?;
+        let row = self
+            .replica
+            .state
+            .rows()
+            .variable(&body.session_id, &body.id)?;
         let row = row.ok_or_else(|| Rejection::no_variable(&body.id))?;
         let aad = variable_aad(&body.session_id, &row.name);
         body.value = self.decryptor().open(&aad, &body.value)?.into_owned();
@@ -304,6 +308,56 @@ impl Replica {
             Some(key) => key.digest(&digest),
             None => digest,
         })
+    }
+
+    /// The key of an existing subject, copied from another node if it is missing here.
+    pub(crate) async fn key_of_subject(&self, subject: &str) -> Result<Arc<Key>, Failure> {
+        let row = self.replica.state.rows().subject(subject)?.ok_or_else(|| {
+            Rejection::refused(format!(
+                "subject {subject} has no key; hint: create its session again"
+            ))
+        })?;
+        if row.erased_ms != 0 {
+            return Err(Rejection::refused(format!(
+                "the values of subject {subject} were erased; hint: begin a session of another subject"
+            ))
+            .into());
+        }
+        let id: KeyId = row.key_id.parse().map_err(invalid_data)?;
+        if self.replica.keys.get(&id).is_none() {
+            self.copy_keys(vec![id.clone()], &mut BTreeSet::new())
+                .await?;
+        }
+        self.replica.keys.get(&id).ok_or_else(|| {
+            Failure::Unavailable(format!(
+                "no reachable node has the key of subject {subject}; hint: start the other nodes, and retry"
+            ))
+        })
+    }
+
+    /// Copy keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
+    /// respond are added to `unasked`, and those that are already there are skipped.
+    pub(super) async fn copy_keys(
+        &self,
+        mut ids: Vec<KeyId>,
+        unasked: &mut BTreeSet<u64>,
+    ) -> Result<usize, Failure> {
+        for member in self.replica.completeness.other_members() {
+            if ids.is_empty() || unasked.contains(&member) {
+                continue;
+            }
+            let Ok(found) = self.replica.peers.get_keys(member, &ids).await else {
+                unasked.insert(member);
+                continue;
+            };
+            let found = found.iter().filter_map(|bytes| Key::from_bytes(bytes));
+            let found: Vec<_> = found.filter(|key| ids.contains(key.id())).collect();
+            ids.retain(|id| found.iter().all(|key| key.id() != id));
+            let keys = self.replica.keys.clone();
+            let stored = tokio::task::spawn_blocking(move || keys.put_all(found)).await;
+            stored.map_err(io::Error::other)??;
+        }
+        Ok(ids.len())
     }
 }
 

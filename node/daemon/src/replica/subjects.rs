@@ -1,17 +1,34 @@
 //! Manages the keys of subjects: creates them, finds them, and destroys them.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
 use snakepit_proto::session;
 
-use crate::failure::{Failure, invalid_data};
+use super::sealing::is_sealed;
+use crate::failure::Failure;
 use crate::replica::{Replica, RequestContext};
 use crate::subject_keys::{Key, KeyId};
 
-impl Replica {
+/// Creates, distributes and erases the keys of subjects.
+#[derive(Debug)]
+pub(crate) struct Subjects {
+    pub(super) replica: Arc<Replica>,
+    /// Keys that belong to no subject, and when each of them was first noticed.
+    pub(super) unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
+}
+
+impl Subjects {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        Self {
+            replica,
+            unused_keys: Mutex::default(),
+        }
+    }
+
     /// The key of a subject. For a new subject, this creates the key. A majority of the voters has it on disk before
     /// values are encrypted with it.
     pub(crate) async fn subject_key(
@@ -25,8 +42,8 @@ impl Replica {
             )
             .into());
         }
-        self.barrier(context).await?;
-        if self.state.rows().subject(subject)?.is_none() {
+        self.replica.barrier(context).await?;
+        if self.replica.state.rows().subject(subject)?.is_none() {
             let key = Key::generate();
             let id = key.id().clone();
             let bytes = key.bytes().to_vec();
@@ -39,35 +56,39 @@ impl Replica {
                 time_ms: 0,
                 position: 0,
                 term: 0,
-                version: self.machine_version(),
-                limits: &self.settings.limits.machine_limits(),
+                version: self.replica.machine_version(),
+                limits: &self.replica.settings.limits.machine_limits(),
                 origin: &context.origin,
             };
-            body.decide(&self.state.rows(), trial)?;
-            self.check_takes_writes()?;
-            let keys = self.keys.clone();
+            body.decide(&self.replica.state.rows(), trial)?;
+            self.replica.check_takes_writes()?;
+            let keys = self.replica.keys.clone();
             tokio::task::spawn_blocking(move || keys.put(key))
                 .await
                 .map_err(std::io::Error::other)??;
             let voters = self.distribute_key(&bytes).await?;
             let mut origin = context.origin.as_ref().clone();
             origin.request_id.clear();
-            let (index, _) = self.propose_with_origin(context, origin, body).await?;
-            self.wait_until_applied(context, index).await?;
-            if self.group.status().voter_sets != voters {
+            let (index, _) = self
+                .replica
+                .propose_with_origin(context, origin, body)
+                .await?;
+            self.replica.wait_until_applied(context, index).await?;
+            if self.replica.group.status().voter_sets != voters {
                 self.distribute_key(&bytes).await?;
             }
         }
-        self.key_of_subject(subject).await
+        self.replica.sealer().key_of_subject(subject).await
     }
 
     /// Copy a key of this node to the other members. Fails unless a majority of the voters has it. Returns these voters.
     async fn distribute_key(&self, key: &[u8]) -> Result<Vec<BTreeSet<u64>>, Failure> {
-        let voter_sets = self.group.status().voter_sets;
-        let copies = self.other_members().into_iter();
-        let copies = copies.map(async |id| self.peers.put_key(id, key).await.ok().map(|()| id));
+        let voter_sets = self.replica.group.status().voter_sets;
+        let copies = self.replica.completeness.other_members().into_iter();
+        let copies =
+            copies.map(async |id| self.replica.peers.put_key(id, key).await.ok().map(|()| id));
         let mut holders: BTreeSet<u64> = join_all(copies).await.into_iter().flatten().collect();
-        holders.insert(self.id());
+        holders.insert(self.replica.id());
         for voters in &voter_sets {
             let copies = voters.intersection(&holders).count();
             if copies <= voters.len() / 2 {
@@ -80,31 +101,6 @@ impl Replica {
         Ok(voter_sets)
     }
 
-    /// The key of an existing subject, copied from another node if it is missing here.
-    pub(crate) async fn key_of_subject(&self, subject: &str) -> Result<Arc<Key>, Failure> {
-        let row = self.state.rows().subject(subject)?.ok_or_else(|| {
-            Rejection::refused(format!(
-                "subject {subject} has no key; hint: create its session again"
-            ))
-        })?;
-        if row.erased_ms != 0 {
-            return Err(Rejection::refused(format!(
-                "the values of subject {subject} were erased; hint: begin a session of another subject"
-            ))
-            .into());
-        }
-        let id: KeyId = row.key_id.parse().map_err(invalid_data)?;
-        if self.keys.get(&id).is_none() {
-            self.copy_keys(vec![id.clone()], &mut BTreeSet::new())
-                .await?;
-        }
-        self.keys.get(&id).ok_or_else(|| {
-            Failure::Unavailable(format!(
-                "no reachable node has the key of subject {subject}; hint: start the other nodes, and retry"
-            ))
-        })
-    }
-
     /// Destroy the key of a subject on all nodes. Returns whether there was one, and the nodes that have not confirmed
     /// it yet.
     pub(crate) async fn erase_subject(
@@ -115,15 +111,17 @@ impl Replica {
         let body = Body::EraseSubject(EraseSubject {
             name: subject.clone(),
         });
-        let (index, existed) = self.propose_done(context, body).await?;
-        self.wait_until_applied(context, index).await?;
+        let (index, existed) = self.replica.propose_done(context, body).await?;
+        self.replica.wait_until_applied(context, index).await?;
         self.destroy_erased_keys().await?;
-        let row = self.state.rows().subject(&subject)?;
+        let row = self.replica.state.rows().subject(&subject)?;
         let id = row.and_then(|row| row.key_id.parse::<KeyId>().ok());
         let mut pending_nodes = Vec::new();
         if let Some(id) = id {
-            for member in self.group.status().members {
-                if member.id != self.id() && !self.peers.drop_key(member.id, &id).await {
+            for member in self.replica.group.status().members {
+                if member.id != self.replica.id()
+                    && !self.replica.peers.drop_key(member.id, &id).await
+                {
                     pending_nodes.push(member.id);
                 }
             }
@@ -135,5 +133,25 @@ impl Replica {
                 pending_nodes,
             },
         ))
+    }
+
+    /// Copy the keys that are needed to read a past state of a session from other nodes, if they are missing here.
+    pub(crate) async fn copy_past_keys(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+    ) -> Result<(), Failure> {
+        if !is_sealed(session_id)
+            || self
+                .replica
+                .sealer()
+                .session_key(context, session_id)
+                .await?
+                .is_some()
+        {
+            return Ok(());
+        }
+        // The session has ended, so its subject is unknown: copy all missing keys.
+        self.sync_keys().await.map(drop)
     }
 }

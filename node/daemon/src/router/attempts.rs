@@ -4,18 +4,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_pool::{
-    Affinity, CallError, CallErrorKind, CallOutcome, CallResult, Load, PoolSettings, ToolCall,
-    events,
+    CallError, CallErrorKind, CallOutcome, CallResult, Load, PoolSettings, Pools, ToolCall, events,
 };
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::Code;
 
 use super::call::{start_span, to_peer};
 use super::journal::take_reads;
-use super::placement::{History, Placement, Target, WorkerDirectory, place};
+use super::placement::{History, Placement, Target, place};
 use crate::failure::{ErrorKind, Failure, after_lost_attempt, call_class, error_kind, maybe_done};
-use crate::peers::Busy;
-use crate::router::Router;
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::router::atomic::Prefetcher;
+use crate::router::catalog::Catalog;
+use crate::router::journal::CallJournal;
+use crate::router::placement::bindings::Bindings;
 use crate::telemetry::trace::keys;
 
 /// Name of the span of a call on this node's workers.
@@ -42,7 +45,18 @@ enum Retry {
     IfIdempotent,
 }
 
-impl Router {
+/// Sends calls to workers, on this node or another.
+pub(crate) struct Dispatcher {
+    pub(super) replica: Arc<Replica>,
+    pub(super) pools: Pools,
+    pub(super) peers: Peers,
+    pub(super) journal: Arc<CallJournal>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) bindings: Arc<Bindings>,
+    pub(super) prefetcher: Arc<Prefetcher>,
+}
+
+impl Dispatcher {
     /// Runs a call on a suitable worker, and returns its response and the number of attempts.
     ///
     /// `run` starts the call on another node, or on this one if the node is `None`. `first` is the target of the first
@@ -87,7 +101,7 @@ impl Router {
                 None => self.select_target(call, &history).await?,
             };
             // If the call is lost, its pool may be gone too, and another one may have a tool with this name.
-            let was_marked = self.is_marked_idempotent(call.tool(), &call.pool);
+            let was_marked = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
             let failure = match run(target.node, with_target(call, &target)).await {
                 Ok(response) => {
                     if *attempts > 1 {
@@ -121,7 +135,7 @@ impl Router {
                 }
                 Retry::IfIdempotent
                     if call.is_idempotent()
-                        || (was_marked != Some(false) && self.is_idempotent(call)) =>
+                        || (was_marked != Some(false) && self.catalog.is_idempotent(call)) =>
                 {
                     if !self.pause_before_retry(call, &target, *attempts).await {
                         return Err(failure);
@@ -145,11 +159,17 @@ impl Router {
 
     async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
         if self.peers.is_late_with(call.tool(), &call.pool) {
-            Box::pin(self.wait_for_tool(call.tool(), &call.pool, call.deadline)).await?;
+            Box::pin(
+                self.catalog
+                    .wait_for_tool(call.tool(), &call.pool, call.deadline),
+            )
+            .await?;
         }
-        match place(self, call, history) {
+        match place(&*self.catalog, call, history) {
             Placement::Run(target) => Ok(target),
-            Placement::BoundWorker { pool } => Box::pin(self.bound_worker(call, &pool)).await,
+            Placement::BoundWorker { pool } => {
+                Box::pin(self.bindings.bound_worker(call, &pool)).await
+            }
         }
     }
 
@@ -198,7 +218,7 @@ impl Router {
         let span = start_span(&mut call, SPAN);
         let atomic_tool = (call.read_index > 0).then(|| call.tool().to_owned());
         if atomic_tool.is_some() && call.link.is_none() {
-            call.values = Box::pin(self.values_for(&call)).await;
+            call.values = Box::pin(self.prefetcher.values_for(&call)).await;
         }
         let result = self.pools.call(call).await;
         // A call that was sent back continues elsewhere.
@@ -219,7 +239,9 @@ impl Router {
                 if let Some(tool) = atomic_tool {
                     let used = outcome.result.used.iter().map(|used| &used.name);
                     let names = used.chain(&outcome.result.asked);
-                    self.habits.learn(tool, names.map(String::as_str));
+                    self.prefetcher
+                        .habits
+                        .learn(tool, names.map(String::as_str));
                 }
                 Ok(self.response(call_id, started, outcome))
             }
@@ -228,11 +250,6 @@ impl Router {
                 Err(error.into())
             }
         }
-    }
-
-    /// Whether a call may run more than once: its caller or the tool's author says so.
-    pub(super) fn is_idempotent(&self, call: &ToolCall) -> bool {
-        call.is_idempotent() || self.is_marked_idempotent(call.tool(), &call.pool) == Some(true)
     }
 
     fn settings_of(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {
@@ -265,7 +282,10 @@ impl Router {
         if let Some(node) = target.node {
             self.peers.remove_worker(node, &target.pool, &target.worker);
         }
-        let unbound = self.unbind(call, &target.pool, &target.worker).await;
+        let unbound = self
+            .bindings
+            .unbind(call, &target.pool, &target.worker)
+            .await;
         if let Err(failure) = &unbound {
             let session_id = call.session_id();
             tracing::warn!(
@@ -276,42 +296,10 @@ impl Router {
         }
         unbound.is_ok()
     }
-}
 
-impl WorkerDirectory for Router {
-    fn node_id(&self) -> u64 {
-        self.replica.id()
-    }
-
-    fn loads(&self, tool: &str) -> Vec<Load> {
-        let mut loads = self.pools.loads(tool);
-        loads.extend(self.peers.loads(tool));
-        loads
-    }
-
-    fn affinity(&self, pool: &str) -> Affinity {
-        self.pools
-            .affinity(pool)
-            .or_else(|| self.peers.affinity(pool))
-            .unwrap_or_default()
-    }
-
-    fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)> {
-        let busy = |is_free| if is_free { Busy::No } else { Busy::Yes };
-        let own = self.pools.serving_workers(pool).into_iter();
-        let own = own.map(|(worker, is_free)| (self.replica.id(), worker, busy(is_free)));
-        own.chain(self.peers.workers(pool)).collect()
-    }
-
-    fn other_node_with(&self, pool: &str) -> Option<u64> {
-        match self.pools.affinity(pool) {
-            Some(_) => None,
-            None => self.peers.node_with_pool(pool),
-        }
-    }
-
-    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
-        self.pools.quick_wait(pool, tool)
+    /// Whether this node has accepted a call that has not ended.
+    pub(crate) fn has_call(&self, call_id: &str) -> bool {
+        self.journal.is_running(call_id) || self.pools.has_call(call_id)
     }
 }
 

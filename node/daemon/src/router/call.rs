@@ -1,6 +1,5 @@
 //! Accepts tool calls, and converts them for other nodes.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, Principal, attempt_of};
@@ -27,7 +26,7 @@ const IDEMPOTENCY_KEY: &str = "idempotency_key";
 impl Router {
     /// Accepts the call of a client. Its session, if any, must exist.
     pub(crate) async fn accept(
-        self: &Arc<Self>,
+        &self,
         context: &RequestContext,
         mut request: ExecuteToolRequest,
     ) -> Result<ToolCall, Failure> {
@@ -76,7 +75,7 @@ impl Router {
             ..ToolCall::default()
         };
         if !call.request.parameters_if_declared.is_empty() {
-            Box::pin(self.add_declared_arguments(&mut call, false)).await?;
+            Box::pin(self.intake.add_declared_arguments(&mut call, false)).await?;
         }
         // As an argument of the tool, it may be longer.
         metadata_id(&call.request, POOL, POOL_NAME_BYTES_MAX)?;

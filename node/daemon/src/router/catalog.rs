@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
+use snakepit_pool::{Journal, KnownTool, Pools, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 
-use super::journal::outcome_of_failure;
 use crate::failure::Failure;
-use crate::router::Router;
+use crate::peers::Peers;
+use crate::replica::Replica;
 
 /// Time between two looks at pools that start.
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,7 +26,14 @@ pub(crate) struct ListedTool {
     pub(crate) nodes: Vec<u64>,
 }
 
-impl Router {
+/// Looks up tools in the pools of all nodes.
+pub(crate) struct Catalog {
+    pub(super) replica: Arc<Replica>,
+    pub(super) pools: Pools,
+    pub(super) peers: Peers,
+}
+
+impl Catalog {
     /// Reads the pools that can get a call, first those of this node. `pool` is the one that the call names, if any.
     pub(super) fn read_providers<T>(
         &self,
@@ -179,25 +186,13 @@ impl Router {
         Ok(())
     }
 
-    fn has_tool(&self, tool: &str, pool: &str) -> bool {
+    pub(super) fn has_tool(&self, tool: &str, pool: &str) -> bool {
         !self.pools.providers(tool, pool, |_| ()).is_empty()
             || !self.peers.providers(tool, pool, |_| ()).is_empty()
     }
 
-    /// Waits until the pool of a call is known, because this decides what the log records. A call with an idempotency key
-    /// waits later, because the log may have its response.
-    pub(super) async fn wait_for_pool_of(self: &Arc<Self>, call: &ToolCall) -> Result<(), Failure> {
-        if !call.idempotency_key.is_empty() || self.has_tool(call.tool(), &call.pool) {
-            return Ok(());
-        }
-        let is_recorded = self.journal_of(call) != Journal::Off;
-        let recorder = is_recorded.then(|| Box::new(self.recorder(call)));
-        let waited = Box::pin(self.wait_for_tool(call.tool(), &call.pool, call.deadline)).await;
-        match (recorder, &waited) {
-            (Some(recorder), Ok(())) => recorder.discard(),
-            (Some(recorder), Err(failure)) => recorder.record_outcome(outcome_of_failure(failure)),
-            (None, _) => {}
-        }
-        waited
+    /// Whether a call may run more than once: its caller or the tool's author says so.
+    pub(super) fn is_idempotent(&self, call: &ToolCall) -> bool {
+        call.is_idempotent() || self.is_marked_idempotent(call.tool(), &call.pool) == Some(true)
     }
 }

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::{Answer, Body, PoolRow, PutPool, json};
-use snakepit_pool::labels;
 use snakepit_pool::{Control, PoolSettings};
+use snakepit_pool::{Pools, labels};
 use snakepit_proto::cluster;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Settings, expand_home_in_pool};
 use crate::failure::{Failure, request_id_reused};
+use crate::replica::Replica;
 use crate::replica::RequestContext;
-use crate::router::Router;
 
 /// Minimum time between two checks for changed pools.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -104,7 +104,13 @@ fn field_errors(
     }
 }
 
-impl Router {
+/// Defines and controls the pools of this node.
+pub(crate) struct ClusterPools {
+    pub(super) replica: Arc<Replica>,
+    pub(super) pools: Pools,
+}
+
+impl ClusterPools {
     /// Runs the pools from the settings and the state of this node, and applies changes until `stop`.
     pub async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
         let mut applied_index = self.replica.group.applied_index();

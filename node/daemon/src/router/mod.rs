@@ -1,20 +1,19 @@
 //! Runs tool calls. The table follows a call from its start to its end.
 //!
-//! | Module | |
-//! |---|---|
-//! | `call` | accepts the call, and converts it for other nodes |
-//! | `optional_arguments` | adds the arguments that the tool gets only if it has such parameters |
-//! | `catalog` | finds the tool among those of all nodes, and waits for pools that start |
-//! | `execute` | runs a call with one response; `streams` does this for the others |
-//! | `idempotency` | lets a call with an idempotency key run only once |
-//! | `atomic` | gives an atomic tool its variables, commits its changes, and runs it again after a conflict |
-//! | `placement` | selects the node and the worker |
-//! | `attempts` | sends the call there, and retries it if that is safe |
-//! | `response` | makes the response for the caller |
-//! | `journal` | records the call in the log |
+//! | Module | Struct | |
+//! |---|---|---|
+//! | `call`, `execute` | `Router` | accepts the call, and chooses how it runs |
+//! | `intake`, `optional_arguments` | `Intake` | waits for its pool, and adds the arguments that the tool gets only if it declares them |
+//! | `catalog` | `Catalog` | finds the tool among those of all nodes |
+//! | `streams` | `Streams` | runs a call with many responses |
+//! | `jobs` | `DurableCalls` | turns the call of a durable tool into a job |
+//! | `idempotency` | `Idempotency` | lets a call with an idempotency key run only once |
+//! | `atomic` | `Executor` | runs the call; for an atomic tool, with `Prefetcher`, `SessionQueues` and `Committer` |
+//! | `placement` | `Bindings` | selects the node and the worker |
+//! | `attempts`, `response` | `Dispatcher` | sends the call there, and retries it if that is safe |
+//! | `journal` | `CallJournal` | records the call in the log |
 //!
-//! Apart from calls, `cluster_pools` decides which pools this node runs. `jobs` runs the attempts of jobs, and turns the
-//! calls of durable tools into jobs.
+//! Apart from calls, `ClusterPools` decides which pools this node runs, and `JobAttempts` runs jobs.
 
 mod atomic;
 mod attempts;
@@ -23,6 +22,7 @@ mod catalog;
 mod cluster_pools;
 mod execute;
 mod idempotency;
+mod intake;
 mod jobs;
 mod journal;
 mod optional_arguments;
@@ -33,28 +33,43 @@ mod streams;
 use std::sync::Arc;
 
 use snakepit_pool::Pools;
+use tokio_util::sync::CancellationToken;
 
-use self::atomic::{Habits, Lines, Turns};
+use self::atomic::{Committer, Executor, Prefetcher, SessionQueues};
+use self::attempts::Dispatcher;
 pub(crate) use self::call::from_peer;
+use self::catalog::Catalog;
 pub(crate) use self::catalog::ListedTool;
+use self::cluster_pools::ClusterPools;
 pub use self::cluster_pools::wanted_pools;
-use self::journal::CallJournal;
+use self::idempotency::Idempotency;
+use self::intake::Intake;
+use self::jobs::{DurableCalls, JobTools};
+use self::journal::{CallJournal, LostCalls};
 pub(crate) use self::journal::{send_reads, send_stream_reads, send_worker};
+use self::placement::bindings::Bindings;
+use self::streams::Streams;
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::replica::{Jobs, Replica};
 
 /// Runs tool calls on the workers of all nodes.
 pub struct Router {
     replica: Arc<Replica>,
-    /// The workers of this node.
-    pub pools: Pools,
-    /// The other nodes.
-    pub peers: Peers,
-    /// The calls in the log.
-    pub journal: Arc<CallJournal>,
-    habits: Habits,
-    lines: Lines,
-    turns: Turns,
+    jobs: Arc<Jobs>,
+    pub(crate) pools: Pools,
+    pub(crate) peers: Peers,
+    pub(crate) journal: Arc<CallJournal>,
+    pub(crate) cluster_pools: Arc<ClusterPools>,
+    pub(crate) catalog: Arc<Catalog>,
+    intake: Arc<Intake>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) job_tools: Arc<JobTools>,
+    committer: Arc<Committer>,
+    pub(crate) queues: Arc<SessionQueues>,
+    executor: Arc<Executor>,
+    idempotency: Arc<Idempotency>,
+    durable: Arc<DurableCalls>,
+    pub(crate) streams: Arc<Streams>,
 }
 
 impl std::fmt::Debug for Router {
@@ -64,21 +79,140 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// Combines the parts of a router.
-    pub fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
+    /// Builds the parts of a router. Each uses only those before it.
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        jobs: Arc<Jobs>,
+        pools: Pools,
+        peers: Peers,
+    ) -> Arc<Self> {
+        let journal = CallJournal::new(replica.clone());
+        let cluster_pools = Arc::new(ClusterPools {
+            replica: replica.clone(),
+            pools: pools.clone(),
+        });
+        let catalog = Arc::new(Catalog {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+        });
+        let intake = Arc::new(Intake {
+            pools: pools.clone(),
+            peers: peers.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            cluster_pools: cluster_pools.clone(),
+        });
+        let bindings = Arc::new(Bindings {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+            catalog: catalog.clone(),
+        });
+        let prefetcher = Arc::new(Prefetcher {
+            replica: replica.clone(),
+            habits: Default::default(),
+        });
+        let dispatcher = Arc::new(Dispatcher {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            bindings: bindings.clone(),
+            prefetcher: prefetcher.clone(),
+        });
+        let job_tools = Arc::new(JobTools {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+            catalog: catalog.clone(),
+            cluster_pools: cluster_pools.clone(),
+        });
+        let committer = Arc::new(Committer {
+            replica: replica.clone(),
+            jobs: jobs.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            job_tools: job_tools.clone(),
+        });
+        let queues = Arc::new(SessionQueues {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+            catalog: catalog.clone(),
+            prefetcher: prefetcher.clone(),
+            dispatcher: dispatcher.clone(),
+            lines: Default::default(),
+            turns: Default::default(),
+        });
+        let executor = Arc::new(Executor {
+            catalog: catalog.clone(),
+            prefetcher: prefetcher.clone(),
+            dispatcher: dispatcher.clone(),
+            queues: queues.clone(),
+            committer: committer.clone(),
+        });
+        let idempotency = Arc::new(Idempotency {
+            replica: replica.clone(),
+            peers: peers.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            intake: intake.clone(),
+            prefetcher: prefetcher.clone(),
+            dispatcher: dispatcher.clone(),
+            committer: committer.clone(),
+            executor: executor.clone(),
+        });
+        let durable = Arc::new(DurableCalls {
+            replica: replica.clone(),
+            jobs: jobs.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            job_tools: job_tools.clone(),
+            idempotency: idempotency.clone(),
+        });
+        let streams = Arc::new(Streams {
+            replica: replica.clone(),
+            pools: pools.clone(),
+            peers: peers.clone(),
+            journal: journal.clone(),
+            catalog: catalog.clone(),
+            intake: intake.clone(),
+            dispatcher: dispatcher.clone(),
+            idempotency: idempotency.clone(),
+            durable: durable.clone(),
+        });
         Arc::new(Self {
-            journal: CallJournal::new(replica.clone()),
             replica,
+            jobs,
             pools,
             peers,
-            habits: Habits::default(),
-            lines: Lines::default(),
-            turns: Turns::default(),
+            journal,
+            cluster_pools,
+            catalog,
+            intake,
+            dispatcher,
+            job_tools,
+            committer,
+            queues,
+            executor,
+            idempotency,
+            durable,
+            streams,
         })
     }
 
-    /// Whether this node has accepted a call that has not ended.
-    pub(crate) fn has_call(&self, call_id: &str) -> bool {
-        self.journal.is_running(call_id) || self.pools.has_call(call_id)
+    /// Starts the router's background tasks, which run until `stop`.
+    pub(crate) fn start(&self, stop: &CancellationToken) {
+        tokio::spawn(self.cluster_pools.clone().run_pool_updates(stop.clone()));
+        tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
+        let lost_calls = LostCalls {
+            replica: self.replica.clone(),
+            peers: self.peers.clone(),
+            journal: self.journal.clone(),
+            dispatcher: self.dispatcher.clone(),
+        };
+        tokio::spawn(lost_calls.run(stop.clone()));
     }
 }

@@ -2,20 +2,19 @@
 //! is recorded, so the log and the workers of all releases see the same call.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use snakepit_pool::ToolCall;
 
 use super::call::POOL;
 use super::placement::candidates;
 use crate::failure::Failure;
-use crate::router::Router;
+use crate::router::intake::Intake;
 
-impl Router {
+impl Intake {
     /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest. A call whose
     /// key is in the log does not wait for its tool, unless it `must_run`. Then they stay where they are.
     pub(super) async fn add_declared_arguments(
-        self: &Arc<Self>,
+        &self,
         call: &mut ToolCall,
         must_run: bool,
     ) -> Result<(), Failure> {
@@ -34,8 +33,8 @@ impl Router {
         let unknown_pool = is_no_pool.then(|| std::mem::take(&mut call.pool));
         if !must_run
             && !call.idempotency_key.is_empty()
-            && self.tool_spec(call.tool(), &call.pool).is_none()
-            && self.has_started(call).await?
+            && self.catalog.tool_spec(call.tool(), &call.pool).is_none()
+            && self.journal.has_started(call).await?
         {
             call.request.parameters_if_declared = optional;
             if let Some(pool) = unknown_pool {
@@ -45,7 +44,8 @@ impl Router {
         }
         // The first one records a refusal, but does not wait if the call has an idempotency key.
         self.wait_for_pool_of(call).await?;
-        self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+        self.catalog
+            .wait_for_tool(call.tool(), &call.pool, call.deadline)
             .await?;
         let declared = self.declared_names(call, |name| optional.contains_key(name));
         match unknown_pool {
@@ -68,7 +68,7 @@ impl Router {
         call: &mut ToolCall,
         is_wanted: impl Fn(&str) -> bool,
     ) -> BTreeSet<String> {
-        let mut pools: Vec<_> = candidates(self, call)
+        let mut pools: Vec<_> = candidates(&*self.catalog, call)
             .into_iter()
             .map(|load| load.pool)
             .collect();
@@ -77,7 +77,10 @@ impl Router {
             pools.push(call.pool.clone());
         }
         let with_names = |pool: String| {
-            let spec = self.tool_spec(call.tool(), &pool).unwrap_or_default();
+            let spec = self
+                .catalog
+                .tool_spec(call.tool(), &pool)
+                .unwrap_or_default();
             let names = spec.parameters.into_iter().map(|parameter| parameter.name);
             (pool, names.filter(|name| is_wanted(name)).collect())
         };
@@ -96,6 +99,11 @@ impl Router {
         if self.pools.affinity(name).is_some() || self.peers.node_with_pool(name).is_some() {
             return Ok(true);
         }
-        Ok(self.pool_rows().await?.iter().any(|row| row.name == name))
+        Ok(self
+            .cluster_pools
+            .pool_rows()
+            .await?
+            .iter()
+            .any(|row| row.name == name))
     }
 }

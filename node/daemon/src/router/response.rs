@@ -7,14 +7,14 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::values::{self, Arrays};
 
 use crate::messages::convert;
-use crate::router::Router;
+use crate::router::attempts::Dispatcher;
 
 /// Arrays with more bytes are converted to JSON on a separate thread.
 const LARGE_BYTES: usize = 256 * 1024;
 /// Part of the message limit that is reserved for the other fields of a response, in bytes.
 const FRAME_BYTES: usize = 1024;
 
-impl Router {
+impl Dispatcher {
     /// Converts a raw array in the response to JSON, unless the caller accepts raw arrays. If this fails or the JSON is
     /// too large, the response contains an error instead of the result. The log stores the raw array.
     pub(crate) async fn convert_arrays(

@@ -34,8 +34,8 @@ use crate::gate::{MetricsGate, Users};
 use crate::health::{ProcessChecks, Progress, Readiness};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
-use crate::replica::{DiskSpace, Replica, too_full};
-use crate::router::{Router, wanted_pools};
+use crate::replica::{DiskSpace, IntegrityChecker, Monitor, Replica, too_full};
+use crate::router::wanted_pools;
 use crate::services::Node;
 use crate::subject_keys::KeyStore;
 use crate::system::{hardware, open_files, signals};
@@ -189,8 +189,8 @@ pub async fn run(
     let peers = Peers::start(&group, PEER_MESSAGE_BYTES_MAX, &stop);
     let state = stores.state.clone();
     let replica = Replica::new(settings, group, state, keys, signing_key, peers.clone());
-    let router = Router::new(replica.clone(), pools, peers);
-    let node = Node::new(replica.clone(), router.clone());
+    let node = Node::new(replica.clone(), pools, peers);
+    let router = &node.router;
     if let HealOutcome::NoOtherCopy(reason) = &heal_outcome {
         replica.set_read_only(reason);
     }
@@ -229,15 +229,22 @@ pub async fn run(
     }
     tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
     tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
-    tokio::spawn(replica.clone().run_monitor(stop.clone()));
+    tokio::spawn(
+        Monitor {
+            replica: replica.clone(),
+        }
+        .run_monitor(stop.clone()),
+    );
     let release_memory = idle::release_memory(replica.clone(), stores.log.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(release_memory));
-    tokio::spawn(router.clone().run_pool_updates(stop.clone()));
-    tokio::spawn(replica.clone().run_integrity_checks(stop.clone()));
-    tokio::spawn(replica.clone().run_archiver(stop.clone()));
-    tokio::spawn(replica.clone().run_key_sync(stop.clone()));
-    tokio::spawn(router.clone().run_balancer(stop.clone()));
-    tokio::spawn(router.clone().run_search_for_lost_calls(stop.clone()));
+    router.start(&stop);
+    let checker = IntegrityChecker {
+        replica: replica.clone(),
+        archive: node.archive.clone(),
+    };
+    tokio::spawn(checker.run_integrity_checks(stop.clone()));
+    tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
+    tokio::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tokio::spawn(
         stop.clone()
             .run_until_cancelled_owned(node.clone().sample_activity()),

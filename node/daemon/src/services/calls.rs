@@ -28,7 +28,7 @@ service! {
 async fn execute(scope: Scope, request: RoutedCall) -> Reply<ExecuteToolResponse> {
     let call = from_peer(request)?;
     let reads = call.reads.clone();
-    let result = scope.node.router.run_here(call).await;
+    let result = scope.node.router.dispatcher.run_here(call).await;
     let mut result = result.map_err(|failure| scope.node.replica.status(failure));
     send_reads(reads.as_ref(), &mut result);
     Ok((0, result.map_err(Failure::Remote)?))
@@ -40,7 +40,10 @@ async fn execute_stream(scope: Scope, request: RoutedCall) -> Reply<ResponseStre
     // Only a node that records the call expects chunks that are not for its caller.
     let assignment = reads.is_some().then(Arc::default);
     call.assignment.clone_from(&assignment);
-    let chunks = send_worker(assignment, scope.node.router.stream_here(call).await?);
+    let chunks = send_worker(
+        assignment,
+        scope.node.router.streams.stream_here(call).await?,
+    );
     Ok((0, send_stream_reads(reads, chunks)))
 }
 
@@ -62,7 +65,7 @@ async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateR
         .then(|| router.pools.job_progress(call_id));
     let progress = progress.flatten().map(|progress| progress.encode_to_vec());
     let response = CallStateResponse {
-        known: router.has_call(call_id),
+        known: router.dispatcher.has_call(call_id),
         progress: progress.unwrap_or_default().into(),
         unstarted_jobs: match request.with_unstarted_jobs {
             true => router.pools.unstarted_jobs(),
@@ -73,5 +76,5 @@ async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateR
 }
 
 async fn turn(scope: Scope, request: TurnRequest) -> Reply<TurnResponse> {
-    Ok((0, scope.node.router.give_turn(request).await))
+    Ok((0, scope.node.router.queues.give_turn(request).await))
 }

@@ -124,7 +124,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         backup_ms: backup.time_ms,
         backup_position: backup.position,
         history,
-        missing: Some(node.replica.missing()),
+        missing: Some(node.replica.completeness.missing()),
         highest_node_id: node.replica.group.highest_id(),
         refuses_writes: node.replica.group.is_short_of_space(),
         relayed: false,
@@ -235,7 +235,7 @@ pub(crate) async fn list_tools(
     scope: Scope,
     request: ListToolsRequest,
 ) -> Reply<ListToolsResponse> {
-    let mut tools = scope.node.router.tools(ToolSpec::clone);
+    let mut tools = scope.node.router.catalog.tools(ToolSpec::clone);
     for spec in tools.iter_mut().map(|tool| &mut tool.spec) {
         spec.input_schema_json = spec.input_schema().0.into_owned();
         spec.set_session(spec.session_use());
@@ -278,7 +278,7 @@ async fn control_workers(
     scope: Scope,
     request: ControlWorkersRequest,
 ) -> Reply<ControlWorkersResponse> {
-    let worker_ids = scope.node.router.control_workers(&request)?;
+    let worker_ids = scope.node.router.cluster_pools.control_workers(&request)?;
     if !worker_ids.is_empty() {
         let logged = scope.propose(Body::LogWorkerControl(LogWorkerControl {
             action: request.action,
@@ -310,7 +310,7 @@ async fn read_worker_logs(
 
 async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsResponse> {
     scope.node.replica.wait_for_latest(&scope.context).await;
-    let mut pools = scope.node.router.list_pools().await?;
+    let mut pools = scope.node.router.cluster_pools.list_pools().await?;
     let user = scope.context.user.as_deref();
     if user.is_some_and(|user| !may_run_programs(user)) {
         for pool in &mut pools {
@@ -335,7 +335,12 @@ fn without_env(definition_json: &str) -> String {
 }
 
 async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolResponse> {
-    scope.node.router.put_pool(&scope.context, request).await
+    scope
+        .node
+        .router
+        .cluster_pools
+        .put_pool(&scope.context, request)
+        .await
 }
 
 /// Nodes that have a pool with the same name in their settings run that one again.
@@ -361,7 +366,7 @@ impl Node {
             durable: spec.durable,
             exact_arguments: spec.exact_arguments,
         };
-        let tools = self.router.tools(without_schema);
+        let tools = self.router.catalog.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()
     }
 

@@ -44,7 +44,7 @@ async fn get_keys(scope: Scope, request: GetKeysRequest) -> Reply<GetKeysRespons
 async fn drop_key(scope: Scope, request: DropKeyRequest) -> Reply<DropKeyResponse> {
     let id = parse_id(&request.key_id)?;
     // A request alone cannot destroy a key: its subject must be erased in the log.
-    scope.node.replica.destroy_erased_keys().await?;
+    scope.node.subjects.destroy_erased_keys().await?;
     let gone = scope.node.replica.keys.get(&id).is_none();
     Ok((0, DropKeyResponse { gone }))
 }

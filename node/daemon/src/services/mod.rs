@@ -27,6 +27,7 @@ use std::time::Instant;
 
 use hyper::HeaderMap;
 use snakepit_pool::CallContext;
+use snakepit_pool::Pools;
 use snakepit_proto::headers;
 use tokio::sync::Semaphore;
 
@@ -34,7 +35,10 @@ pub(crate) use self::serve::{Reply, Scope};
 
 use crate::failure::Failure;
 use crate::locks::Locked as _;
-use crate::replica::{Replica, RequestContext, RequestOptions, VerifiedUser};
+use crate::peers::Peers;
+use crate::replica::{
+    Archive, Jobs, Replica, RequestContext, RequestOptions, Subjects, VerifiedUser,
+};
 use crate::router::Router;
 
 /// Implements all gRPC services.
@@ -46,6 +50,9 @@ pub struct Grpc(pub Arc<Node>);
 pub struct Node {
     /// The replicated data.
     pub replica: Arc<Replica>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) subjects: Arc<Subjects>,
+    pub(crate) archive: Arc<Archive>,
     /// Runs tool calls.
     pub router: Arc<Router>,
     /// When the node started.
@@ -63,11 +70,17 @@ pub struct Node {
 
 impl Node {
     /// Combines the parts of a node.
-    pub fn new(replica: Arc<Replica>, router: Arc<Router>) -> Arc<Self> {
+    pub fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
         let watches = watch::Hub::new(&replica.settings.limits);
+        let jobs = Jobs::new(replica.clone());
         Arc::new(Self {
+            router: Router::new(replica.clone(), jobs.clone(), pools, peers),
+            jobs,
+            subjects: Arc::new(Subjects::new(replica.clone())),
+            archive: Arc::new(Archive {
+                replica: replica.clone(),
+            }),
             replica,
-            router,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
             row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
@@ -80,7 +93,7 @@ impl Node {
     /// Ends all watches of this node's clients, and their waits for jobs.
     pub(crate) fn end_watches(&self) {
         self.watches.stop();
-        self.replica.end_job_waits();
+        self.jobs.end_job_waits();
     }
 
     /// The context of a request in any protocol. `user` sent it, if the node has verified one.

@@ -36,7 +36,10 @@ impl Target<'_> {
         deadline: Option<Instant>,
     ) -> Result<ExecuteToolRequest> {
         let (tool, router) = (self.tool, &caller.api.node.router);
-        let spec = router.spec_for_json(tool, self.pool, deadline).await?;
+        let spec = router
+            .job_tools
+            .spec_for_json(tool, self.pool, deadline)
+            .await?;
         if caller.method.name == "ExecuteTool" && spec.only_streams() && spec.durable.is_none() {
             return Err(Problem::invalid(format!(
                 "tool {tool} yields values; hint: use /v1/stream instead of /v1/call"

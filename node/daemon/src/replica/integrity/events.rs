@@ -8,8 +8,8 @@ use snakepit_raft::{CopyClient, Role, Trust};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::EventCheck;
 
+use super::IntegrityChecker;
 use super::{HealRecord, Standing};
-use crate::replica::Replica;
 use crate::replica::archive::ArchiveRepair;
 
 /// Size of the stored events that are checked in each round, in bytes.
@@ -50,11 +50,11 @@ impl EventChecks {
     }
 }
 
-impl Replica {
+impl IntegrityChecker {
     /// Check the next stored events against their hashes. Returns damage that copies of archived segments cannot repair.
     pub(super) async fn check_stored_events(&self, checks: &mut EventChecks) -> Option<Damage> {
         let mut running = std::mem::take(checks);
-        let result = self.read_blocking(move |state| {
+        let result = self.replica.read_blocking(move |state| {
             let result = running.run(state, Instant::now());
             Ok((running, result))
         });
@@ -64,21 +64,21 @@ impl Replica {
         if error.kind() != io::ErrorKind::InvalidData {
             if error.kind() == io::ErrorKind::NotFound {
                 // The segment is not on this node yet. Continue after the archived events.
-                checks.check = EventCheck::after(self.state.head().archived);
+                checks.check = EventCheck::after(self.replica.state.head().archived);
             } else {
                 tracing::error!(%error, "stored events cannot be read");
             }
             return None;
         }
         // If only an archived segment is damaged, a copy from another node is enough.
-        match self.repair_archive().await {
+        match self.archive.repair_archive().await {
             Ok(ArchiveRepair::NotNeeded) => Some(Damage {
                 position: checks.check.next_position(),
                 reason: error.to_string(),
             }),
             Ok(ArchiveRepair::Complete) => None,
             Ok(ArchiveRepair::Incomplete) => {
-                checks.check = EventCheck::after(self.state.head().archived);
+                checks.check = EventCheck::after(self.replica.state.head().archived);
                 None
             }
             Err(failure) => {
@@ -93,11 +93,14 @@ impl Replica {
 
     /// Replace the state if another node has an intact copy. Until there is one, only serve reads.
     pub(super) async fn repair(&self, damage: &Damage) {
-        let status = self.group.status();
+        let status = self.replica.group.status();
         let purged = status.purged.unwrap_or(0);
-        let others = status.members.iter().filter(|other| other.id != self.id());
+        let others = status
+            .members
+            .iter()
+            .filter(|other| other.id != self.replica.id());
         let checks = others.map(|other| async move {
-            let client = CopyClient::new(self.group.local(), other.id, &other.address);
+            let client = CopyClient::new(self.replica.group.local(), other.id, &other.address);
             let is_intact = client.has_intact_copy(damage.position, purged).await;
             is_intact.then_some(other.id)
         });
@@ -116,7 +119,7 @@ impl Replica {
     /// Hand leadership over to one of these nodes. Returns whether one has taken it.
     async fn hand_over(&self, nodes: &[u64]) -> bool {
         for &node in nodes {
-            match self.group.transfer_leader(Some(node)).await {
+            match self.replica.group.transfer_leader(Some(node)).await {
                 Ok(_) => return true,
                 Err(error) => {
                     tracing::warn!(%error, node, "this node can repair itself only while another node is the leader");
@@ -127,16 +130,17 @@ impl Replica {
     }
 
     async fn only_serve_reads(&self, damage: &Damage, members: usize) {
-        if matches!(self.integrity.standing(), Standing::ReadOnly(_)) {
+        if matches!(self.replica.integrity.standing(), Standing::ReadOnly(_)) {
             return;
         }
         if members <= 1
-            && let Err(error) = HealRecord::request(&self.settings.node.data_dir, &damage.reason)
+            && let Err(error) =
+                HealRecord::request(&self.replica.settings.node.data_dir, &damage.reason)
         {
             tracing::warn!(%error, "the damage cannot be recorded; after a restart, this node must detect it again");
         }
-        self.set_read_only(&damage.reason);
-        self.group.set_trust(Trust::InDoubt).await;
+        self.replica.set_read_only(&damage.reason);
+        self.replica.group.set_trust(Trust::InDoubt).await;
     }
 }
 

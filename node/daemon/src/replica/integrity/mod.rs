@@ -18,6 +18,7 @@ pub use self::heal_record::HealRecord;
 use self::judge::{Verdict, judge};
 use crate::failure::Failure;
 use crate::replica::Replica;
+use crate::replica::archive::Archive;
 
 /// Whether a node's own data is correct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,10 +99,18 @@ impl Replica {
             .standing
             .send_replace(Standing::ReadOnly(reason.to_owned()));
     }
+}
 
+/// The background task that checks this node's log.
+pub(crate) struct IntegrityChecker {
+    pub replica: Arc<Replica>,
+    pub archive: Arc<Archive>,
+}
+
+impl IntegrityChecker {
     /// Check the log at regular intervals, until `stop`.
-    pub async fn run_integrity_checks(self: Arc<Self>, stop: CancellationToken) {
-        let interval = Duration::from_millis(self.settings.audit.compare_interval_ms);
+    pub(crate) async fn run_integrity_checks(self, stop: CancellationToken) {
+        let interval = Duration::from_millis(self.replica.settings.audit.compare_interval_ms);
         let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
         let mut checks = EventChecks::default();
         let mut damage: Option<Damage> = None;
@@ -109,7 +118,7 @@ impl Replica {
         metrics::gauge!("snakepit_log_differs").set(0.0);
         metrics::gauge!("snakepit_out_of_service").set(0.0);
         while pause().await.is_some() {
-            match self.integrity.standing() {
+            match self.replica.integrity.standing() {
                 Standing::Wrong(_) => continue,
                 Standing::ReadOnly(_) => {}
                 Standing::Right | Standing::InDoubt(_) => {
@@ -149,8 +158,8 @@ impl Replica {
         }
         match verdict {
             Verdict::Same | Verdict::OthersDiffer(_) => {
-                self.integrity.update(Standing::Right);
-                self.group.set_trust(Trust::Right).await;
+                self.replica.integrity.update(Standing::Right);
+                self.replica.group.set_trust(Trust::Right).await;
                 None
             }
             Verdict::Split(nodes) => {
@@ -161,9 +170,9 @@ impl Replica {
                     reason,
                     "this node's log may be damaged; hint: start all nodes, or verify them with `snakepit log verify`"
                 );
-                self.integrity.update(Standing::InDoubt(reason));
+                self.replica.integrity.update(Standing::InDoubt(reason));
                 // Otherwise a third node could copy the wrong log, and the correct log would be in the minority.
-                self.group.set_trust(Trust::InDoubt).await;
+                self.replica.group.set_trust(Trust::InDoubt).await;
                 None
             }
             Verdict::Wrong(nodes) => Some(format!(
@@ -174,19 +183,21 @@ impl Replica {
 
     /// Compare the log with those of the other voters, at a size that all of them have.
     async fn compare(&self) -> Verdict {
-        let mut voters = self.group.status().members;
+        let mut voters = self.replica.group.status().members;
         voters.retain(|member| member.voter);
-        let others = voters.iter().filter(|member| member.id != self.id());
+        let others = voters
+            .iter()
+            .filter(|member| member.id != self.replica.id());
         let others: Vec<_> = others
-            .map(|member| CopyClient::new(self.group.local(), member.id, &member.address))
+            .map(|member| CopyClient::new(self.replica.group.local(), member.id, &member.address))
             .collect();
-        let heads = tree_heads(&others, self.state.head().position).await;
+        let heads = tree_heads(&others, self.replica.state.head().position).await;
         let Some(size) = heads.iter().map(|head| head.size).min() else {
             return Verdict::Same;
         };
         let mut heads = tree_heads(&others, size).await;
         heads.retain(|head| head.size == size);
-        let own = self.read_blocking(move |state| {
+        let own = self.replica.read_blocking(move |state| {
             let head = state.head();
             Ok((head, state.tree_root(size)?))
         });
@@ -195,7 +206,7 @@ impl Replica {
             return Verdict::Same;
         };
         let own = TreeHead {
-            node_id: self.id(),
+            node_id: self.replica.id(),
             size,
             root,
             applied: head.applied.map_or(0, |id| id.index),
@@ -209,12 +220,13 @@ impl Replica {
     async fn leave_service(&self, reason: &str) {
         tracing::error!(reason, "this node is taking itself out of service");
         metrics::gauge!("snakepit_out_of_service").set(1.0);
-        self.integrity
+        self.replica
+            .integrity
             .standing
             .send_replace(Standing::Wrong(reason.to_owned()));
-        self.group.set_trust(Trust::Wrong).await;
-        match HealRecord::request(&self.settings.node.data_dir, reason) {
-            Ok(true) => self.integrity.heal.cancel(),
+        self.replica.group.set_trust(Trust::Wrong).await;
+        match HealRecord::request(&self.replica.settings.node.data_dir, reason) {
+            Ok(true) => self.replica.integrity.heal.cancel(),
             Ok(false) => tracing::error!(
                 "the state was replaced recently and is wrong again; the node stays out of service; hint: replace its disk, or run a different release"
             ),

@@ -9,15 +9,16 @@ use snakepit_machine::{
 };
 use snakepit_raft::Consistency;
 
+use super::Jobs;
 use super::effects::id_reused;
 use super::read::check_has_session;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::RequestContext;
 
 /// Maximum number of jobs that one request names.
 const NAMES_MAX: usize = 100;
 
-impl Replica {
+impl Jobs {
     /// Cancel jobs; unless `submitted` is 0, only the one of this event. Returns the names of those that were open.
     pub(crate) async fn cancel_jobs(
         &self,
@@ -35,11 +36,12 @@ impl Replica {
         names.iter().try_for_each(|name| check_job_name(name))?;
         // The state machine skips unknown jobs, but a wrong name must not look like a job that has ended.
         let barrier = self
+            .replica
             .group
             .barrier(Consistency::Linearizable, context.deadline);
         let (id, now_ms) = (session_id.to_owned(), barrier.await?.time_ms);
         let asked = names.clone();
-        let known = self.read_blocking(move |state| {
+        let known = self.replica.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
                 for name in &names {
                     check_has_session(rows, &id, name, now_ms)?;
@@ -55,12 +57,13 @@ impl Replica {
         };
         if let Err(unknown) = known.await? {
             // An earlier attempt of the request may have found the job.
-            self.stored_answer(context, session_id)
+            self.replica
+                .stored_answer(context, session_id)
                 .await?
                 .ok_or(unknown)?;
         }
         let body = cancellation(session_id, asked.clone(), submitted, reason);
-        match self.propose(context, body).await? {
+        match self.replica.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {
                 match names.iter().find(|name| !asked.contains(name)) {
                     Some(other) => Err(id_reused(other)),
@@ -80,6 +83,7 @@ impl Replica {
         let mut has_cancelled = false;
         let failure = loop {
             match self
+                .replica
                 .propose(context, Body::DeleteSession(body.clone()))
                 .await
             {
@@ -104,6 +108,7 @@ impl Replica {
     /// Cancel the open jobs of a session, a batch at a time. The deadline of the request limits this.
     async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
         let barrier = self
+            .replica
             .group
             .barrier(Consistency::Linearizable, context.deadline);
         barrier.await?;
@@ -122,7 +127,8 @@ impl Replica {
                     break;
                 };
                 let body = cancellation(session_id, names, 0, "its session was deleted".into());
-                self.propose_with_origin(context, origin.clone(), body)
+                self.replica
+                    .propose_with_origin(context, origin.clone(), body)
                     .await?;
                 after = last;
             }
@@ -138,7 +144,7 @@ impl Replica {
         only_dependents: bool,
     ) -> Result<Vec<String>, Failure> {
         let id = session_id.to_owned();
-        let read = self.read_blocking(move |state| {
+        let read = self.replica.read_blocking(move |state| {
             state.with_view(|rows| {
                 let mut names = Vec::new();
                 for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {

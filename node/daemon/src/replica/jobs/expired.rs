@@ -10,17 +10,18 @@ use snakepit_machine::{
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_storage::StateStore;
 
+use super::Jobs;
 use super::read::job_state;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::event_at;
 use crate::replica::options::JOBS_PREFIX;
 use crate::replica::sealing::is_sealed;
-use crate::replica::{Replica, RequestContext, repeats};
+use crate::replica::{RequestContext, repeats};
 
 /// How many events of a session are searched for the end of a job.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
-impl Replica {
+impl Jobs {
     /// A job that had this name when its session expired, with the values that the caller may see.
     pub(super) async fn expired_job(
         &self,
@@ -29,7 +30,7 @@ impl Replica {
         now_ms: u64,
     ) -> Result<Option<Job>, Failure> {
         let (id, name) = (request.session_id.clone(), request.name.clone());
-        let read = self.read_blocking(move |state| {
+        let read = self.replica.read_blocking(move |state| {
             let Some(row) = find(state, &id, &name, now_ms)? else {
                 return Ok(None);
             };
@@ -50,10 +51,15 @@ impl Replica {
             return Ok(None);
         }
         let key = match (visible, subject) {
-            (Ok(()), Some(subject)) => self.key_of_subject(&subject).await.map(Some),
+            (Ok(()), Some(subject)) => self
+                .replica
+                .sealer()
+                .key_of_subject(&subject)
+                .await
+                .map(Some),
             (visible, _) => visible.map(|()| None),
         };
-        let mut job = job_state(&self.state.rows(), &row)?;
+        let mut job = job_state(&self.replica.state.rows(), &row)?;
         // The hint of its end may be to retry it.
         job.reason = match without_hint(&job.reason) {
             "" => "its session has expired".to_owned(),

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use snakepit_machine::{JobRows as _, Replace, SubmitJob, attempt_of};
 use snakepit_raft::Consistency;
 
+use super::Jobs;
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::RequestContext;
 use crate::subject_keys::Key;
 
-impl Replica {
+impl Jobs {
     /// Replace the random keys of new jobs, if an attempt submits them.
     pub(super) async fn derive_keys(
         &self,
@@ -22,20 +23,25 @@ impl Replica {
         let Some(attempt) = attempt_of(call_id) else {
             return Ok(());
         };
-        if self.state.rows().attempt(attempt)?.is_none() {
+        if self.replica.state.rows().attempt(attempt)?.is_none() {
             // Another node may have begun it a moment ago.
             let barrier = self
+                .replica
                 .group
                 .barrier(Consistency::Linearizable, context.deadline);
             barrier.await?;
         }
         // Without it, the request is fenced.
-        let Some(parent) = self.state.rows().job_of_call(call_id)? else {
+        let Some(parent) = self.replica.state.rows().job_of_call(call_id)? else {
             return Ok(());
         };
         // The node itself commits the end of an atomic tool.
         let ends_parent = context.call.is_none() && attempt == call_id;
-        let sealing_key = self.session_key(context, session_id).await?;
+        let sealing_key = self
+            .replica
+            .sealer()
+            .session_key(context, session_id)
+            .await?;
         derive(
             &parent.idempotency_key(),
             ends_parent,

@@ -25,8 +25,27 @@ mod rights;
 mod submit;
 mod wait;
 
-pub(super) use self::ends::JobEnds;
+use std::sync::Arc;
+
+use self::ends::JobEnds;
 pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::read::job_state;
 pub(crate) use self::submit::{MarkedSubmit, Serial, submit_of};
 pub(crate) use self::wait::response_of;
+use crate::replica::Replica;
+
+/// The jobs in the replicated data.
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    replica: Arc<Replica>,
+    job_ends: Arc<JobEnds>,
+}
+
+impl Jobs {
+    pub(crate) fn new(replica: Arc<Replica>) -> Arc<Self> {
+        Arc::new(Self {
+            replica,
+            job_ends: Arc::default(),
+        })
+    }
+}

@@ -13,11 +13,12 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
 use snakepit_storage::StateStore;
 
+use super::Jobs;
 use crate::failure::{Failure, invalid_data};
+use crate::replica::RequestContext;
 use crate::replica::history::{cached_event_at, event_at};
 use crate::replica::options::JOBS_PREFIX;
 use crate::replica::sealing::{arguments_place, open_with};
-use crate::replica::{Replica, RequestContext};
 use crate::subject_keys::Key;
 
 /// Limits of a job's history: attempts, events that are read for them, and bytes of results that are read.
@@ -155,7 +156,7 @@ fn cached_job(
     Some((session, job_state(&rows, &row).ok()?, row))
 }
 
-impl Replica {
+impl Jobs {
     /// The row of a job on this node, and its state. This is a use of its session.
     pub(super) async fn read_job(
         &self,
@@ -163,12 +164,12 @@ impl Replica {
         request: &GetJobRequest,
         now_ms: u64,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
-        if let Some((session, job, row)) = cached_job(&self.state, request, now_ms) {
-            self.record_use(context, &session, now_ms);
+        if let Some((session, job, row)) = cached_job(&self.replica.state, request, now_ms) {
+            self.replica.record_use(context, &session, now_ms);
             return Ok((row, job));
         }
         let (id, name) = (request.session_id.clone(), request.name.clone());
-        let read = self.read_blocking(move |state| {
+        let read = self.replica.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
                 let session = check_has_session(rows, &id, &name, now_ms)?;
                 let row = rows.job(&id, &name)?;
@@ -182,7 +183,7 @@ impl Replica {
             }))
         });
         let (session, job, row) = read.await??;
-        self.record_use(context, &session, now_ms);
+        self.replica.record_use(context, &session, now_ms);
         Ok((row, job))
     }
 
@@ -195,7 +196,10 @@ impl Replica {
     ) -> Result<Job, Failure> {
         let key = async {
             self.check_sees_values(context, &row)?;
-            self.session_key(context, &row.session_id).await
+            self.replica
+                .sealer()
+                .session_key(context, &row.session_id)
+                .await
         };
         let key = key.await;
         self.add_values_with(key, request, (row, job)).await
@@ -224,7 +228,7 @@ impl Replica {
             let Some(values) = values.as_ref().filter(|_| result_at > 0) else {
                 return Ok(job);
             };
-            let cached = cached_event_at(&self.state, result_at).map(|event| event.payload);
+            let cached = cached_event_at(&self.replica.state, result_at).map(|event| event.payload);
             if let Some(Payload::CallEnded(ended)) = cached {
                 job.result = values.response(&ended)?;
                 return Ok(job);
@@ -242,7 +246,9 @@ impl Replica {
             }
             Ok::<_, Failure>(job)
         };
-        self.read_blocking(move |state| Ok(read(state))).await?
+        self.replica
+            .read_blocking(move |state| Ok(read(state)))
+            .await?
     }
 
     /// The call that runs a job. After an erasure, this fails with a rejection.
@@ -252,8 +258,12 @@ impl Replica {
         name: &str,
         submitted: &stored::JobSubmitted,
     ) -> Result<ExecuteToolRequest, Failure> {
-        let context = self.context_in_any_state(Default::default());
-        let key = self.session_key(&context, session_id).await?;
+        let context = self.replica.context_in_any_state(Default::default());
+        let key = self
+            .replica
+            .sealer()
+            .session_key(&context, session_id)
+            .await?;
         let mut request = Values { key }.arguments(session_id, name, submitted)?;
         request.tool_name.clone_from(&submitted.tool);
         let metadata = submitted.metadata.clone().into_iter();

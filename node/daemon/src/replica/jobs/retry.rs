@@ -5,14 +5,15 @@ use snakepit_machine::{
     Replace, SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
 };
 
+use super::Jobs;
 use super::cron;
 use super::effects::JobEffect;
 use super::read::submitted_at;
 use super::submit::digest_for;
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::RequestContext;
 
-impl Replica {
+impl Jobs {
     /// Submit a failed or cancelled job again, for the caller. Its submitter keeps access. Unless `position` is 0,
     /// it must be the job of this event.
     pub(crate) async fn retry_job(
@@ -24,10 +25,11 @@ impl Replica {
     ) -> Result<u64, Failure> {
         check_job_name(name)?;
         // An earlier attempt of the request may have opened the job, which refuses this one. It can do so at any moment.
-        let (index, answer) = match self.stored_answer(context, session_id).await? {
+        let (index, answer) = match self.replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
             None => match self.submit_again(context, session_id, name, position).await {
                 Err(refusal @ Failure::Rejected(_)) => self
+                    .replica
                     .stored_answer(context, session_id)
                     .await?
                     .ok_or(refusal)?,
@@ -35,7 +37,8 @@ impl Replica {
             },
         };
         let effects = vec![JobEffect::retry(name, position)];
-        self.check_job_effects(session_id, (&context.origin, &answer), effects)
+        self.replica
+            .check_job_effects(session_id, (&context.origin, &answer), effects)
             .await?;
         Ok(index)
     }
@@ -48,11 +51,13 @@ impl Replica {
         position: u64,
     ) -> Result<u64, Failure> {
         let (id, name) = (session_id.to_owned(), name.to_owned());
-        let read = self.read_session(context, session_id, move |state, _, _| {
-            let job = state.with_view(|rows| rows.job(&id, &name))?;
-            let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
-            Ok((submitted_at(state, job.submitted)?, job))
-        });
+        let read = self
+            .replica
+            .read_session(context, session_id, move |state, _, _| {
+                let job = state.with_view(|rows| rows.job(&id, &name))?;
+                let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
+                Ok((submitted_at(state, job.submitted)?, job))
+            });
         let (_, (submitted, job)) = read.await?;
         // The new job is the caller's, who can then see its arguments.
         self.check_sees_values(context, &job)?;
@@ -95,7 +100,7 @@ impl Replica {
             },
             cron: submitted.cron,
             // Earlier versions would refuse the retry if one of these jobs is no longer stored.
-            when_ended: match self.machine_version() {
+            when_ended: match self.replica.machine_version() {
                 ISOLATION_SINCE.. => submitted.when_ended,
                 _ => Vec::new(),
             },
@@ -109,7 +114,7 @@ impl Replica {
             submit: vec![again],
             end: None,
         };
-        Ok(self.commit_jobs(context, body).await?.0)
+        Ok(self.replica.commit_jobs(context, body).await?.0)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _};
 
+use super::Jobs;
 use crate::failure::{Failure, check_length};
 use crate::gate::{roles_may_audit, roles_may_call};
+use crate::replica::RequestContext;
 use crate::replica::options::{JOBS_PREFIX, VerifiedUser, has_jobs_mark, jobs_session};
-use crate::replica::{Replica, RequestContext};
 
-impl Replica {
+impl Jobs {
     /// The user for whom a request acts; empty if its caller has had no token.
     pub(super) fn user_of(&self, context: &RequestContext) -> Result<String, Failure> {
         let Origin {
@@ -18,14 +19,14 @@ impl Replica {
             return Ok(String::new());
         }
         // The Unix user who runs a node is verified too, and a user of the cluster can have the same name.
-        let rows = self.state.rows();
+        let rows = self.replica.state.rows();
         let is_user = if call_id.is_empty() {
             context.user.is_some()
         } else if let Some(job) = rows.job_of_call(call_id)? {
             !job.user.is_empty()
         } else {
             // An ordinary call has only its principal. If in doubt, the job gets the limits of the user.
-            self.user.as_deref() != Some(name) || rows.users()?.contains_key(name)
+            self.replica.user.as_deref() != Some(name) || rows.users()?.contains_key(name)
         };
         Ok(if is_user { name } else { "" }.to_owned())
     }
@@ -45,9 +46,9 @@ impl Replica {
             if requested.is_empty() {
                 session_id.clone_from(&own);
             }
-            if has_jobs_mark(&self.state, &session_id)? != Some(true) {
+            if has_jobs_mark(&self.replica.state, &session_id)? != Some(true) {
                 // Another node may have created or deleted it a moment ago.
-                self.barrier(context).await?;
+                self.replica.barrier(context).await?;
             }
             let is_free = self.is_free_for_jobs(&session_id)?;
             if requested.is_empty() && !is_free {
@@ -67,7 +68,7 @@ impl Replica {
 
     /// Whether no ordinary session has this id.
     pub(super) fn is_free_for_jobs(&self, session_id: &str) -> Result<bool, Failure> {
-        Ok(has_jobs_mark(&self.state, session_id)? != Some(false))
+        Ok(has_jobs_mark(&self.replica.state, session_id)? != Some(false))
     }
 
     /// Fails if the caller may not see the arguments, the progress and the result of a job. Its tool may have read
@@ -85,7 +86,11 @@ impl Replica {
             return Ok(());
         }
         // A job that somebody else has retried still needs the results of its submitter's other jobs.
-        let reader = self.state.rows().job_of_call(&context.origin.call_id)?;
+        let reader = self
+            .replica
+            .state
+            .rows()
+            .job_of_call(&context.origin.call_id)?;
         if reader.is_some_and(|reader| job.belongs_to(reader.submitter())) {
             return Ok(());
         }
@@ -105,9 +110,9 @@ impl Replica {
         if name.is_empty() {
             return Ok(None);
         }
-        let users = self.state.rows().users()?;
+        let users = self.replica.state.rows().users()?;
         let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
-        let problem = match user.map(|user| user.in_store(&self.state)) {
+        let problem = match user.map(|user| user.in_store(&self.replica.state)) {
             None => "was removed",
             Some(user) if !roles_may_call(&user.roles) => "may no longer call tools",
             Some(user) if !user.may_use_jobs(session_id) => "may no longer use its session",

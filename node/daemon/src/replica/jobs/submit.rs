@@ -13,6 +13,7 @@ use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
 use snakepit_raft::{Consistency, ProposeError};
 
+use super::Jobs;
 use super::cron;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
@@ -65,7 +66,7 @@ pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) ->
     }
 }
 
-impl Replica {
+impl Jobs {
     /// Submit jobs. If the id of the session is empty, they have none. Returns the session that keeps them.
     pub(crate) async fn submit_jobs(
         &self,
@@ -75,7 +76,7 @@ impl Replica {
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
         let keeper = self.enter_jobs(context, session_id).await?;
-        if session_id.is_empty() && has_jobs_mark(&self.state, &keeper)?.is_none() {
+        if session_id.is_empty() && has_jobs_mark(&self.replica.state, &keeper)?.is_none() {
             self.create_jobs_session(context, &keeper).await?;
         }
         let body = CommitJobs {
@@ -87,12 +88,12 @@ impl Replica {
             end: None,
         };
         let copy = session_id.is_empty().then(|| body.clone());
-        let committed = match (self.commit_jobs(context, body).await, copy) {
+        let committed = match (self.replica.commit_jobs(context, body).await, copy) {
             (Err(Failure::Rejected(rejection)), Some(body))
                 if rejection.missing_session().is_some() =>
             {
                 self.create_jobs_session(context, &keeper).await?;
-                self.commit_jobs(context, body).await
+                self.replica.commit_jobs(context, body).await
             }
             (committed, _) => committed,
         };
@@ -108,8 +109,8 @@ impl Replica {
         context: &RequestContext,
         session_id: &str,
     ) -> Result<(), Failure> {
-        self.check_knows_jobs(context).await?;
-        let limits = &self.settings.limits;
+        self.replica.check_knows_jobs(context).await?;
+        let limits = &self.replica.settings.limits;
         let body = Body::CreateSession(CreateSession {
             session_id: session_id.to_owned(),
             metadata: BTreeMap::new(),
@@ -123,37 +124,14 @@ impl Replica {
             is_repeat: false,
             ..(*context.origin).clone()
         };
-        let (index, _) = self.propose_with_origin(context, origin, body).await?;
-        self.wait_until_applied(context, index).await?;
+        let (index, _) = self
+            .replica
+            .propose_with_origin(context, origin, body)
+            .await?;
+        self.replica.wait_until_applied(context, index).await?;
         match self.is_free_for_jobs(session_id)? {
             true => Ok(()),
             false => Err(id_is_taken(session_id)),
-        }
-    }
-
-    /// Fails while a member knows no jobs. If it is the leader, it could not even read their commands.
-    pub(in crate::replica) async fn check_knows_jobs(
-        &self,
-        context: &RequestContext,
-    ) -> Result<(), Failure> {
-        if self.machine_version() >= JOBS_SINCE {
-            return Ok(());
-        }
-        // The version rises only with an entry of the log. All releases know this command, and refuse it.
-        let command = Command {
-            origin: Origin::default(),
-            body: Body::TouchSession(TouchSession {
-                session_id: String::new(),
-            }),
-        };
-        let proposed = self.group.propose(command, context.deadline).await?;
-        self.wait_until_applied(context, proposed.index).await?;
-        match self.machine_version() {
-            JOBS_SINCE.. => Ok(()),
-            version => Err(ProposeError::Unsupported(format!(
-                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
-            ))
-            .into()),
         }
     }
 
@@ -198,7 +176,7 @@ impl Replica {
         let Some(id) = attempt_of(call_id) else {
             return Ok(());
         };
-        let attempt = self.state.rows().attempt(id)?;
+        let attempt = self.replica.state.rows().attempt(id)?;
         let Some(own) = attempt.filter(|attempt| attempt.session_id == session_id) else {
             return Ok(());
         };
@@ -250,20 +228,24 @@ impl Replica {
         if context.origin.call_id.is_empty() || session_id.is_empty() {
             return Ok(false);
         }
-        if self.state.rows().session(session_id)?.is_none() {
+        if self.replica.state.rows().session(session_id)?.is_none() {
             // Another node may have made the fork a moment ago.
             let barrier = self
+                .replica
                 .group
                 .barrier(Consistency::Linearizable, context.deadline);
             barrier.await?;
         }
-        let session = self.state.rows().session(session_id)?;
+        let session = self.replica.state.rows().session(session_id)?;
         Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_MARK)))
     }
 
     /// The cluster's time, as far as this node knows it.
     pub(super) async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
-        let barrier = self.group.barrier(Consistency::Stale, context.deadline);
+        let barrier = self
+            .replica
+            .group
+            .barrier(Consistency::Stale, context.deadline);
         Ok(barrier.await?.time_ms)
     }
 
@@ -275,7 +257,7 @@ impl Replica {
         mut job: SubmitJob,
         now_ms: u64,
     ) -> Result<SubmitJob, Failure> {
-        let limits = &self.settings.limits;
+        let limits = &self.replica.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
         submit.cron = cron::standard_form(take(&mut submit.cron));
@@ -284,7 +266,7 @@ impl Replica {
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
         // Earlier versions would make other rows of this.
-        if serial == Serial::Guessed && self.machine_version() >= ISOLATION_SINCE {
+        if serial == Serial::Guessed && self.replica.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
         let arguments = ExecuteToolRequest {
@@ -345,6 +327,34 @@ impl Replica {
             cron: submit.cron,
             ..job
         })
+    }
+}
+
+impl Replica {
+    /// Fails while a member knows no jobs. If it is the leader, it could not even read their commands.
+    pub(in crate::replica) async fn check_knows_jobs(
+        &self,
+        context: &RequestContext,
+    ) -> Result<(), Failure> {
+        if self.machine_version() >= JOBS_SINCE {
+            return Ok(());
+        }
+        // The version rises only with an entry of the log. All releases know this command, and refuse it.
+        let command = Command {
+            origin: Origin::default(),
+            body: Body::TouchSession(TouchSession {
+                session_id: String::new(),
+            }),
+        };
+        let proposed = self.group.propose(command, context.deadline).await?;
+        self.wait_until_applied(context, proposed.index).await?;
+        match self.machine_version() {
+            JOBS_SINCE.. => Ok(()),
+            version => Err(ProposeError::Unsupported(format!(
+                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
+            ))
+            .into()),
+        }
     }
 }
 

@@ -11,13 +11,14 @@ use snakepit_raft::Consistency;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
+use super::Jobs;
 use crate::failure::{ErrorKind, Failure, marked_status};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::RequestContext;
 
 /// Maximum time of one wait. The next one begins with a barrier, so a node that is cut off does not wait for ever.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-impl Replica {
+impl Jobs {
     /// A job of a session that the caller may use, with its values. The request may wait for its end.
     pub(crate) async fn get_job(
         &self,
@@ -25,7 +26,7 @@ impl Replica {
         request: &GetJobRequest,
     ) -> Result<(u64, Job), Failure> {
         check_job_name(&request.name)?;
-        let barrier = self.barrier(context).await?;
+        let barrier = self.replica.barrier(context).await?;
         let mut read = match self.read_job(context, request, barrier.time_ms).await {
             // Programs that wait for a job must still learn that it is gone.
             Err(Failure::Rejected(missing))
@@ -39,7 +40,7 @@ impl Replica {
         if request.wait_ms > 0 && read.0.state().is_open() {
             context.check_may_wait()?;
             // Waiting requests must not use up the permits of those that would let their jobs end.
-            let _permit = self.watch_permit()?;
+            let _permit = self.replica.watch_permit()?;
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);
@@ -47,7 +48,7 @@ impl Replica {
                 .await_end(context, request, barrier.time_ms, until)
                 .await?;
         }
-        let index = barrier.index.max(self.group.applied_index().get());
+        let index = barrier.index.max(self.replica.group.applied_index().get());
         Ok((index, self.add_values(context, request, read).await?))
     }
 
@@ -60,7 +61,9 @@ impl Replica {
         until: Instant,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
         let key = (request.session_id.clone(), request.name.clone());
-        let mut waiter = self.job_ends.waiter(&self.state, &self.group, key);
+        let mut waiter = self
+            .job_ends
+            .waiter(&self.replica.state, &self.replica.group, key);
         loop {
             let read = self.read_job(context, request, now_ms).await?;
             if !read.0.state().is_open() || Instant::now() >= until {
@@ -88,7 +91,11 @@ impl Replica {
             loop {
                 let latest = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(latest, |deadline| deadline.min(latest));
-                let barrier = self.group.barrier(Consistency::Linearizable, until).await?;
+                let barrier = self
+                    .replica
+                    .group
+                    .barrier(Consistency::Linearizable, until)
+                    .await?;
                 let read = self
                     .await_end(context, &request, barrier.time_ms, until)
                     .await?;

@@ -9,12 +9,13 @@ use snakepit_machine::{
 };
 use snakepit_raft::Consistency;
 
+use super::Sealer;
 use super::{quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::RequestContext;
 use crate::subject_keys::{Key, item_aad, variable_aad};
 
-impl Replica {
+impl Sealer<'_> {
     pub(super) async fn seal_commit(
         &self,
         context: &RequestContext,
@@ -42,7 +43,8 @@ impl Replica {
             let mut opened = self.open_list(key, session_id, name)?;
             if opened.is_err() {
                 // This node may not have the latest value yet.
-                self.group
+                self.replica
+                    .group
                     .barrier(Consistency::Linearizable, context.deadline)
                     .await?;
                 opened = self.open_list(key, session_id, name)?;
@@ -66,7 +68,7 @@ impl Replica {
         session_id: &str,
         name: &str,
     ) -> Result<Result<Option<OpenedList>, Rejection>, Failure> {
-        let row = self.state.rows().variable_named(session_id, name)?;
+        let row = self.replica.state.rows().variable_named(session_id, name)?;
         let Some(row) = row.filter(|row| matches!(row.value, Value::Sealed(_))) else {
             return Ok(Ok(None));
         };

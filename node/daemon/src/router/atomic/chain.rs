@@ -14,12 +14,12 @@ use snakepit_pool::{Affinity, CallError, ChainLink, Load, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::SessionQueues;
 use super::habits::Wanted;
 use super::moment::Moment;
 use super::sent_values::SharedMoment;
 use crate::failure::Failure;
 use crate::replica::is_sealed;
-use crate::router::Router;
 use crate::router::placement::{Target, candidates};
 
 /// Calls that ran with the changes of earlier links.
@@ -86,7 +86,7 @@ impl Link {
     }
 }
 
-impl Router {
+impl SessionQueues {
     /// The pool on this node in which a call can be a link.
     pub(super) fn chain_pool(&self, call: &ToolCall) -> Option<String> {
         if call.job.is_some() {
@@ -96,7 +96,7 @@ impl Router {
         if self.replica.machine_version() < CHAINS_SINCE || is_sealed(call.session_id()) {
             return None;
         }
-        let loads = candidates(self, call);
+        let loads = candidates(&*self.catalog, call);
         let pool = &loads.first()?.pool;
         let is_usable = |load: &Load| {
             let has_workers = load.slots > 0 && !load.circuit_open && !load.offer;
@@ -122,7 +122,7 @@ impl Router {
     ) -> Vec<Link> {
         let mut wanted = Wanted::default();
         for tool in tools {
-            wanted.add(&self.habits.wanted(tool));
+            wanted.add(&self.prefetcher.habits.wanted(tool));
         }
         let Some(moment) = Moment::take(&self.replica, session_id, wanted).await else {
             return Vec::new();
@@ -148,11 +148,11 @@ impl Router {
     ) -> Result<Option<(ExecuteToolResponse, Baton)>, Failure> {
         let follows = link.follows();
         call.link = Some(link.link);
-        call.values = self.value_source(&call, link.moment, !follows);
+        call.values = self.prefetcher.value_source(&call, link.moment, !follows);
         link.admission.wait().await;
         // The pool admits the call when it is polled for the first time.
         let admitted = async { drop(link.admission) };
-        match join(self.run_here(call), admitted).await.0 {
+        match join(self.dispatcher.run_here(call), admitted).await.0 {
             Err(Failure::Call(CallError::NoneFree { .. })) => Ok(None),
             Err(failure) => Err(failure),
             Ok(response) => {

@@ -16,8 +16,12 @@ use snakepit_raft::ProposeError;
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::Failure;
+use crate::replica::Jobs;
+use crate::replica::Replica;
 use crate::replica::RequestContext;
-use crate::router::Router;
+use crate::router::catalog::Catalog;
+use crate::router::jobs::JobTools;
+use crate::router::journal::CallJournal;
 use crate::router::journal::{
     CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, other_attempt,
 };
@@ -34,7 +38,16 @@ pub(super) enum CommitOutcome {
     Refused(Rejection),
 }
 
-impl Router {
+/// Commits the changes of atomic tools.
+pub(in crate::router) struct Committer {
+    pub replica: Arc<Replica>,
+    pub jobs: Arc<Jobs>,
+    pub journal: Arc<CallJournal>,
+    pub catalog: Arc<Catalog>,
+    pub job_tools: Arc<JobTools>,
+}
+
+impl Committer {
     /// Whether the cluster can commit the changes of a call.
     pub(in crate::router) async fn can_commit(&self, call: &ToolCall) -> Result<bool, Failure> {
         if call.session_id().is_empty() {
@@ -44,7 +57,7 @@ impl Router {
             return Ok(true);
         }
         // The cluster may need a write to know. Atomic tools are marked as idempotent, and other tools commit nothing.
-        if !self.is_idempotent(call) {
+        if !self.catalog.is_idempotent(call) {
             return Ok(false);
         }
         let context = self.replica.internal_context(&call.principal)?;
@@ -91,10 +104,10 @@ impl Router {
         queued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
         let commit = {
-            let (router, call, response) = (self.clone(), call.clone(), response.clone());
+            let (committer, call, response) = (self.clone(), call.clone(), response.clone());
             let mut end = std::mem::replace(end, CallEnd::Written);
             async move {
-                let outcome = router
+                let outcome = committer
                     .commit_with_end(&call, changes, response, &mut end, queued)
                     .await;
                 (outcome, end)
@@ -219,10 +232,10 @@ impl Router {
         if submits.is_empty() {
             return Ok(Vec::new());
         }
-        self.replica
+        self.jobs
             .check_own_name(context, session_id, &submits, true)?;
-        let marked = self.mark_submits(submits, true).await?;
-        self.replica.new_jobs(context, session_id, marked).await
+        let marked = self.job_tools.mark_submits(submits, true).await?;
+        self.jobs.new_jobs(context, session_id, marked).await
     }
 
     /// The context of a commit: the tool makes the changes, for the caller.

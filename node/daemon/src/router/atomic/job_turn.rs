@@ -8,10 +8,10 @@ use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio::time::Instant;
 
+use super::SessionQueues;
 use super::add_names;
 use super::line::{Place, SLOW};
 use super::pace::Report;
-use crate::router::Router;
 
 /// The turn of one run of a job, from its start to its commit.
 pub(in crate::router) struct JobTurn {
@@ -19,7 +19,7 @@ pub(in crate::router) struct JobTurn {
     report: Report,
 }
 
-impl Router {
+impl SessionQueues {
     /// Waits in the line of a job's session. `None` if the line has ended.
     pub(in crate::router) async fn turn_of_job(
         self: &Arc<Self>,

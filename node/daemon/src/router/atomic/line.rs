@@ -11,10 +11,10 @@ use snakepit_pool::ToolCall;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::SessionQueues;
 use super::chain::{Link, PATIENCE};
 use super::pace::{Pace, Report};
 use crate::locks::Locked as _;
-use crate::router::Router;
 
 /// Maximum number of lines on a node.
 const LINES_MAX: usize = 1_024;
@@ -129,7 +129,7 @@ impl Lines {
 
 /// Ends a line when it is dropped. Calls that still wait then run side by side.
 struct OpenLine {
-    router: Arc<Router>,
+    queues: Arc<SessionQueues>,
     session_id: String,
     arrived: Arc<Notify>,
     pace: Pace,
@@ -137,11 +137,11 @@ struct OpenLine {
 
 impl Drop for OpenLine {
     fn drop(&mut self) {
-        self.router.lines.0.locked().remove(&self.session_id);
+        self.queues.lines.0.locked().remove(&self.session_id);
     }
 }
 
-impl Router {
+impl SessionQueues {
     /// Makes calls like this one wait in a line from now on.
     pub(in crate::router) fn open_line(self: &Arc<Self>, call: &ToolCall) {
         drop(self.join_line(call, Instant::now()));
@@ -172,7 +172,7 @@ impl Router {
         arrived.notify_one();
         if is_new {
             let line = OpenLine {
-                router: self.clone(),
+                queues: self.clone(),
                 session_id: call.session_id().to_owned(),
                 arrived,
                 pace: Pace::default(),
@@ -185,12 +185,12 @@ impl Router {
 
 impl OpenLine {
     async fn run(mut self) {
-        let (router, session_id) = (self.router.clone(), self.session_id.clone());
+        let (queues, session_id) = (self.queues.clone(), self.session_id.clone());
         // Each round needs the commits of the one before it at once.
-        let _demand = router.replica.group.applied_index().follow();
+        let _demand = queues.replica.group.applied_index().follow();
         while self.pace.is_useful() && self.wait_for_calls().await {
             while self.has_work() {
-                let turn = router.next_turn(&session_id, false).await;
+                let turn = queues.next_turn(&session_id, false).await;
                 let turn = turn.unwrap_or_default();
                 let (began, mut index) = (Instant::now(), turn.index);
                 while self.has_work() && began.elapsed() < TURN_TIME {
@@ -201,12 +201,12 @@ impl OpenLine {
                     }
                 }
             }
-            router.next_turn(&session_id, true).await;
+            queues.next_turn(&session_id, true).await;
         }
     }
 
     fn has_work(&self) -> bool {
-        self.pace.is_useful() && self.router.lines.has_waiters(&self.session_id)
+        self.pace.is_useful() && self.queues.lines.has_waiters(&self.session_id)
     }
 
     /// Returns false if no call comes in time.
@@ -221,17 +221,17 @@ impl OpenLine {
 
     /// Runs the next calls on rows that have this index. Returns the index of their last commit, unless one has failed.
     async fn run_round(&mut self, index: u64, is_shared: bool) -> Option<u64> {
-        let (router, session_id) = (&self.router, &self.session_id);
-        let has_rows = index > 0 && router.wait_for_rows(index).await.is_some();
-        let pool = router.lines.first_pool(session_id);
-        let may_chain = has_rows && pool.is_some_and(|pool| !router.is_quicker_elsewhere(&pool));
+        let (queues, session_id) = (&self.queues, &self.session_id);
+        let has_rows = index > 0 && queues.prefetcher.wait_for_rows(index).await.is_some();
+        let pool = queues.lines.first_pool(session_id);
+        let may_chain = has_rows && pool.is_some_and(|pool| !queues.is_quicker_elsewhere(&pool));
         let count_max = if may_chain { self.pace.links() } else { 1 };
-        let waiters = router.lines.take(session_id, count_max);
+        let waiters = queues.lines.take(session_id, count_max);
         let count = waiters.len();
         let mut links = Vec::new().into_iter();
         if let Some(pool) = waiters.get(1).and_then(|second| second.chain_pool.as_ref()) {
             let tools = waiters.iter().map(|waiter| &waiter.tool).collect();
-            let chain = router.make_chain(session_id, pool, tools, count);
+            let chain = queues.make_chain(session_id, pool, tools, count);
             links = chain.await.into_iter();
         }
         let chain = links.as_slice().first().map(Link::chain);
@@ -250,20 +250,20 @@ impl OpenLine {
             reports.push(report);
         }
         if let Some(chain) = chain.filter(|_| !received.is_closed()) {
-            tokio::spawn(dissolve(router.clone(), chain, received));
+            tokio::spawn(dissolve(queues.clone(), chain, received));
         }
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);
-        let had_rivals = is_shared || count > 1 || router.lines.has_waiters(session_id);
+        let had_rivals = is_shared || count > 1 || queues.lines.has_waiters(session_id);
         self.pace.learn(reports, had_rivals);
         (!has_failed).then(|| last_commit.unwrap_or(0))
     }
 }
 
 /// Recalls the links of a slow chain until all have ended. One that is still in the pool's queue reaches its worker later.
-async fn dissolve(router: Arc<Router>, chain: u64, mut reports: mpsc::Receiver<Report>) {
+async fn dissolve(queues: Arc<SessionQueues>, chain: u64, mut reports: mpsc::Receiver<Report>) {
     while !reports.is_closed() {
-        router.pools.recall_links(chain);
+        queues.pools.recall_links(chain);
         while let Ok(Some(_)) = timeout(PATIENCE, reports.recv()).await {}
     }
 }

@@ -22,25 +22,28 @@ use std::time::Duration;
 use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Commit, Rejection, RejectionKind, VariableChange};
-use snakepit_pool::ToolCall;
+use snakepit_pool::{Pools, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::CommitRequest;
 use tokio::time::Instant;
 
 use self::chain::{Baton, Link};
 use self::commit::CommitOutcome;
-pub(super) use self::commit::{lasting_refusal, refused};
-pub(super) use self::habits::Habits;
+pub(super) use self::commit::{Committer, lasting_refusal, refused};
 pub(super) use self::job_turn::JobTurn;
-pub(super) use self::line::Lines;
+use self::line::Lines;
 use self::line::{Place, SLOW};
 use self::pace::Report;
-pub(super) use self::turns::Turns;
+pub(super) use self::sent_values::Prefetcher;
+use self::turns::Turns;
 use super::journal::CallEnd;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::messages::requests;
-use crate::router::Router;
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::router::attempts::Dispatcher;
+use crate::router::catalog::Catalog;
 
 /// How long the tool may run in all attempts together before the caller gets the conflict.
 const RUNNING_TIME_MAX: Duration = Duration::from_secs(5);
@@ -61,7 +64,7 @@ pub(super) const CONFLICTS_WITH_VALUES_MAX: u32 = 8;
 
 /// The runs of one call.
 struct Runs<'a> {
-    router: &'a Arc<Router>,
+    executor: &'a Executor,
     call: &'a ToolCall,
     /// Whether the tool can get values with its call.
     takes_values: bool,
@@ -85,16 +88,37 @@ enum Run {
     Skipped,
 }
 
-impl Router {
+/// Queues the conflicting calls of each session, and pipelines them.
+pub(crate) struct SessionQueues {
+    pub(super) replica: Arc<Replica>,
+    pub(super) pools: Pools,
+    pub(super) peers: Peers,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) prefetcher: Arc<Prefetcher>,
+    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) lines: Lines,
+    pub(super) turns: Turns,
+}
+
+/// Runs a call to completion, including the commit of an atomic tool.
+pub(super) struct Executor {
+    pub catalog: Arc<Catalog>,
+    pub prefetcher: Arc<Prefetcher>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub queues: Arc<SessionQueues>,
+    pub committer: Arc<Committer>,
+}
+
+impl Executor {
     /// Runs the call of an atomic tool until its changes are committed. A tool that gets no values has had its `first_run`.
-    pub(super) async fn run_until_committed(
-        self: &Arc<Self>,
+    async fn run_until_committed(
+        &self,
         call: &ToolCall,
         first_run: Option<Box<ExecuteToolResponse>>,
         end: &mut CallEnd,
     ) -> Result<ExecuteToolResponse, Failure> {
         let mut runs = Runs {
-            router: self,
+            executor: self,
             call,
             takes_values: first_run.is_none(),
             first_run,
@@ -106,9 +130,12 @@ impl Router {
         let may_wait = runs.takes_values && !call.is_nested;
         let since = Instant::now();
         let (mut waiting, mut own_conflicts) = (None, 0);
-        if may_wait && self.lines.is_open_for(call) {
+        if may_wait && self.queues.lines.is_open_for(call) {
             Box::pin(runs.know_read_index()).await;
-            waiting = self.join_line(call, since).filter(|_| runs.read_index > 0);
+            waiting = self
+                .queues
+                .join_line(call, since)
+                .filter(|_| runs.read_index > 0);
         }
         loop {
             let mut place = match waiting.take() {
@@ -137,7 +164,7 @@ impl Router {
                     return Ok(response);
                 }
                 Run::Skipped => {
-                    waiting = self.join_line(call, since);
+                    waiting = self.queues.join_line(call, since);
                     leave(true);
                     continue;
                 }
@@ -154,14 +181,40 @@ impl Router {
             let may_wait = may_wait && !is_slow;
             if may_wait && (follows || own_conflicts <= EAGER_CONFLICTS_MAX) {
                 // Before the round ends, so that the call keeps its position.
-                waiting = self.join_line(call, since);
+                waiting = self.queues.join_line(call, since);
             }
             leave(true);
             if waiting.is_none() {
                 tokio::time::sleep(pause).await;
-                waiting = may_wait.then(|| self.join_line(call, since)).flatten();
+                waiting = may_wait
+                    .then(|| self.queues.join_line(call, since))
+                    .flatten();
             }
         }
+    }
+
+    /// Runs a call on a suitable worker. Only the calls of atomic tools need more than that.
+    pub(super) async fn run(
+        &self,
+        call: &ToolCall,
+        end: &mut CallEnd,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let mut first_run = None;
+        if !self.catalog.takes_values(call) {
+            let run = |node, mut call: ToolCall| {
+                // With a read index, the call would get values.
+                call.read_index = 0;
+                self.dispatcher.run_at(node, call)
+            };
+            let (mut response, attempts) =
+                self.dispatcher.run_with_retries(call, None, run).await?;
+            response.attempts = attempts;
+            if response.commit.is_empty() && !response.outdated {
+                return Ok(response);
+            }
+            first_run = Some(Box::new(response));
+        }
+        self.run_until_committed(call, first_run, end).await
     }
 }
 
@@ -169,7 +222,7 @@ impl Runs<'_> {
     /// Passes a barrier, unless the index is known. The one of the caller may have had a weaker consistency.
     async fn know_read_index(&mut self) {
         if self.read_index == 0 {
-            self.read_index = self.router.new_read_index(self.call).await;
+            self.read_index = self.executor.prefetcher.new_read_index(self.call).await;
         }
     }
 
@@ -191,7 +244,7 @@ impl Runs<'_> {
         end: &mut CallEnd,
         mut report: Option<&mut Report>,
     ) -> Result<Run, Failure> {
-        let (router, call) = (self.router, self.call);
+        let (executor, call) = (self.executor, self.call);
         let Some((mut response, baton)) = self.run_tool(link).await? else {
             return Ok(Run::Skipped);
         };
@@ -199,7 +252,7 @@ impl Runs<'_> {
         self.running_time += running_time;
         let is_slow = running_time > SLOW;
         if is_slow && report.is_some() {
-            router.lines.release_tool(call);
+            executor.queues.lines.release_tool(call);
         }
         let changes = std::mem::take(&mut response.commit);
         if std::mem::take(&mut response.outdated) {
@@ -226,7 +279,12 @@ impl Runs<'_> {
             add_names(report, &body);
         }
         let queued = baton.as_ref().map(|baton| baton.passed.clone());
-        let commit = Box::pin(router.commit(call, (body, submits), &response, end, queued));
+        let commit =
+            Box::pin(
+                executor
+                    .committer
+                    .commit(call, (body, submits), &response, end, queued),
+            );
         Ok(match commit.await? {
             CommitOutcome::Committed(index) => {
                 if let Some(report) = report {
@@ -252,7 +310,7 @@ impl Runs<'_> {
         if self.takes_values && self.read_index == 0 {
             Box::pin(self.know_read_index()).await;
         }
-        let router = self.router;
+        let (queues, dispatcher) = (&self.executor.queues, &self.executor.dispatcher);
         let read_index = if self.takes_values {
             self.read_index
         } else {
@@ -265,14 +323,14 @@ impl Runs<'_> {
             call.read_index = read_index;
             async move {
                 Ok(match link {
-                    Some(link) => Box::pin(router.run_link(call, link))
+                    Some(link) => Box::pin(queues.run_link(call, link))
                         .await?
                         .map(|(response, baton)| (response, Some(baton))),
-                    None => Some((router.run_at(node, call).await?, None)),
+                    None => Some((dispatcher.run_at(node, call).await?, None)),
                 })
             }
         };
-        let (ran, attempts) = router.run_with_retries(self.call, first, run).await?;
+        let (ran, attempts) = dispatcher.run_with_retries(self.call, first, run).await?;
         Ok(ran.map(|(mut response, baton)| {
             self.count += 1;
             response.attempts = attempts + self.count - 1;

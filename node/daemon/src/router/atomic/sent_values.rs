@@ -12,12 +12,12 @@ use snakepit_proto::bridge::Variable;
 use snakepit_proto::values::Arrays;
 use snakepit_proto::worker::SessionValues;
 
+use super::habits::Habits;
 use super::moment::{Moment, WholeVariable};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::messages::convert::{self, ViewContext};
 use crate::replica::Replica;
-use crate::router::Router;
 
 /// How long a call waits until this node has applied its read index.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(200);
@@ -92,7 +92,13 @@ impl SentValues {
     }
 }
 
-impl Router {
+/// Reads the variables that an atomic tool is predicted to use.
+pub(in crate::router) struct Prefetcher {
+    pub replica: Arc<Replica>,
+    pub habits: Habits,
+}
+
+impl Prefetcher {
     /// The values for a call that runs on this node, outside of a chain.
     pub(in crate::router) async fn values_for(
         &self,

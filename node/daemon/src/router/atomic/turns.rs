@@ -12,8 +12,8 @@ use snakepit_proto::peer::{TurnRequest, TurnResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::SessionQueues;
 use crate::locks::Locked as _;
-use crate::router::Router;
 
 /// A turn ends after this time.
 const TURN_MAX: Duration = Duration::from_millis(400);
@@ -110,7 +110,7 @@ impl Turns {
     }
 }
 
-impl Router {
+impl SessionQueues {
     /// Serves the request of a node for a turn.
     pub(crate) async fn give_turn(&self, request: TurnRequest) -> TurnResponse {
         let (session_id, node) = (&request.session_id, request.node_id);

@@ -26,8 +26,16 @@ use super::journal::{
     lost_with_node,
 };
 use crate::failure::{Failure, after_lost_attempt, request_id_reused};
+use crate::peers::Peers;
+use crate::replica::Replica;
 use crate::replica::{RequestContext, RequestPermit};
-use crate::router::Router;
+use crate::router::atomic::Committer;
+use crate::router::atomic::Executor;
+use crate::router::atomic::Prefetcher;
+use crate::router::attempts::Dispatcher;
+use crate::router::catalog::Catalog;
+use crate::router::intake::Intake;
+use crate::router::journal::CallJournal;
 
 /// Time between two checks of a call that another caller has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -101,7 +109,45 @@ enum Waited {
     KeyIsFree,
 }
 
-impl Router {
+impl CallJournal {
+    /// The beginning of the request ids of a call's key.
+    async fn key_of(&self, call: &ToolCall) -> Result<String, Failure> {
+        // In the first release, all principals shared the keys. Its data may have a call of this principal.
+        let shared = request_key(&call.idempotency_key);
+        let first = KeyIds::new(&shared, 1);
+        if let Some(Answer::CallStarted { position, .. }) =
+            self.stored_answer(call, &first.start).await?
+            && let Ok(event) = self.event_at(position).await
+            && event.principal.name == call.principal.name
+        {
+            return Ok(shared);
+        }
+        // Otherwise, somebody could get the response to the call of somebody else.
+        let own = format!("{}\n{}", call.principal.name, call.idempotency_key);
+        Ok(request_key(&own))
+    }
+
+    /// Whether the log has the start of a call with this key.
+    pub(super) async fn has_started(&self, call: &ToolCall) -> Result<bool, Failure> {
+        let ids = KeyIds::new(&self.key_of(call).await?, 1);
+        Ok(self.logged_answer(call, &ids.start).await?.is_some())
+    }
+}
+
+/// Runs calls with an idempotency key.
+pub(super) struct Idempotency {
+    pub replica: Arc<Replica>,
+    pub peers: Peers,
+    pub journal: Arc<CallJournal>,
+    pub catalog: Arc<Catalog>,
+    pub intake: Arc<Intake>,
+    pub prefetcher: Arc<Prefetcher>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub committer: Arc<Committer>,
+    pub executor: Arc<Executor>,
+}
+
+impl Idempotency {
     /// Runs a call with an idempotency key, or returns the recorded response if it has run before.
     pub(super) async fn run_once(
         self: &Arc<Self>,
@@ -109,7 +155,7 @@ impl Router {
         journal: Journal,
         context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let key = self.key_of(&call).await?;
+        let key = self.journal.key_of(&call).await?;
         let mut round = 1;
         while round <= ROUNDS_MAX {
             let ids = KeyIds::new(&key, round);
@@ -160,33 +206,6 @@ impl Router {
         })
     }
 
-    /// The beginning of the request ids of a call's key.
-    async fn key_of(&self, call: &ToolCall) -> Result<String, Failure> {
-        // In the first release, all principals shared the keys. Its data may have a call of this principal.
-        let shared = request_key(&call.idempotency_key);
-        let first = KeyIds::new(&shared, 1);
-        if let Some(Answer::CallStarted { position, .. }) =
-            self.journal.stored_answer(call, &first.start).await?
-            && let Ok(event) = self.journal.event_at(position).await
-            && event.principal.name == call.principal.name
-        {
-            return Ok(shared);
-        }
-        // Otherwise, somebody could get the response to the call of somebody else.
-        let own = format!("{}\n{}", call.principal.name, call.idempotency_key);
-        Ok(request_key(&own))
-    }
-
-    /// Whether the log has the start of a call with this key.
-    pub(super) async fn has_started(&self, call: &ToolCall) -> Result<bool, Failure> {
-        let ids = KeyIds::new(&self.key_of(call).await?, 1);
-        Ok(self
-            .journal
-            .logged_answer(call, &ids.start)
-            .await?
-            .is_some())
-    }
-
     /// Runs a call and logs its end, unless another call has its key. Holds the permit until then.
     async fn run_with_key(
         self: Arc<Self>,
@@ -203,10 +222,11 @@ impl Router {
                 .await?
                 .is_none()
         {
-            Box::pin(self.add_declared_arguments(&mut call, true)).await?;
+            Box::pin(self.intake.add_declared_arguments(&mut call, true)).await?;
         }
         let _running = self.journal.mark_running(&call.call_id);
-        let (version, with_arguments) = (self.tool_version(&call), journal == Journal::Full);
+        let (version, with_arguments) =
+            (self.catalog.tool_version(&call), journal == Journal::Full);
         let start = self
             .journal
             .log_start(&call, &version, &ids.start, ids.round, with_arguments);
@@ -255,10 +275,16 @@ impl Router {
         let started = Instant::now();
         let mut call_end = CallEnd::Shared(ids.commit.clone());
         let run = async {
-            let response = self.run(call, &mut call_end).await?;
+            let response = self.executor.run(call, &mut call_end).await?;
             match ids.round {
                 1 => Ok(response),
-                _ => Box::pin(self.commit_response(call, response, &mut call_end)).await,
+                _ => {
+                    Box::pin(
+                        self.committer
+                            .commit_response(call, response, &mut call_end),
+                    )
+                    .await
+                }
             }
         };
         let result = tokio::select! {
@@ -292,7 +318,7 @@ impl Router {
         let logged = self.journal.log_end(call, &ids.end, ending).await?;
         let response = result?;
         let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if outcome == LoggedOutcome::Lost.as_str());
-        Ok((!counts_as_lost || !self.is_idempotent(call)).then_some(response))
+        Ok((!counts_as_lost || !self.catalog.is_idempotent(call)).then_some(response))
     }
 
     /// Whether an attempt of a job has made a call, and has ended.
@@ -301,7 +327,7 @@ impl Router {
             return false;
         };
         // The leader may have refused a write before this node has applied the end.
-        self.new_read_index(call).await;
+        self.prefetcher.new_read_index(call).await;
         matches!(self.replica.state.rows().attempt(attempt), Ok(None))
     }
 
@@ -361,6 +387,7 @@ impl Router {
         for digest in digests_of_same_call(call) {
             digests.push(
                 self.replica
+                    .sealer()
                     .logged_digest(&context, call.session_id(), digest)
                     .await?,
             );
@@ -438,10 +465,11 @@ impl Router {
     /// Whether a lost call may start again. After the loss of a node, its tool may be unknown for a while.
     pub(super) async fn may_run_again(&self, call: &ToolCall) -> Result<bool, Failure> {
         if !call.is_idempotent() {
-            self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+            self.catalog
+                .wait_for_tool(call.tool(), &call.pool, call.deadline)
                 .await?;
         }
-        Ok(self.is_idempotent(call))
+        Ok(self.catalog.is_idempotent(call))
     }
 
     /// Whether the key belongs to this call, according to the log. `None` if the key is free.
@@ -464,7 +492,7 @@ impl Router {
             node,
             call_id: call_id.to_owned(),
             unreachable_since: None,
-            unreachable_max: if self.is_idempotent(call) {
+            unreachable_max: if self.catalog.is_idempotent(call) {
                 Duration::ZERO
             } else {
                 UNREACHABLE_MAX
@@ -475,7 +503,7 @@ impl Router {
     /// Whether a call runs, as far as its node can be reached.
     pub(super) async fn may_run(&self, call: &mut OtherCall) -> bool {
         if call.node == self.replica.id() {
-            return self.has_call(&call.call_id);
+            return self.dispatcher.has_call(&call.call_id);
         }
         match self.peers.has_call(call.node, &call.call_id).await {
             Some(is_running) => {

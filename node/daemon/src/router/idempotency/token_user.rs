@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use snakepit_machine::RowsExt as _;
 
+use super::Idempotency;
 use crate::failure::invalid_data;
 use crate::gate::may_call_tools;
 use crate::replica::{RequestContext, VerifiedUser};
-use crate::router::Router;
 
 /// Time between two checks of a user.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ impl TokenUser {
     }
 }
 
-impl Router {
+impl Idempotency {
     /// Returns when a user may no longer call tools with this session. A new token changes nothing.
     pub(super) async fn until_access_ends(&self, user: &TokenUser, session_id: &str) {
         let name = match user {

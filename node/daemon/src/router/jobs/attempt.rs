@@ -13,11 +13,11 @@ use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
+use super::JobAttempts;
 use super::end::{End, loss};
 use super::meters::record_wait;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::{cached_event_at, event_at};
-use crate::router::Router;
 use crate::router::atomic::{CONFLICTS_WITH_VALUES_MAX, JobTurn};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -27,10 +27,10 @@ const QUICK_RETURNS_MAX: u32 = 5;
 /// After this many returns in a row, a tiny timeout counts although the tool has not begun.
 const TINY_RETURNS_MAX: u32 = 2;
 
-impl Router {
+impl JobAttempts {
     /// Runs the tool of an attempt once. Dropping the future cancels it.
     pub(super) async fn run_attempt(
-        self: &Arc<Self>,
+        &self,
         attempt: &Attempt,
         reservation: &Reservation,
     ) -> Result<End, Stop> {
@@ -45,24 +45,20 @@ impl Router {
         }
     }
 
-    async fn run_tool_of(
-        self: &Arc<Self>,
-        attempt: &Attempt,
-        reservation: &Reservation,
-    ) -> Result<End, Stop> {
+    async fn run_tool_of(&self, attempt: &Attempt, reservation: &Reservation) -> Result<End, Stop> {
         let call = self.call_of(attempt, reservation).await;
         let (mut call, takes_values) =
             call.map_err(|failure| without_arguments(self.replica.id(), failure))?;
         let mut turn = None;
         if takes_values {
-            if self.lines.is_open_for(&call) {
+            if self.queues.lines.is_open_for(&call) {
                 reservation.free_slot();
-                turn = Box::pin(self.turn_of_job(&call)).await;
+                turn = Box::pin(self.queues.turn_of_job(&call)).await;
             }
             call.read_index = match (attempt.runs, turn.as_ref().map_or(0, JobTurn::index)) {
                 (CONFLICTS_WITH_VALUES_MAX.., _) => 0,
                 // It must see the change with which it had a conflict.
-                (1.., 0) => self.new_read_index(&call).await,
+                (1.., 0) => self.prefetcher.new_read_index(&call).await,
                 (_, index) => index.max(attempt.index),
             };
         }
@@ -75,7 +71,7 @@ impl Router {
             ..call.clone()
         };
         let limit = Duration::from_millis(attempt.rules.timeout_ms);
-        match self.run_here(whole).await {
+        match self.dispatcher.run_here(whole).await {
             Ok(response) => Ok(End::of_response(call, response).with_turn(turn, takes_values)),
             Err(Failure::Call(error @ CallError::DeadlineExceeded { maybe: false })) => {
                 let cause =
@@ -210,7 +206,7 @@ impl Router {
         let Payload::JobSubmitted(submitted) = self.job_event(position).await?.payload else {
             return Err(invalid_data(format!("event {position} has submitted no job")).into());
         };
-        self.replica
+        self.jobs
             .job_request(&row.session_id, &row.name, &submitted)
             .await
     }

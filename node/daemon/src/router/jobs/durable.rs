@@ -10,15 +10,30 @@ use snakepit_proto::session::Submit;
 use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, invalid_data};
+use crate::replica::Jobs;
+use crate::replica::Replica;
 use crate::replica::history::event_at;
 use crate::replica::{JOBS_PREFIX, RequestContext, lasting_hash, submit_of};
-use crate::router::Router;
+use crate::router::catalog::Catalog;
+use crate::router::idempotency::Idempotency;
 use crate::router::idempotency::key_reused;
+use crate::router::jobs::JobTools;
+use crate::router::journal::CallJournal;
 use crate::router::journal::start_id;
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
-impl Router {
+/// Runs the calls of durable tools as jobs.
+pub(in crate::router) struct DurableCalls {
+    pub replica: Arc<Replica>,
+    pub jobs: Arc<Jobs>,
+    pub journal: Arc<CallJournal>,
+    pub catalog: Arc<Catalog>,
+    pub job_tools: Arc<JobTools>,
+    pub idempotency: Arc<Idempotency>,
+}
+
+impl DurableCalls {
     /// Whether a call is a job. An idempotency key stays with its first call, even if the tool has become durable since, or
     /// is no longer durable.
     pub(in crate::router) async fn is_job(
@@ -33,7 +48,7 @@ impl Router {
         if self.has_job(call, call.session_id(), &name_for_key(call))? {
             return Ok(true);
         }
-        Ok(is_durable && !Box::pin(self.has_started(call)).await?)
+        Ok(is_durable && !Box::pin(self.journal.has_started(call)).await?)
     }
 
     /// Whether this node knows a job of the caller with this name.
@@ -88,13 +103,11 @@ impl Router {
         let request_id = start_id(&call.call_id);
         request_id.clone_into(&mut Arc::make_mut(&mut context.origin).request_id);
         // Wrong arguments fail in the tool, as in any other call.
-        let submits = self.mark_unchecked(vec![submit], !session_id.is_empty());
+        let submits = self
+            .job_tools
+            .mark_unchecked(vec![submit], !session_id.is_empty());
         let submits = submits.await?;
-        let session_id = match self
-            .replica
-            .submit_jobs(context, &session_id, submits)
-            .await
-        {
+        let session_id = match self.jobs.submit_jobs(context, &session_id, submits).await {
             Err(Failure::Rejected(rejection))
                 if rejection.kind == RejectionKind::AlreadyExists
                     && !call.idempotency_key.is_empty() =>
@@ -106,7 +119,7 @@ impl Router {
         // Waiting calls must not use up the permits of the requests that would let their jobs end.
         context.permit = None;
         let response = self
-            .replica
+            .jobs
             .job_response(context, &session_id, &name, call.deadline);
         let mut response = response.await?;
         if may_exist {
@@ -140,7 +153,8 @@ impl Router {
         let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
         submit.metadata.extend(ids.into_iter().flatten());
         // Names are never sealed, and must not let others test guesses about arguments.
-        let digest = self.replica.logged_digest(context, session_id, digest);
+        let sealer = self.replica.sealer();
+        let digest = sealer.logged_digest(context, session_id, digest);
         let (principal, id) = (&call.principal.name, &call.request_id);
         let digest = digest.await?;
         let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
@@ -150,14 +164,20 @@ impl Router {
     /// Runs a call with an idempotency key whose tool may be durable. It does not wait for the tool first, because the log
     /// may have its response. If the key is free and the tool is durable, its pool refuses the call, and it becomes a job.
     pub(in crate::router) async fn run_once_or_submit(
-        self: &Arc<Self>,
+        &self,
         call: ToolCall,
         journal: Journal,
         context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
-        match self.run_once(call.clone(), journal, context).await {
-            Err(failure) if !failure.maybe_done() && self.treatment_of(&call).1 == Some(true) => {
-                match self.has_started(&call).await? {
+        match self
+            .idempotency
+            .run_once(call.clone(), journal, context)
+            .await
+        {
+            Err(failure)
+                if !failure.maybe_done() && self.catalog.treatment_of(&call).1 == Some(true) =>
+            {
+                match self.journal.has_started(&call).await? {
                     true => Err(failure),
                     false => self.call_durable(call, context).await,
                 }
@@ -168,7 +188,7 @@ impl Router {
 
     /// Refuses the stream of a serial tool. It could not wait for its turn.
     pub(in crate::router) fn check_may_stream(&self, call: &ToolCall) -> Result<(), Failure> {
-        if self.is_marked_serial(call.tool(), &call.pool) != Some(true) {
+        if self.job_tools.is_marked_serial(call.tool(), &call.pool) != Some(true) {
             return Ok(());
         }
         Err(Failure::Refused(format!(

@@ -18,9 +18,9 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::CommitRequest;
 use snakepit_raft::{Attempt, Ending, Stop};
 
+use super::JobAttempts;
 use crate::failure::Failure;
 use crate::messages::requests;
-use crate::router::Router;
 use crate::router::atomic::{JobTurn, lasting_refusal, pause_after_conflict, refused};
 use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result};
 
@@ -122,17 +122,17 @@ impl End {
     }
 }
 
-impl Router {
+impl JobAttempts {
     /// Proposes the end of an attempt. If it is refused, this proposes a failure in its place.
-    pub(super) async fn end_attempt(self: &Arc<Self>, attempt: &Attempt, end: &mut End) -> Ending {
+    pub(super) async fn end_attempt(&self, attempt: &Attempt, end: &mut End) -> Ending {
         let ending = self.write_end(attempt, end).await;
         let has_conflict = ending == Ending::RunAgain;
         if has_conflict && end.may_queue {
-            self.open_line(&end.call);
+            self.queues.open_line(&end.call);
         }
         if let Some(turn) = end.turn.take() {
             if !end.may_queue {
-                self.lines.release_tool(&end.call);
+                self.queues.lines.release_tool(&end.call);
             }
             turn.leave(has_conflict);
         }
@@ -212,6 +212,7 @@ impl Router {
             let submits = std::mem::take(&mut request.submits);
             commit = requests::commit(request)?;
             submit = self
+                .committer
                 .jobs_of_tool(&context, &row.session_id, submits)
                 .await?;
         }

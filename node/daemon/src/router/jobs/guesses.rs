@@ -9,15 +9,22 @@ use snakepit_machine::{Body, Principal, ReleaseJob, SerialGuess};
 use snakepit_storage::StateStore;
 
 use crate::failure::Failure;
-use crate::router::Router;
+use crate::replica::Replica;
+use crate::router::jobs::JobTools;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of jobs that are released at once.
 const BATCH_MAX: usize = 256;
 
-impl Router {
+/// The background task that releases such jobs.
+pub(in crate::router) struct Guesses {
+    pub replica: Arc<Replica>,
+    pub job_tools: Arc<JobTools>,
+}
+
+impl Guesses {
     /// Runs until the future is dropped.
-    pub(super) async fn release_guesses(self: Arc<Self>) {
+    pub(super) async fn release_guesses(self) {
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             if self.replica.group.status().leader == Some(self.replica.id())
@@ -40,7 +47,11 @@ impl Router {
             };
             // No text lies between another one and this continuation of it.
             let after = |text: &str| format!("{text}\0");
-            first = if self.is_known_not_serial(&last.tool, &last.pool).await? {
+            first = if self
+                .job_tools
+                .is_known_not_serial(&last.tool, &last.pool)
+                .await?
+            {
                 try_join_all(batch.into_iter().map(|job| self.release_guess(job))).await?;
                 SerialGuess {
                     name: after(&last.name),

@@ -26,16 +26,27 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use snakepit_pool::Pools;
 use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::durable::DurableCalls;
 use self::end::End;
+use self::guesses::Guesses;
 use self::known_tools::KnownTools;
+pub(super) use self::tools::JobTools;
+use crate::replica::Jobs;
+use crate::replica::Replica;
 use crate::router::Router;
+use crate::router::atomic::Committer;
+use crate::router::atomic::Prefetcher;
+use crate::router::atomic::SessionQueues;
+use crate::router::attempts::Dispatcher;
 
 /// The workers of this node, as the runner of jobs uses them.
 struct JobWorkers {
     router: Arc<Router>,
+    attempts: JobAttempts,
     /// The tools that have jobs, or had some lately. An adapter that accepts any name does not list its tools.
     wanted_tools: Mutex<BTreeSet<String>>,
     known_tools: KnownTools,
@@ -53,17 +64,41 @@ impl snakepit_raft::Reservation for Reservation {
     }
 }
 
+/// Runs the attempts of jobs, and commits their outcomes.
+struct JobAttempts {
+    replica: Arc<Replica>,
+    jobs: Arc<Jobs>,
+    pools: Pools,
+    prefetcher: Arc<Prefetcher>,
+    dispatcher: Arc<Dispatcher>,
+    queues: Arc<SessionQueues>,
+    committer: Arc<Committer>,
+}
+
 impl Router {
     /// Runs jobs on this node until the runner is stopped, and updates their metrics until `stop`.
     pub fn run_jobs(self: &Arc<Self>, stop: &CancellationToken) -> Runner {
         let workers = Arc::new(JobWorkers {
             router: self.clone(),
+            attempts: JobAttempts {
+                replica: self.replica.clone(),
+                jobs: self.jobs.clone(),
+                pools: self.pools.clone(),
+                prefetcher: self.executor.prefetcher.clone(),
+                dispatcher: self.dispatcher.clone(),
+                queues: self.queues.clone(),
+                committer: self.committer.clone(),
+            },
             wanted_tools: Mutex::default(),
             known_tools: KnownTools::start(&self.replica.settings.node.data_dir, &self.pools, stop),
         });
         let meters = workers.clone().run_meters();
         tokio::spawn(stop.clone().run_until_cancelled_owned(meters));
-        let guesses = self.clone().release_guesses();
+        let guesses = Guesses {
+            replica: self.replica.clone(),
+            job_tools: self.job_tools.clone(),
+        };
+        let guesses = guesses.release_guesses();
         tokio::spawn(stop.clone().run_until_cancelled_owned(guesses));
         let node_timeout = Duration::from_millis(self.replica.settings.jobs.node_timeout_ms);
         self.replica.group.run_jobs(workers, node_timeout)
@@ -102,10 +137,10 @@ impl Workers for JobWorkers {
     }
 
     async fn run(&self, attempt: &Attempt, reservation: &mut Reservation) -> Result<End, Stop> {
-        self.router.run_attempt(attempt, &reservation.0).await
+        self.attempts.run_attempt(attempt, &reservation.0).await
     }
 
     async fn end(&self, attempt: &Attempt, end: &mut End) -> Ending {
-        self.router.end_attempt(attempt, end).await
+        self.attempts.end_attempt(attempt, end).await
     }
 }

@@ -24,7 +24,7 @@ const TIMEOUT_MS_MAX: u64 = 3_650 * TIMEOUT_MS;
 impl JobWorkers {
     pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
         let router = &self.router;
-        if router.check_ends_jobs().is_err() {
+        if self.attempts.check_ends_jobs().is_err() {
             return Vec::new();
         }
         let rooms = router.pools.job_rooms().into_iter();
@@ -36,7 +36,7 @@ impl JobWorkers {
         let pool = room.pool;
         // The same pools get jobs as calls. Otherwise, an offer could take the jobs of a pool.
         let is_candidate = |tool: &str, named: &str| {
-            let loads = router.job_candidates(tool, named);
+            let loads = router.job_tools.job_candidates(tool, named);
             let mut own = loads.iter().filter(|load| load.node == router.replica.id());
             own.any(|load| load.pool == pool)
         };
@@ -74,7 +74,7 @@ impl JobWorkers {
             || router.peers.is_late_with(tool, "")
             || known.any_had(tool)
             // New code may have any tool.
-            || !router.starting_pools("").is_empty()
+            || !router.catalog.starting_pools("").is_empty()
     }
 
     /// `None` if the pool no longer has the tool.
@@ -107,13 +107,14 @@ impl JobWorkers {
         let differs = |spec: &&ToolSpec| spec.input_schema_json != own.input_schema_json;
         let read = |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::of);
         let others: Vec<_> = router
+            .catalog
             .read_providers(&row.tool, &row.pool, read)
             .flatten()
             .collect();
         if others.is_empty() {
             return false;
         }
-        let Ok(request) = router.request_of(row).await else {
+        let Ok(request) = self.attempts.request_of(row).await else {
             return false;
         };
         let submit = Submit {
@@ -133,13 +134,16 @@ impl JobWorkers {
         let (replica, row) = (&self.router.replica, &job.row);
         let context = replica.internal_context(&row.principal)?;
         // A job whose key is only missing is claimed, and then returned. If it stayed ready, it would hold up its queue.
-        let key = replica.session_key(&context, &row.session_id).await;
+        let key = replica
+            .sealer()
+            .session_key(&context, &row.session_id)
+            .await;
         if let Err(Failure::Rejected(rejection)) = key {
             return Ok(Start::Fail(rejection.to_string()));
         }
         if !row.user.is_empty() {
-            let (replica, row) = (replica.clone(), row.clone());
-            let refusal = move || replica.job_user_refusal(&row.user, &row.session_id);
+            let (jobs, row) = (self.router.jobs.clone(), row.clone());
+            let refusal = move || jobs.job_user_refusal(&row.user, &row.session_id);
             let refusal = tokio::task::spawn_blocking(refusal).await;
             if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
                 return Ok(Start::Cancel(reason));

@@ -1,25 +1,38 @@
 //! What the tools and the pools of the cluster mean for a job: at its submit, while it waits, and while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use snakepit_machine::{Rejection, RejectionKind};
-use snakepit_pool::{Affinity, CallError, Load, Provider, ToolCall};
+use snakepit_pool::{Affinity, CallError, Load, Pools, Provider, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::session::Submit;
 use snakepit_proto::worker::Progress;
 
 use super::arguments::{self, Parameters};
 use crate::failure::Failure;
+use crate::peers::Peers;
+use crate::replica::Replica;
 use crate::replica::{MarkedSubmit, Serial};
-use crate::router::Router;
+use crate::router::catalog::Catalog;
+use crate::router::cluster_pools::ClusterPools;
 use crate::router::placement::{WorkerDirectory as _, candidates};
 
 /// How long a submit waits for pools that start. After that, the job waits.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
-impl Router {
+/// Answers questions about the tools of jobs.
+pub(crate) struct JobTools {
+    pub(in crate::router) replica: Arc<Replica>,
+    pub(in crate::router) pools: Pools,
+    pub(in crate::router) peers: Peers,
+    pub(in crate::router) catalog: Arc<Catalog>,
+    pub(in crate::router) cluster_pools: Arc<ClusterPools>,
+}
+
+impl JobTools {
     /// Like [`Self::mark_unchecked`], but this also fails if a tool does not take its arguments. Submits that name a pool
     /// are not checked, so that a caller can be deployed before its tool.
     pub(crate) async fn mark_submits(
@@ -40,7 +53,9 @@ impl Router {
 
     /// The parameters of each version of a tool. Empty if any of them may take other arguments.
     fn parameters_of(&self, tool: &str) -> Vec<Parameters> {
-        let specs = self.read_providers(tool, "", |provider| provider.spec.cloned());
+        let specs = self
+            .catalog
+            .read_providers(tool, "", |provider| provider.spec.cloned());
         let mut specs: Vec<_> = specs.collect();
         specs.dedup();
         let versions = specs.iter().map(|spec| Parameters::of(spec.as_ref()?));
@@ -81,6 +96,7 @@ impl Router {
     ) -> Result<Serial, Failure> {
         // It fails only if a pool is still starting.
         let may_come = self
+            .catalog
             .wait_for_tool(tool, pool, Some(deadline))
             .await
             .is_err();
@@ -103,7 +119,11 @@ impl Router {
             name: spec.name.clone(),
             ..ToolSpec::default()
         };
-        let tools = self.tools(name).into_iter().map(|tool| tool.spec.name);
+        let tools = self
+            .catalog
+            .tools(name)
+            .into_iter()
+            .map(|tool| tool.spec.name);
         CallError::no_such_tool(tool, tools).into()
     }
 
@@ -115,14 +135,15 @@ impl Router {
         pool: &str,
         deadline: Option<Instant>,
     ) -> Result<ToolSpec, Failure> {
-        self.wait_for_tool(tool, pool, deadline).await?;
+        self.catalog.wait_for_tool(tool, pool, deadline).await?;
         if let Some(spec) = self
+            .catalog
             .read_providers(tool, pool, |provider| provider.spec.cloned())
             .next()
         {
             return Ok(spec.unwrap_or_default());
         }
-        if self.has_pool_without_workers().await? || self.tool_spec(tool, pool).is_some() {
+        if self.has_pool_without_workers().await? || self.catalog.tool_spec(tool, pool).is_some() {
             return Err(Failure::Unavailable(format!(
                 "tool {tool} is not known, but a pool without workers may have it; hint: check its name and `snakepit pool ls`, and retry"
             )));
@@ -140,7 +161,7 @@ impl Router {
     /// Whether any pool that can get a call marks its tool as serial. `None` if no pool has the tool now.
     pub(super) fn is_marked_serial(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_serial = |provider: Provider<'_>| provider.durable().is_some_and(|it| it.serial);
-        let marks = self.read_providers(tool, pool, is_serial);
+        let marks = self.catalog.read_providers(tool, pool, is_serial);
         marks.reduce(|one, other| one || other)
     }
 
@@ -155,6 +176,7 @@ impl Router {
             return Ok(false);
         }
         let is_declared = self
+            .catalog
             .read_providers(tool, pool, |provider| provider.spec.is_some())
             .any(|has_spec| has_spec);
         Ok(is_declared
@@ -164,7 +186,7 @@ impl Router {
 
     fn check_affinity(&self, tool: &str, pool: &str) -> Result<(), Failure> {
         let loads = self.job_candidates(tool, pool);
-        let is_strict = |load: &Load| self.affinity(&load.pool) != Affinity::Hint;
+        let is_strict = |load: &Load| self.catalog.affinity(&load.pool) != Affinity::Hint;
         match loads.first() {
             Some(load) if loads.iter().all(is_strict) => Err(Failure::Refused(format!(
                 "pool {} has strict affinity, so it cannot run jobs of tool {tool}; hint: use a pool with affinity = \
@@ -177,7 +199,7 @@ impl Router {
 
     /// Whether a pool has no worker on any node that responds. It may have tools that nobody knows.
     async fn has_pool_without_workers(&self) -> Result<bool, Failure> {
-        let defined = self.pool_rows().await?.into_iter();
+        let defined = self.cluster_pools.pool_rows().await?.into_iter();
         let mut served: BTreeMap<_, _> = defined.map(|row| (row.name, false)).collect();
         let own = self.pools.readiness().into_iter();
         let own = own.map(|pool| (pool.pool, pool.ready > 0));
@@ -197,7 +219,7 @@ impl Router {
             pool: pool.to_owned(),
             ..ToolCall::default()
         };
-        candidates(self, &call)
+        candidates(&*self.catalog, &call)
     }
 
     /// The reason for a job that names a pool which does not exist. `None` if it exists, or if the job names none.
@@ -208,7 +230,7 @@ impl Router {
         {
             return Ok(None);
         }
-        let defined = self.pool_rows().await?.into_iter();
+        let defined = self.cluster_pools.pool_rows().await?.into_iter();
         let mut names: BTreeSet<_> = defined.map(|row| row.name).collect();
         if names.contains(pool) {
             return Ok(None);

@@ -17,7 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::lost_with_node;
 use crate::failure::{Failure, invalid_data};
-use crate::router::Router;
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::router::attempts::Dispatcher;
+use crate::router::journal::CallJournal;
 
 /// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,9 +104,17 @@ impl Search {
     }
 }
 
-impl Router {
+/// The background task that searches for them.
+pub(in crate::router) struct LostCalls {
+    pub replica: Arc<Replica>,
+    pub peers: Peers,
+    pub journal: Arc<CallJournal>,
+    pub dispatcher: Arc<Dispatcher>,
+}
+
+impl LostCalls {
     /// Logs the ends of lost calls after each outage, until `stop`.
-    pub async fn run_search_for_lost_calls(self: Arc<Self>, stop: CancellationToken) {
+    pub(in crate::router) async fn run(self, stop: CancellationToken) {
         let search = async {
             let (mut open, mut handled) = (OpenCalls::default(), None);
             loop {
@@ -132,7 +143,7 @@ impl Router {
         let mut is_done = true;
         for Started { call, missing } in open.calls.values_mut() {
             let is_running = match call.origin {
-                node if node == self.replica.id() => Some(self.has_call(&call.call_id)),
+                node if node == self.replica.id() => Some(self.dispatcher.has_call(&call.call_id)),
                 // The leader watches it.
                 _ if !is_leader => Some(true),
                 node if self.peers.is_reachable(node) => {

@@ -108,6 +108,7 @@ impl CallJournal {
     ) -> Result<Vec<u8>, Failure> {
         let context = self.replica.internal_context(&call.principal)?;
         self.replica
+            .sealer()
             .open_bytes(&context, call.session_id(), call_id, bytes)
             .await
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::router::Router;
+use crate::router::attempts::Dispatcher;
 
-impl Router {
+impl Dispatcher {
     /// After each poll of another node, sends back waiting calls for which other nodes have free slots. The nodes that
     /// accepted these calls then run them elsewhere. Runs until `stop`.
     pub async fn run_balancer(self: Arc<Self>, stop: CancellationToken) {

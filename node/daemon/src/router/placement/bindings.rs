@@ -1,15 +1,27 @@
 //! Sessions that are bound to one worker. The binding is a row of the session, so all nodes use the same worker. It names
 //! the worker's id, which is never used again.
 
+use std::sync::Arc;
+
 use snakepit_machine::{Answer, BindWorker, Body, UnbindWorker};
-use snakepit_pool::{CallError, ToolCall, events};
+use snakepit_pool::{CallError, Pools, ToolCall, events};
 
 use super::{Target, preferred_worker};
 use crate::failure::{Failure, request_id_reused};
+use crate::peers::Peers;
+use crate::replica::Replica;
 use crate::replica::RequestContext;
-use crate::router::Router;
+use crate::router::catalog::Catalog;
 
-impl Router {
+/// Binds sessions to workers.
+pub(in crate::router) struct Bindings {
+    pub replica: Arc<Replica>,
+    pub pools: Pools,
+    pub peers: Peers,
+    pub catalog: Arc<Catalog>,
+}
+
+impl Bindings {
     /// The worker that the call's session is bound to. Binds the session first if necessary.
     pub(in crate::router) async fn bound_worker(
         &self,
@@ -61,7 +73,7 @@ impl Router {
         session_id: &str,
         pool: &str,
     ) -> Result<(u64, String), Failure> {
-        let Some((node, worker, _)) = preferred_worker(self, session_id, pool) else {
+        let Some((node, worker, _)) = preferred_worker(&*self.catalog, session_id, pool) else {
             if let Some(error) = self.pools.no_workers_error(pool) {
                 return Err(error.into());
             }

@@ -12,7 +12,7 @@
 //! still move it: the call ahead of it may be slow.
 
 mod balance;
-mod bindings;
+pub(super) mod bindings;
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use rand::seq::IndexedRandom as _;
 use snakepit_pool::{Affinity, Load, ToolCall};
 
 use crate::peers::Busy;
+use crate::router::catalog::Catalog;
 
 /// How often a call may return from busy nodes without waiting there.
 pub(super) const BOUNCES_MAX: usize = 2;
@@ -290,6 +291,43 @@ fn weight(session_id: &str, worker: &str) -> u64 {
     let mut bytes = [0; 8];
     hasher.finalize_xof().fill(&mut bytes);
     u64::from_le_bytes(bytes)
+}
+
+impl WorkerDirectory for Catalog {
+    fn node_id(&self) -> u64 {
+        self.replica.id()
+    }
+
+    fn loads(&self, tool: &str) -> Vec<Load> {
+        let mut loads = self.pools.loads(tool);
+        loads.extend(self.peers.loads(tool));
+        loads
+    }
+
+    fn affinity(&self, pool: &str) -> Affinity {
+        self.pools
+            .affinity(pool)
+            .or_else(|| self.peers.affinity(pool))
+            .unwrap_or_default()
+    }
+
+    fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)> {
+        let busy = |is_free| if is_free { Busy::No } else { Busy::Yes };
+        let own = self.pools.serving_workers(pool).into_iter();
+        let own = own.map(|(worker, is_free)| (self.replica.id(), worker, busy(is_free)));
+        own.chain(self.peers.workers(pool)).collect()
+    }
+
+    fn other_node_with(&self, pool: &str) -> Option<u64> {
+        match self.pools.affinity(pool) {
+            Some(_) => None,
+            None => self.peers.node_with_pool(pool),
+        }
+    }
+
+    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
+        self.pools.quick_wait(pool, tool)
+    }
 }
 
 #[cfg(test)]

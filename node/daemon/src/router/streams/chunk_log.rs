@@ -13,10 +13,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::BUFFERED_CHUNKS_MAX;
+use super::Streams;
 use super::repetition::Repetition;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
-use crate::router::Router;
 use crate::router::journal::{LoggedOutcome, OpenCall, StreamRun, cancelled, failed};
 
 /// Maximum number of chunks in one entry of the log.
@@ -27,7 +27,7 @@ pub(super) fn batch_id(call_id: &str, batch: u64) -> String {
     format!("call:{call_id}:chunks:{batch}")
 }
 
-impl Router {
+impl Streams {
     /// Runs a streaming call and logs its chunks. Returns the chunks after those that it repeats.
     pub(super) async fn stream_with_log(
         self: &Arc<Self>,
@@ -35,7 +35,7 @@ impl Router {
         repetition: Repetition,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let call = Arc::new(call);
-        let open = OpenCall::start(&self.journal, &call, self.tool_version(&call)).await?;
+        let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
         let run = StreamRun::begin(&call, self.replica.id());
         let chunks = match self.start_stream(&call).await {
             Ok(chunks) => chunks,
@@ -45,10 +45,10 @@ impl Router {
             }
         };
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
-        let router = self.clone();
+        let streams = self.clone();
         tokio::spawn(async move {
             let mut count = 0;
-            let result = router
+            let result = streams
                 .log_chunks(&call, chunks, &client, repetition, &mut count)
                 .await;
             let mut ending = match &result {
@@ -69,7 +69,7 @@ impl Router {
             let logged = open.end(ending).await;
             // The client sees the end of the stream only after the log has it.
             if let Err(failure) = logged.and(result) {
-                let _ = client.send(Err(router.replica.status(failure))).await;
+                let _ = client.send(Err(streams.replica.status(failure))).await;
             }
         });
         Ok(Box::pin(ReceiverStream::new(response)))

@@ -7,7 +7,7 @@ mod resume;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use snakepit_pool::{CallError, Journal, ToolCall};
+use snakepit_pool::{CallError, Journal, Pools, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::{Code, Status};
 
@@ -19,14 +19,34 @@ use super::journal::{
 };
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
-use crate::router::Router;
+use crate::peers::Peers;
+use crate::replica::Replica;
+use crate::router::attempts::Dispatcher;
+use crate::router::catalog::Catalog;
+use crate::router::idempotency::Idempotency;
+use crate::router::intake::Intake;
+use crate::router::jobs::DurableCalls;
+use crate::router::journal::CallJournal;
 
 /// Name of the span of a stream on this node's workers.
 const SPAN: &str = "ToolStream";
 /// Maximum number of chunks that wait for the client.
 const BUFFERED_CHUNKS_MAX: usize = 64;
 
-impl Router {
+/// Runs streaming calls.
+pub(crate) struct Streams {
+    pub(super) replica: Arc<Replica>,
+    pub(super) pools: Pools,
+    pub(super) peers: Peers,
+    pub(super) journal: Arc<CallJournal>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) intake: Arc<Intake>,
+    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) idempotency: Arc<Idempotency>,
+    pub(super) durable: Arc<DurableCalls>,
+}
+
+impl Streams {
     /// Runs a streaming call and records it as its pool's journal requires, or continues a recorded stream.
     pub(crate) async fn stream(
         self: &Arc<Self>,
@@ -36,16 +56,16 @@ impl Router {
         if !call.request.resume_call_id.is_empty() {
             return self.resume(call).await;
         }
-        self.wait_for_pool_of(&call).await?;
-        let (journal, is_durable) = self.treatment_of(&call);
+        self.intake.wait_for_pool_of(&call).await?;
+        let (journal, is_durable) = self.catalog.treatment_of(&call);
         if is_durable == Some(true) {
-            self.check_may_stream(&call)?;
+            self.durable.check_may_stream(&call)?;
         }
         note_reads(&mut call, journal);
         match journal {
             Journal::Off => self.start_stream(&call).await,
             Journal::Outcome => {
-                let recorder = self.recorder(&call);
+                let recorder = self.intake.recorder(&call);
                 match self.start_stream(&call).await {
                     Ok(chunks) => Ok(record_end(chunks, recorder)),
                     Err(failure) => {
@@ -64,7 +84,7 @@ impl Router {
         call: &ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let run = |node, call| self.clone().stream_at(node, call);
-        Ok(self.run_with_retries(call, None, run).await?.0)
+        Ok(self.dispatcher.run_with_retries(call, None, run).await?.0)
     }
 
     async fn stream_at(

@@ -14,17 +14,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::BUFFERED_CHUNKS_MAX;
+use super::Streams;
 use super::chunk_log::batch_id;
 use super::repetition::{ChunkDigest, Repetition};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
-use crate::router::Router;
 use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};
 
 /// Time between two checks for new chunks in the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Router {
+impl Streams {
     /// Continues a stream. The request names the call, and the log has its arguments.
     pub(crate) async fn resume(
         self: &Arc<Self>,
@@ -64,10 +64,10 @@ impl Router {
         (call.request, call.pool) = (request, pool);
         note_reads(&mut call, Journal::Full);
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
-        let router = self.clone();
+        let streams = self.clone();
         tokio::spawn(async move {
-            if let Err(failure) = router.follow(call, &call_id, node, from, &client).await {
-                let _ = client.send(Err(router.replica.status(failure))).await;
+            if let Err(failure) = streams.follow(call, &call_id, node, from, &client).await {
+                let _ = client.send(Err(streams.replica.status(failure))).await;
             }
         });
         Ok(Box::pin(ReceiverStream::new(response)))
@@ -84,10 +84,10 @@ impl Router {
     ) -> Result<(), Failure> {
         let mut next = from;
         let (mut batch, mut logged) = (0, ChunkDigest::default());
-        let mut original = self.other_call(node, call_id, &call);
+        let mut original = self.idempotency.other_call(node, call_id, &call);
         loop {
             // Check this first: what the call logs before it ends is then found below.
-            let may_run = self.may_run(&mut original).await;
+            let may_run = self.idempotency.may_run(&mut original).await;
             while let Some(Answer::CallChunksPut { position, .. }) = self
                 .journal
                 .logged_answer(&call, &batch_id(call_id, batch))
@@ -141,7 +141,7 @@ impl Router {
         next: u64,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
-        if !self.may_run_again(&call).await? {
+        if !self.idempotency.may_run_again(&call).await? {
             let message = format!(
                 "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that is safe; to resume automatically, mark the tool as idempotent, but only if it yields the same chunks on every run"
             );

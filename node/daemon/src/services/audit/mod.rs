@@ -59,8 +59,8 @@ async fn archive_events(
     scope: Scope,
     request: ArchiveEventsRequest,
 ) -> Reply<ArchiveEventsResponse> {
-    let replica = &scope.node.replica;
-    replica
+    let archive = &scope.node.archive;
+    archive
         .archive_events(&scope.context, request.through)
         .await
 }
@@ -74,7 +74,7 @@ async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupR
 }
 
 async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmentsResponse> {
-    Ok((0, scope.node.replica.list_segments().await?))
+    Ok((0, scope.node.archive.list_segments().await?))
 }
 
 async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {

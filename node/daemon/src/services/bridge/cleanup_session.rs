@@ -13,11 +13,8 @@ pub(crate) async fn handle(
         session_id: request.session_id,
         force: request.force,
     };
-    let (index, Answer::SessionDeleted { existed, resources }) = scope
-        .node
-        .replica
-        .delete_session(&scope.context, body)
-        .await?
+    let (index, Answer::SessionDeleted { existed, resources }) =
+        scope.node.jobs.delete_session(&scope.context, body).await?
     else {
         return Err(request_id_reused());
     };

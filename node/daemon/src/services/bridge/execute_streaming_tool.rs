@@ -11,5 +11,5 @@ pub(crate) async fn handle(
     request.stream = true;
     let router = &scope.node.router;
     let call = router.accept(&scope.context, request).await?;
-    Ok((0, router.stream(call).await?))
+    Ok((0, router.streams.stream(call).await?))
 }

@@ -12,7 +12,10 @@ pub(crate) async fn handle(
     let router = &scope.node.router;
     let call = router.accept(&scope.context, request).await?;
     let response = router.execute(call, &mut scope.context).await?;
-    let response = router.convert_arrays(response, scope.context.arrays).await;
+    let response = router
+        .dispatcher
+        .convert_arrays(response, scope.context.arrays)
+        .await;
     trace::set(trace::keys::CALL_ID, || response.call_id.clone());
     Ok((0, response))
 }

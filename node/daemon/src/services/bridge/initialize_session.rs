@@ -27,7 +27,7 @@ pub(crate) async fn handle(
     let config = request.config.unwrap_or_default();
     // A subject is only valid for a sealed session. Otherwise the request is refused later, and must not create a key.
     if !request.subject.is_empty() && is_sealed(&session_id) {
-        node.replica.subject_key(context, &request.subject).await?;
+        node.subjects.subject_key(context, &request.subject).await?;
     }
     let default_ttl_s = node.replica.settings.session.default_ttl_s;
     let least_ms = if request.ttl_is_minimum {

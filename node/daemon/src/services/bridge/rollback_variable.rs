@@ -53,7 +53,7 @@ pub(crate) async fn handle(
             answer
         }
         None => {
-            let decryptor = replica.decryptor();
+            let decryptor = replica.sealer().decryptor();
             let change_bytes_max = replica.settings.limits.change_bytes_max;
             let read = scope.read_session(&session_id, move |state, session, view| {
                 let row = readable::find(&state.rows(), &session.id, &identifier)?;

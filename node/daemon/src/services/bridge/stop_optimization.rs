@@ -26,7 +26,7 @@ pub(crate) async fn handle(
     };
     let (replica, context) = (&scope.node.replica, &scope.context);
     replica.wait_until_applied(context, index).await?;
-    replica.session_key(context, &session_id).await?;
+    replica.sealer().session_key(context, &session_id).await?;
     let view = context.view(0);
     let read = replica.read_blocking(move |state| {
         let version = Version::read(state, position)?;

@@ -11,7 +11,8 @@ use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<CommitJobsResponse> {
     let (replica, context) = (&scope.node.replica, &scope.context);
-    let session_id = replica.enter_jobs(context, &request.session_id).await?;
+    let jobs = &scope.node.jobs;
+    let session_id = jobs.enter_jobs(context, &request.session_id).await?;
     let submits = std::mem::take(&mut request.submits);
     let commit = requests::commit(request)?;
     let has_session = !commit.session_id.is_empty();
@@ -20,8 +21,12 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
             "a request without a session can only submit jobs; hint: name the session, or send only submits".into(),
         ));
     }
-    replica.check_own_name(context, &session_id, &submits, false)?;
-    let marked = scope.node.router.mark_submits(submits.clone(), has_session);
+    jobs.check_own_name(context, &session_id, &submits, false)?;
+    let marked = scope
+        .node
+        .router
+        .job_tools
+        .mark_submits(submits.clone(), has_session);
     let submits = match marked.await {
         Ok(marked) => marked,
         Err(refusal) => {
@@ -47,13 +52,11 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
         ..CommitJobsResponse::default()
     };
     if !has_session {
-        let (index, _) = replica.submit_jobs(context, "", submits).await?;
+        let (index, _) = jobs.submit_jobs(context, "", submits).await?;
         return Ok((index, response));
     }
     let body = CommitJobs {
-        submit: replica
-            .new_jobs(context, &commit.session_id, submits)
-            .await?,
+        submit: jobs.new_jobs(context, &commit.session_id, submits).await?,
         commit,
         end: None,
     };

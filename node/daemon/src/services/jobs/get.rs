@@ -9,18 +9,24 @@ use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(mut scope: Scope, mut request: GetJobRequest) -> Reply<Job> {
     let (node, context) = (&scope.node, &mut scope.context);
-    request.session_id = node
-        .replica
-        .enter_jobs(context, &request.session_id)
-        .await?;
-    let (index, mut job) = node.replica.get_job(context, &request).await?;
+    request.session_id = node.jobs.enter_jobs(context, &request.session_id).await?;
+    let (index, mut job) = node.jobs.get_job(context, &request).await?;
     reasons::add(node, std::slice::from_mut(&mut job)).await?;
     if let Some(result) = job.result.take() {
-        job.result = Some(node.router.convert_arrays(result, context.arrays).await);
+        job.result = Some(
+            node.router
+                .dispatcher
+                .convert_arrays(result, context.arrays)
+                .await,
+        );
     }
     if job.state == JobState::Running.name()
         && job.refusal.is_empty()
-        && let Some(progress) = node.router.job_progress(job.node, &job.call_id).await
+        && let Some(progress) = node
+            .router
+            .job_tools
+            .job_progress(job.node, &job.call_id)
+            .await
     {
         match progress.value {
             // Progress is small, so this is quick.

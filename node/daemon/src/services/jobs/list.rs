@@ -31,9 +31,7 @@ const PAGE_BYTES: usize = 2 << 20;
 pub(crate) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
     let (node, context) = (&scope.node, &scope.context);
     if !request.session_id.is_empty() {
-        node.replica
-            .enter_jobs(context, &request.session_id)
-            .await?;
+        node.jobs.enter_jobs(context, &request.session_id).await?;
     } else if context.call.is_some() {
         return Err(Failure::denied(
             "a tool cannot list the jobs of all sessions; hint: name its session".into(),

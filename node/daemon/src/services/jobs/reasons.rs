@@ -62,11 +62,12 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
         Ok((jobs.running, rows.pauses().map_err(invalid_data)?))
     });
     let (running, pauses) = read.await?;
-    if let Some(reason) = node.router.why_no_pool(pool).await? {
+    if let Some(reason) = node.router.job_tools.why_no_pool(pool).await? {
         return Ok(with_pauses(&pauses, reason));
     }
     let durable = node
         .router
+        .catalog
         .tool_spec(tool, pool)
         .and_then(|spec| spec.durable);
     let running_max = durable.map_or(0, |durable| u64::from(durable.running_max));
@@ -77,7 +78,7 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
     }
     Ok(with_pauses(
         &pauses,
-        node.router.why_not_started(tool, pool),
+        node.router.job_tools.why_not_started(tool, pool),
     ))
 }
 

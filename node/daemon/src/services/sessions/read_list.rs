@@ -43,7 +43,11 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
     // The session may have ended since. A watch still has updates from before its end.
     let (replica, context) = (&scope.node.replica, &scope.context);
     let barrier = replica.barrier(context).await?;
-    replica.copy_past_keys(context, &session_id).await?;
+    scope
+        .node
+        .subjects
+        .copy_past_keys(context, &session_id)
+        .await?;
     let view = context.view(barrier.time_ms);
     let response = replica.read_blocking(move |state| Ok(read(state, &view)));
     Ok((barrier.index, response.await??))

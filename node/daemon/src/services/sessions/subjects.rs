@@ -11,8 +11,10 @@ pub(crate) async fn erase(
     scope: Scope,
     request: EraseSubjectRequest,
 ) -> Reply<EraseSubjectResponse> {
-    let replica = &scope.node.replica;
-    replica.erase_subject(&scope.context, request.subject).await
+    let subjects = &scope.node.subjects;
+    subjects
+        .erase_subject(&scope.context, request.subject)
+        .await
 }
 
 /// A page of subjects, sorted by name.

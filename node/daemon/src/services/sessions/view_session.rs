@@ -39,7 +39,11 @@ pub(crate) async fn handle(scope: Scope, request: ViewSessionRequest) -> Reply<S
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
     // Without a key, the view says that a value is missing.
-    let _ = replica.copy_past_keys(context, &request.session_id).await;
+    let _ = scope
+        .node
+        .subjects
+        .copy_past_keys(context, &request.session_id)
+        .await;
     let read = replica.read_blocking(move |state| {
         let viewer = Viewer {
             state,

@@ -26,7 +26,11 @@ pub(super) async fn read(
     context.check_session(&request.session_id)?;
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
-    replica.copy_past_keys(context, &request.session_id).await?;
+    scope
+        .node
+        .subjects
+        .copy_past_keys(context, &request.session_id)
+        .await?;
     let read = replica.read_blocking(move |state| Ok(export(state, &request, &view, parts)));
     Ok((barrier.index, read.await??))
 }

@@ -67,7 +67,11 @@ pub(crate) async fn handle(
         if subject.is_empty() {
             subject.clone_from(&export.subject);
         }
-        replica.subject_key(&scope.context, &subject).await?;
+        scope
+            .node
+            .subjects
+            .subject_key(&scope.context, &subject)
+            .await?;
     }
     let has_free = export.variables.iter().any(|variable| variable.free_type);
     let keeps_free = has_free

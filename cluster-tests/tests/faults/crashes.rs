@@ -37,8 +37,7 @@ async fn all_are_killed_without_optimisations() {
     let spec = Spec::nodes(3)
         .quick_elections()
         .set("raft.apply_lag_max_ms", 0)
-        .set("raft.reads_with_votes", false)
-        .set("listen.batch_responses", false);
+        .set("raft.reads_with_votes", false);
     let mut cluster = Cluster::start(spec).await;
     let load = Load::begin(&cluster).await;
     let all = cluster.ids();

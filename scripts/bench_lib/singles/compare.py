@@ -1,7 +1,7 @@
 """Compare the speed of several builds or settings of Snakepit, in alternated runs on one machine.
 
 A variant is NAME=BINARY[,VARIABLE=VALUE…]. The variables are passed to the nodes, for example
-`direct=target/release/snakepit,SNAKEPIT_LISTEN__BATCH_RESPONSES=false`. Workers do not inherit SNAKEPIT_*
+`direct=target/release/snakepit,SNAKEPIT_RAFT__READS_WITH_VOTES=false`. Workers do not inherit SNAKEPIT_*
 variables; env.VARIABLE=VALUE sets one for them. SNAKEPIT_NODE__KEY=FILE encrypts all connections. The first
 variant is the reference. The load always comes from the first binary.
 """

@@ -68,7 +68,7 @@ settings_struct! {
         certificate: PathBuf = PathBuf::new();
         /// File with the private key for `listen.certificate`.
         certificate_key: PathBuf = PathBuf::new();
-        /// Combine small responses that are ready at the same time into one system call.
+        /// Has no effect. It is accepted so that existing configurations keep working.
         batch_responses: bool = true;
     }
 }

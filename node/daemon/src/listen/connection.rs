@@ -12,12 +12,11 @@ use tonic::transport::server::Connected;
 use super::caller::{Caller, Remote};
 use super::limit::Place;
 use super::tls::Socket;
-use super::write_batching::BatchedWrites;
 
 /// A connection and its caller. It counts towards the limit of its listener until it and its requests are dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: BatchedWrites<Socket>,
+    stream: Socket,
     remote: Remote,
     /// Ends when the connection must make room for another one. `None` if it never has to.
     replaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -26,7 +25,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// `keeps_place`: the connection never makes room for another one.
     pub(super) fn new(
-        stream: BatchedWrites<Socket>,
+        stream: Socket,
         caller: Caller,
         place: Place,
         keeps_place: bool,

@@ -16,7 +16,6 @@ use super::certificates::Certificates;
 use super::connection::Connection;
 use super::limit::{Limit, Place};
 use super::tls::{Socket, Tls};
-use super::write_batching::BatchedWrites;
 use super::{IDLE_MAX, Port};
 use crate::config::Settings;
 use crate::telemetry::CONNECTIONS;
@@ -65,8 +64,6 @@ struct Rules {
     port: Port,
     trust: Trust,
     certificates: Option<Arc<Certificates>>,
-    /// See [`BatchedWrites`].
-    batch_responses: bool,
 }
 
 /// Accepts the connections to one address.
@@ -96,11 +93,11 @@ impl Listener {
         settings: &Settings,
         certificates: Option<Arc<Certificates>>,
     ) -> anyhow::Result<Self> {
-        let (listen, limits) = (&settings.listen, &settings.limits);
-        let (connections_max, is_grpc) = match port {
-            Port::Client | Port::Peer => (limits.connections_max, true),
-            Port::Http => (limits.http_connections_max, false),
-            Port::Web => (limits.web_connections_max, false),
+        let limits = &settings.limits;
+        let connections_max = match port {
+            Port::Client | Port::Peer => limits.connections_max,
+            Port::Http => limits.http_connections_max,
+            Port::Web => limits.web_connections_max,
         };
         // Operators look for clients in plain text, and must see a zero if there are none.
         for security in ["plain", "tls"] {
@@ -110,7 +107,6 @@ impl Listener {
             port,
             trust: Trust::of(&settings.node, port == Port::Http),
             certificates,
-            batch_responses: listen.batch_responses && is_grpc,
         };
         Ok(Self {
             socket: bind(port, address).await?,
@@ -235,7 +231,6 @@ impl Rules {
         }
         // A further HTTP connection always closes the oldest one, so that idle ones never block a health check.
         let keeps_place = self.port != Port::Http && !matches!(caller, Caller::Stranger(_));
-        let stream = BatchedWrites::new(stream, self.batch_responses);
         Connection::new(stream, caller, place, keeps_place)
     }
 }

@@ -14,7 +14,6 @@ mod stop;
 mod tests;
 mod tls;
 pub(crate) mod tool_frames;
-mod write_batching;
 
 use std::time::Duration;
 

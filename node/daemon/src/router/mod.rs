@@ -11,7 +11,7 @@
 //! | `atomic` | `Executor` | runs the call; for an atomic tool, with `Prefetcher`, `SessionQueues` and `Committer` |
 //! | `placement` | `Bindings` | selects the node and the worker |
 //! | `attempts`, `response` | `Dispatcher` | sends the call there, and retries it if that is safe |
-//! | `journal` | `CallJournal` | records the call in the log |
+//! | `journal`, `lost_calls` | `CallJournal` | records the call in the log, even if its node dies |
 //!
 //! Apart from calls, `ClusterPools` decides which pools this node runs, and `JobAttempts` runs jobs.
 
@@ -25,6 +25,7 @@ mod idempotency;
 mod intake;
 mod jobs;
 mod journal;
+mod lost_calls;
 mod optional_arguments;
 mod placement;
 mod response;
@@ -45,7 +46,8 @@ pub use self::cluster_pools::wanted_pools;
 use self::idempotency::Idempotency;
 use self::intake::Intake;
 use self::jobs::{DurableCalls, JobTools};
-use self::journal::{CallJournal, LostCalls};
+use self::journal::CallJournal;
+use self::lost_calls::LostCalls;
 pub(crate) use self::journal::{send_reads, send_stream_reads, send_worker};
 use self::placement::bindings::Bindings;
 use self::streams::Streams;

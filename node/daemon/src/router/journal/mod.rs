@@ -5,7 +5,6 @@
 
 mod call_log;
 mod digests;
-mod lost_calls;
 mod open_call;
 mod outcome;
 mod reads;
@@ -27,7 +26,6 @@ use self::call_log::CallLog;
 pub(super) use self::call_log::CallRecorder;
 use self::digests::arguments_digest;
 pub(super) use self::digests::digests_of_same_call;
-pub(super) use self::lost_calls::LostCalls;
 pub(super) use self::open_call::OpenCall;
 use self::outcome::clip;
 pub(super) use self::outcome::{

@@ -15,7 +15,7 @@ use snakepit_proto::events;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
-use super::lost_with_node;
+use super::journal::lost_with_node;
 use crate::failure::{Failure, invalid_data};
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -105,7 +105,7 @@ impl Search {
 }
 
 /// The background task that searches for them.
-pub(in crate::router) struct LostCalls {
+pub(super) struct LostCalls {
     pub replica: Arc<Replica>,
     pub peers: Peers,
     pub journal: Arc<CallJournal>,
@@ -114,7 +114,7 @@ pub(in crate::router) struct LostCalls {
 
 impl LostCalls {
     /// Logs the ends of lost calls after each outage, until `stop`.
-    pub(in crate::router) async fn run(self, stop: CancellationToken) {
+    pub(super) async fn run(self, stop: CancellationToken) {
         let search = async {
             let (mut open, mut handled) = (OpenCalls::default(), None);
             loop {

@@ -53,6 +53,7 @@ _IN_SPARE_TIME = ["nice", "-n", "19"]
 _SIMULATION = str(TARGET / "debug/snakepit-simulation")
 # `soak` runs many more.
 _SIMULATION_SEEDS = "40"
+_WITHOUT_SIMULATION = ["--exclude=snakepit-simulation", "--exclude=snakepit-simulated-pool"]
 
 
 def plan(
@@ -81,6 +82,7 @@ def plan(
         spare["coverage"] = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
     if "faults" in selected and "rust" in languages:
         spare["simulation"] = [_SIMULATION, "--seeds", _SIMULATION_SEEDS]
+        spare["scheduling"] = [_SIMULATION, "--scheduling", "--seeds", "12"]
         spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS]
     # These also run one at a time. The simulation is last, because it can use all cores after the tests.
     for name, command in spare.items():
@@ -103,7 +105,7 @@ def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
     if {"faults", SOAK} & set(selected) and "rust" in languages:
         targets.append("--bins")
     else:
-        targets.append("--exclude=snakepit-simulation")
+        targets += _WITHOUT_SIMULATION
     return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], ["setup"], is_alone=True)
 
 
@@ -111,7 +113,7 @@ def _suites(selected: Collection[str], languages: Collection[str], seed: int) ->
     stages = []
     if "rust" in languages and suites.with_tests("rust") & set(selected):
         # The simulation compiles the Raft crate once more.
-        crates = ["--workspace", *([] if "faults" in selected else ["--exclude=snakepit-simulation"])]
+        crates = ["--workspace", *([] if "faults" in selected else _WITHOUT_SIMULATION)]
         stages.append(_nextest("rust", [*crates, "--tests", "-E", suites.filterset(selected)], seed))
     if "python" in languages and suites.with_tests("python") & set(selected):
         # The tests of one file share clusters, so they stay in one process.
@@ -149,6 +151,9 @@ def _soak(seed: int) -> list[Stage]:
     for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
         stages += _named(label, [name], seed, sizes={variable: str(size)})
+    stages.append(
+        Stage("long scheduling", [_SIMULATION, "--scheduling", "--seeds", "300", "--from", str(seed)])
+    )
     return [*stages, Stage("long simulation", [_SIMULATION, "--seeds", "1000", "--from", str(seed)])]
 
 

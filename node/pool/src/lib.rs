@@ -71,7 +71,9 @@ pub use settings::{
     STOP_GRACE_DEFAULT, Start,
 };
 pub use settings_struct::out_of_range;
-pub use status::{Control, Load};
+#[cfg(feature = "model")]
+pub use state::model::node as model;
+pub use status::{Busy, Control, Load};
 pub use stream::messages::PROTOCOL;
 pub use stream::offer::OfferEndpoint;
 pub use stream::outgoing::Outgoing;

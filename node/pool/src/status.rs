@@ -14,8 +14,8 @@ use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::reasons::KillReason;
 use crate::settings::{Affinity, PoolSettings};
-use crate::state::Worker;
 use crate::state::circuit::Circuit;
+use crate::state::{State, Worker};
 
 impl Pools {
     /// The pool with this name, if it runs here.
@@ -148,22 +148,8 @@ impl Pools {
     /// The load of each pool that offers a tool.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         let now = Instant::now();
-        let load = |pool: &Arc<Pool>| {
-            let state = pool.state();
-            let exact = state.offers(tool);
-            let is_offered = exact || state.offers(ANY_TOOL);
-            is_offered.then(|| Load {
-                node: self.inner.shared.node_id,
-                pool: pool.name.clone(),
-                offer: pool.offer,
-                exact,
-                slots: count(state.slots()),
-                free: count(state.free_for(tool)),
-                waiting: count(state.queued()),
-                circuit_open: state.no_workers_error().is_some()
-                    || state.open_circuits(now).any(|name| name == tool),
-            })
-        };
+        let node = self.inner.shared.node_id;
+        let load = |pool: &Arc<Pool>| pool.state().load(node, pool.offer, tool, now);
         self.all().iter().filter_map(load).collect()
     }
 
@@ -259,6 +245,35 @@ pub enum Control {
     Drain,
     /// Kill the worker's process, then start a new one.
     Kill,
+}
+
+impl State {
+    /// The load for a tool, if the pool offers it.
+    pub(crate) fn load(&self, node: u64, offer: bool, tool: &str, now: Instant) -> Option<Load> {
+        let exact = self.offers(tool);
+        (exact || self.offers(ANY_TOOL)).then(|| Load {
+            node,
+            pool: self.settings.name.clone(),
+            offer,
+            exact,
+            slots: count(self.slots()),
+            free: count(self.free_for(tool)),
+            waiting: count(self.queued()),
+            circuit_open: self.no_workers_error().is_some()
+                || self.open_circuits(now).any(|name| name == tool),
+        })
+    }
+}
+
+/// Whether all slots of a worker are in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Busy {
+    /// The worker has a free slot, according to the last report of its node.
+    No,
+    /// The worker had no free slot in that report, but may have one now.
+    Perhaps,
+    /// The worker has no free slot: it is on this node, or calls from this node use all its slots.
+    Yes,
 }
 
 /// The load of a pool on one node, for a given tool.

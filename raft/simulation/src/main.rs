@@ -3,8 +3,10 @@
 //! machines. The seed determines the whole run.
 //!
 //! ```text
-//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--bugs | --bug NAME] [--passed N]
+//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--scheduling | --bugs | --bug NAME] [--passed N]
 //! ```
+//!
+//! With `--scheduling`, the machines have no faults, but their tools do: see `scheduling`.
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
 //! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
@@ -24,6 +26,7 @@ mod jobs;
 mod members;
 mod network;
 mod restore;
+mod scheduling;
 mod suspicions;
 mod transfers;
 mod world;
@@ -45,6 +48,7 @@ struct Options {
     seeds: u64,
     from: u64,
     repeat: bool,
+    scheduling: bool,
     /// The known bugs to find.
     bugs: Vec<Bug>,
     /// Seeds from 1 to this one are known to pass without a bug.
@@ -94,6 +98,7 @@ fn options() -> Result<Options, String> {
         seeds: 10,
         from: 1,
         repeat: false,
+        scheduling: false,
         bugs: Vec::new(),
         passed: 0,
     };
@@ -110,13 +115,14 @@ fn options() -> Result<Options, String> {
             "--from" => options.from = number()?,
             "--passed" => options.passed = number()?,
             "--repeat" => options.repeat = true,
+            "--scheduling" => options.scheduling = true,
             "--bugs" => options.bugs = [&BUGS[..], &JOB_BUGS].concat(),
             "--bug" => options
                 .bugs
                 .push(bug_named(&arguments.next().unwrap_or_default())?),
             other => {
                 return Err(format!(
-                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --bugs, --bug NAME, --passed N"
+                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --scheduling, --bugs, --bug NAME, --passed N"
                 ));
             }
         }
@@ -136,8 +142,8 @@ thread_local! {
 }
 
 /// Run one seed.
-fn run(seed: u64) -> Result<Report, String> {
-    let report = simulate(seed);
+fn run(seed: u64, options: &Options) -> Result<Report, String> {
+    let report = simulate(seed, options);
     match PANIC.take() {
         Some(panic) => Err(panic),
         None => report,
@@ -157,13 +163,16 @@ fn seeded_tokio(_: u64) -> Result<tokio::runtime::Runtime, String> {
     Err("tokio cannot be seeded; hint: unset RUSTFLAGS, or add `--cfg tokio_unstable`".to_owned())
 }
 
-fn simulate(seed: u64) -> Result<Report, String> {
+fn simulate(seed: u64, options: &Options) -> Result<Report, String> {
     let tokio = seeded_tokio(seed)?;
     // tokio's runtime executes no tasks. It only seeds tokio's random numbers on this thread. Without `unconstrained`,
     // tokio's channels would soon wait for tokio's scheduler.
     let simulated = async {
         let mut runtime = Runtime::with_seed(seed);
-        let report = runtime.block_on(world::run(seed));
+        let report = match options.scheduling {
+            true => runtime.block_on(scheduling::run(seed)),
+            false => runtime.block_on(world::run(seed)),
+        };
         set_network(None);
         report
     };
@@ -187,7 +196,7 @@ fn find_bugs(options: &Options) -> ExitCode {
                     return Ok(());
                 }
                 plant(is_planted.then_some(*bug));
-                run(seed).map(drop)
+                run(seed, options).map(drop)
             };
             match search(seeds, with_bug) {
                 Ok((seed, violation)) => {
@@ -295,8 +304,8 @@ fn main() -> ExitCode {
             if seed >= end {
                 return;
             }
-            let mut result = run(seed);
-            if options.repeat && result.is_ok() && run(seed) != result {
+            let mut result = run(seed, &options);
+            if options.repeat && result.is_ok() && run(seed, &options) != result {
                 result = Err("the second run differs from the first".to_owned());
             }
             match result {

@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use simulated_raft::simulation::{Process, sleep};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service as _, http};
@@ -50,6 +51,8 @@ struct Shared {
     refused: BTreeSet<(u64, u64)>,
     /// Machines that are off. All their links are cut until they start again.
     silent: BTreeSet<u64>,
+    /// Whether a request ends when its caller drops it, as on a healthy connection. Otherwise it runs on.
+    cancels_requests: bool,
     random: StdRng,
 }
 
@@ -61,6 +64,7 @@ impl Network {
                 cut: BTreeSet::new(),
                 refused: BTreeSet::new(),
                 silent: BTreeSet::new(),
+                cancels_requests: false,
                 random: StdRng::seed_from_u64(seed),
             })),
             process: Process::default(),
@@ -69,6 +73,11 @@ impl Network {
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// From now on, a request ends when its caller drops it.
+    pub fn cancel_dropped_requests(&self) {
+        self.shared().cancels_requests = true;
     }
 
     /// Register the process that serves an address. A node that has moved no longer serves its old one.
@@ -227,14 +236,18 @@ impl simulated_raft::simulation::Network for Network {
             let processes = [caller.unwrap_or_default(), server.process.clone()];
             let request = request.map(|body| this.transfer(body, (from, to), processes.clone()));
             let mut routes = server.routes;
+            let dropped = CancellationToken::new();
+            let cancels = this.shared().cancels_requests;
+            let _guard = cancels.then(|| dropped.clone().drop_guard());
             let response = server.process.spawn(async move {
-                routes
-                    .call(request)
-                    .await
-                    .unwrap_or_else(|never| match never {})
+                let response = dropped.run_until_cancelled(routes.call(request)).await?;
+                Some(response.unwrap_or_else(|never| match never {}))
             });
             let response = this.while_open((to, from), &processes, response).await?;
-            let response = response.map_err(|_| Status::unavailable("the server task failed"))?;
+            let response = response
+                .ok()
+                .flatten()
+                .ok_or_else(|| Status::unavailable("the server task failed"))?;
             this.deliver(to, from).await?;
             let [caller, server] = processes;
             Ok(response.map(|body| this.transfer(body, (to, from), [server, caller])))

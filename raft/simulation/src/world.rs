@@ -129,17 +129,17 @@ pub struct World {
     began: Instant,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl World {
-    fn new(seed: u64) -> Result<Self, String> {
+    fn new(seed: u64, has_jobs: bool) -> Result<Self, String> {
         let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
         Ok(Self {
             network: Network::new(seed),
             checks: Checks::default(),
-            has_jobs: jobs::is_in_seed(seed),
+            has_jobs,
             jobs: JobChecks::default(),
             machines: Arc::default(),
             random: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))),
@@ -478,9 +478,9 @@ fn apply_disk_bugs(log: &MemoryLogStore) {
     log.sync();
 }
 
-/// Run one seed to its end.
-pub async fn run(seed: u64) -> Result<Report, String> {
-    let world = World::new(seed)?;
+/// Start a cluster of three machines.
+pub async fn start_cluster(seed: u64, has_jobs: bool) -> Result<World, String> {
+    let world = World::new(seed, has_jobs)?;
     set_network(Some(Arc::new(world.network.clone())));
     for id in 1..=3 {
         world.add(id);
@@ -490,6 +490,12 @@ pub async fn run(seed: u64) -> Result<Report, String> {
     let result = world.call(1, |group| async move { group.initialize(members).await });
     let result = result.await.ok_or("node 1 does not respond")?;
     result.map_err(|error| error.to_string())?;
+    Ok(world)
+}
+
+/// Run one seed to its end.
+pub async fn run(seed: u64) -> Result<Report, String> {
+    let world = start_cluster(seed, jobs::is_in_seed(seed)).await?;
     spawn(world.clone().run_checks());
     clients::create_registers(&world).await?;
     let job_client = match world.has_jobs {

@@ -24,12 +24,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// `keeps_place`: the connection never makes room for another one.
-    pub(super) fn new(
-        stream: Socket,
-        caller: Caller,
-        place: Place,
-        keeps_place: bool,
-    ) -> Self {
+    pub(super) fn new(stream: Socket, caller: Caller, place: Place, keeps_place: bool) -> Self {
         if keeps_place {
             place.keep();
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
-use snakepit_pool::{Affinity, Journal, KnownTool, Load, Provider, StartingPool};
+use snakepit_pool::{Affinity, Busy, Journal, KnownTool, Load, Provider, StartingPool};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
@@ -36,17 +36,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// For so long, a node that does not report may only be busy.
 const LATE_MAX: Duration = Duration::from_secs(5);
-
-/// Whether all slots of a worker are in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Busy {
-    /// The worker has a free slot, according to the last report of its node.
-    No,
-    /// The worker had no free slot in that report, but may have one now.
-    Perhaps,
-    /// The worker has no free slot: it is on this node, or calls from this node use all its slots.
-    Yes,
-}
 
 /// Another node of the cluster.
 #[derive(Debug)]

@@ -20,6 +20,8 @@ pub(crate) mod circuit;
 mod dispatch;
 mod effects;
 mod jobs;
+#[cfg(any(test, feature = "model"))]
+pub(crate) mod model;
 mod quarantine;
 mod results;
 mod ticket;

@@ -8,290 +8,21 @@
 //! 4. A quick call stays here anyway if it would wait less than the way to another node costs, unless rule 2 applies.
 //!
 //! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
-//! it wait while a third node has a free slot, up to [`BOUNCES_MAX`] times. After that it waits, but the balancer can
+//! it wait while a third node has a free slot, up to [`choice::BOUNCES_MAX`] times. After that it waits, but the balancer can
 //! still move it: the call ahead of it may be slow.
 
 mod balance;
 pub(super) mod bindings;
+mod choice;
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
-use rand::seq::IndexedRandom as _;
-use snakepit_pool::{Affinity, Load, ToolCall};
+use snakepit_pool::{Affinity, Busy, Load};
 
-use crate::peers::Busy;
+pub(super) use self::choice::{
+    History, Placement, Target, WorkerDirectory, candidates, place, preferred_worker,
+};
 use crate::router::catalog::Catalog;
-
-/// How often a call may return from busy nodes without waiting there.
-pub(super) const BOUNCES_MAX: usize = 2;
-
-/// About the time that the way to another node and back takes under load.
-const HOP: Duration = Duration::from_millis(2);
-
-/// The earlier attempts of a call.
-#[derive(Clone, Debug, Default)]
-pub(super) struct History {
-    /// Nodes that failed the call or sent it back.
-    pub(super) failed_nodes: Vec<u64>,
-    /// How often a busy node sent the call back.
-    pub(super) bounces: usize,
-    /// Whether it has moved for longer than the pool's queue timeout. Each queue measures only its own time.
-    pub(super) is_overdue: bool,
-}
-
-/// Where a call runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Target {
-    /// `None`: this node.
-    pub(super) node: Option<u64>,
-    /// Empty: any pool that offers the tool.
-    pub(super) pool: String,
-    /// Empty: any worker.
-    pub(super) worker: String,
-    /// See [`ToolCall::refuse_if_busy`].
-    pub(super) refuse_if_busy: bool,
-    /// See [`ToolCall::may_move`].
-    pub(super) may_move: bool,
-    /// Whether the session was bound to the worker for this call, so that it has no state there.
-    pub(super) newly_bound: bool,
-}
-
-impl Target {
-    fn node(load: &Load) -> Self {
-        Self {
-            node: Some(load.node),
-            pool: load.pool.clone(),
-            ..Self::default()
-        }
-    }
-}
-
-/// The result of the selection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Placement {
-    Run(Target),
-    /// The pool binds each session to one worker. The binding is a row of the session.
-    BoundWorker {
-        pool: String,
-    },
-}
-
-/// What is known about the workers of all nodes.
-pub(super) trait WorkerDirectory {
-    /// The id of this node.
-    fn node_id(&self) -> u64;
-    /// The load of all pools that offer a tool.
-    fn loads(&self, tool: &str) -> Vec<Load>;
-    /// How a pool assigns sessions to workers.
-    fn affinity(&self, pool: &str) -> Affinity;
-    /// The workers of a pool on all nodes.
-    fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)>;
-    /// Another node that runs this pool, if this node does not.
-    fn other_node_with(&self, pool: &str) -> Option<u64>;
-    /// How long a call would wait in a pool on this node, if its tool is quick.
-    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration>;
-}
-
-/// Selects where a call runs.
-pub(super) fn place(
-    directory: &impl WorkerDirectory,
-    call: &ToolCall,
-    history: &History,
-) -> Placement {
-    let loads = candidates(directory, call);
-    let own = directory.node_id();
-    let mut target = None;
-    if let Some(load) = loads.first().filter(|_| !call.session_id().is_empty()) {
-        match directory.affinity(&load.pool) {
-            Affinity::Hint => {
-                let worker = preferred_worker(directory, call.session_id(), &load.pool);
-                target = worker.and_then(|worker| {
-                    use_preferred(own, &load.pool, worker, &loads, &history.failed_nodes)
-                });
-            }
-            Affinity::StrictQueue | Affinity::StrictFailFast => {
-                let pool = load.pool.clone();
-                return Placement::BoundWorker { pool };
-            }
-        }
-    }
-    let target = target
-        .or_else(|| least_loaded(own, &loads, &history.failed_nodes))
-        // All nodes have failed the call. Try them again.
-        .or_else(|| least_loaded(own, &loads, &[]))
-        .or_else(|| node_of_unusable_pool(own, &loads))
-        .or_else(|| node_of_unknown_pool(directory, &call.pool))
-        .unwrap_or_default();
-    let target = match history.failed_nodes.contains(&own) {
-        true => target,
-        false => keep_if_quick(directory, call, target, &loads),
-    };
-    Placement::Run(allow_return(target, &loads, history))
-}
-
-/// Replaces a target on another node with the same pool on this one, if that is quicker. A preferred worker stays.
-fn keep_if_quick(
-    directory: &impl WorkerDirectory,
-    call: &ToolCall,
-    target: Target,
-    loads: &[Load],
-) -> Target {
-    if target.node.is_none() || !target.worker.is_empty() || call.request.stream {
-        return target;
-    }
-    let runs_here = |load: &Load| {
-        load.pool == target.pool && load.node == directory.node_id() && !load.circuit_open
-    };
-    let wait = || directory.quick_wait(&target.pool, call.tool());
-    if !loads.iter().any(runs_here) || wait().is_none_or(|wait| wait > HOP) {
-        return target;
-    }
-    Target {
-        pool: target.pool,
-        ..Target::default()
-    }
-}
-
-/// The pools that may run the call, sorted by name. Those that lack workers are last.
-pub(super) fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> Vec<Load> {
-    let mut loads = directory.loads(call.tool());
-    let lacks_workers = |load: &Load| load.slots == 0 && load.circuit_open;
-    loads.sort_by(|one, other| {
-        (lacks_workers(one), &one.pool).cmp(&(lacks_workers(other), &other.pool))
-    });
-    loads.retain(|load| call.pool.is_empty() || load.pool == call.pool);
-    if loads.iter().any(|load| load.exact) {
-        loads.retain(|load| load.exact);
-    }
-    if loads.iter().any(|load| !load.offer) {
-        loads.retain(|load| !load.offer);
-    }
-    loads
-}
-
-/// The worker of a session by rendezvous hashing: all nodes find the same worker, and the end of a worker moves only
-/// the sessions that it had.
-pub(super) fn preferred_worker(
-    directory: &impl WorkerDirectory,
-    session_id: &str,
-    pool: &str,
-) -> Option<(u64, String, Busy)> {
-    let workers = directory.workers(pool).into_iter();
-    workers.max_by_key(|(_, worker, _)| weight(session_id, worker))
-}
-
-/// Uses the preferred worker, unless the call would wait there while another worker is free.
-fn use_preferred(
-    own: u64,
-    pool: &str,
-    (node, worker, busy): (u64, String, Busy),
-    loads: &[Load],
-    failed_nodes: &[u64],
-) -> Option<Target> {
-    let usable = |load: &&Load| load.node == node && load.pool == pool && !load.circuit_open;
-    let load = loads.iter().find(usable)?;
-    if failed_nodes.contains(&node) {
-        return None;
-    }
-    let is_best = match busy {
-        Busy::No => true,
-        Busy::Yes => false,
-        // If the worker is busy, its node sends the call back, or no other node is less loaded.
-        Busy::Perhaps => {
-            has_room_elsewhere(loads, node, failed_nodes)
-                || !loads.iter().any(|other| compare_room(other, load).is_gt())
-        }
-    };
-    is_best.then(|| Target {
-        node: (node != own).then_some(node),
-        pool: pool.to_owned(),
-        worker,
-        ..Target::default()
-    })
-}
-
-/// This node or another one, by load. `None` if no node is usable.
-fn least_loaded(own: u64, loads: &[Load], failed_nodes: &[u64]) -> Option<Target> {
-    let usable = |load: &&Load| !load.circuit_open && !failed_nodes.contains(&load.node);
-    let (here, elsewhere): (Vec<&Load>, Vec<&Load>) = loads
-        .iter()
-        .filter(usable)
-        .partition(|load| load.node == own);
-    let here = here
-        .into_iter()
-        .max_by(|one, other| compare_room(one, other));
-    if here.is_some_and(|here| here.free > 0) {
-        return Some(Target::default());
-    }
-    let two = elsewhere.sample(&mut rand::rng(), 2).copied();
-    let there = two.max_by(|one, other| compare_room(one, other));
-    match (here, there) {
-        (None, None) => None,
-        (None, Some(there)) => Some(Target::node(there)),
-        (Some(here), Some(there)) if compare_room(there, here).is_gt() => Some(Target::node(there)),
-        (Some(_), _) => Some(Target::default()),
-    }
-}
-
-/// If no node can run the tool now, one of its nodes lets the call wait for a worker, or says why it cannot.
-fn node_of_unusable_pool(own: u64, loads: &[Load]) -> Option<Target> {
-    match loads.iter().any(|load| load.node == own) {
-        true => Some(Target::default()),
-        false => loads.first().map(Target::node),
-    }
-}
-
-/// While the workers of a pool start, or fail to start, its tools are unknown. Only its own nodes can say why.
-fn node_of_unknown_pool(directory: &impl WorkerDirectory, pool: &str) -> Option<Target> {
-    let node = (!pool.is_empty()).then(|| directory.other_node_with(pool))??;
-    Some(Target {
-        node: Some(node),
-        pool: pool.to_owned(),
-        ..Target::default()
-    })
-}
-
-/// Lets the call return from a node where it would wait while another node seems to have a free slot.
-fn allow_return(mut target: Target, loads: &[Load], history: &History) -> Target {
-    let may_bounce = history.bounces < BOUNCES_MAX;
-    let has_several_nodes = || loads.iter().any(|load| load.node != loads[0].node);
-    target.may_move = may_bounce || (!history.is_overdue && has_several_nodes());
-    target.refuse_if_busy = may_bounce
-        && target
-            .node
-            .is_some_and(|node| has_room_elsewhere(loads, node, &history.failed_nodes));
-    target
-}
-
-/// Whether a different node seems to have a free slot.
-fn has_room_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> bool {
-    loads.iter().any(|load| {
-        load.node != node
-            && load.free > 0
-            && !load.circuit_open
-            && !failed_nodes.contains(&load.node)
-    })
-}
-
-/// Greater if the first pool has more room: a free slot, or fewer waiting calls for each slot.
-fn compare_room(one: &Load, other: &Load) -> Ordering {
-    let has_free = |load: &Load| load.free > 0;
-    let waiting = |load: &Load| u64::from(load.waiting) * 1_000 / u64::from(load.slots.max(1));
-    has_free(one)
-        .cmp(&has_free(other))
-        .then_with(|| waiting(other).cmp(&waiting(one)))
-}
-
-fn weight(session_id: &str, worker: &str) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&(session_id.len() as u64).to_le_bytes());
-    hasher.update(session_id.as_bytes());
-    hasher.update(worker.as_bytes());
-    let mut bytes = [0; 8];
-    hasher.finalize_xof().fill(&mut bytes);
-    u64::from_le_bytes(bytes)
-}
 
 impl WorkerDirectory for Catalog {
     fn node_id(&self) -> u64 {
@@ -332,8 +63,10 @@ impl WorkerDirectory for Catalog {
 
 #[cfg(test)]
 mod tests {
+    use snakepit_pool::ToolCall;
     use snakepit_proto::bridge::ExecuteToolRequest;
 
+    use super::choice::*;
     use super::*;
 
     /// A cluster as node 1 knows it.

@@ -4,7 +4,6 @@ mod chains;
 mod circuits;
 mod ends;
 mod jobs;
-mod model;
 mod settings;
 mod waiting;
 mod workers;

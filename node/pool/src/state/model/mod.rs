@@ -1,23 +1,46 @@
-//! A seeded model test of the scheduler. It runs the pool's real [`State`] on a virtual clock, with fake workers, a fake
-//! supervisor and a fake job log.
+//! A seeded model of a pool. It runs the real [`State`] on a virtual clock, with fake workers and a fake supervisor.
 //!
-//! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. `SNAKEPIT_SEED`
-//! selects the first seed, and `SNAKEPIT_ROUNDS` their number.
+//! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. `scenarios` tests one
+//! pool with a fake job log. Through `node`, `raft/simulation` runs three of them with the real placement and job runner.
+
+#![cfg_attr(
+    not(test),
+    expect(dead_code, reason = "the simulation has a real job log")
+)]
 
 mod callers;
 mod job_log;
+#[cfg(feature = "model")]
+pub mod node;
+#[cfg(test)]
+mod scenarios;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::worker as worker_proto;
+use snakepit_proto::worker::to_worker::Message;
+use tokio::sync::oneshot;
 
 use self::callers::Call;
-use self::job_log::{Job, JobState};
+use self::job_log::Job;
 use self::workers::Process;
-use super::*;
+use super::{CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker};
+use crate::call::{CallOutcome, ToolCall};
+use crate::error::CallError;
+use crate::job::{JobAttempt, JobTerms};
+use crate::reasons::RetireReason;
+use crate::settings::{Concurrency, PoolSettings};
+use crate::stream::connection::{Connection, WorkerKey};
+
+/// Receives the outcome of a call or an attempt.
+pub type Answer = oneshot::Receiver<Result<CallOutcome, CallError>>;
 
 const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
@@ -25,7 +48,7 @@ const fn ms(milliseconds: u64) -> Duration {
 
 /// The tools. Only `Wait` is async, so the others cannot be cancelled, and may share a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tool {
+pub enum Tool {
     /// Usually takes microseconds, and sometimes seconds.
     Quick,
     Slow,
@@ -33,25 +56,58 @@ enum Tool {
     Exclusive,
 }
 
-const TOOLS: [Tool; 4] = [Tool::Quick, Tool::Slow, Tool::Wait, Tool::Exclusive];
+/// All tools.
+pub const TOOLS: [Tool; 4] = [Tool::Quick, Tool::Slow, Tool::Wait, Tool::Exclusive];
 
+/// What a call or a job does.
 #[derive(Clone, Copy, Debug)]
-struct Work {
-    tool: Tool,
-    duration: Duration,
+pub struct Work {
+    pub tool: Tool,
+    pub duration: Duration,
     /// Whether it kills its worker at its end.
-    crashes: bool,
+    pub crashes: bool,
 }
 
 impl Work {
-    fn call(self) -> ToolCall {
-        call(&format!("{:?}", self.tool))
+    /// Random work that ends by itself.
+    pub fn healthy(random: &mut StdRng) -> Self {
+        let (tool, micros_max) = match random.random_range(0..100) {
+            0..2 => (Tool::Quick, 2_000_000),
+            2..60 => (Tool::Quick, 100),
+            60..75 => (Tool::Slow, 1_500_000),
+            75..80 => (Tool::Exclusive, 300_000),
+            _ => (Tool::Wait, 5_000_000),
+        };
+        Self {
+            tool,
+            duration: Duration::from_micros(random.random_range(1..=micros_max)),
+            crashes: false,
+        }
+    }
+
+    /// A call of its tool.
+    pub fn call(self) -> ToolCall {
+        let mut call = ToolCall::default();
+        call.request.tool_name = format!("{:?}", self.tool);
+        call
     }
 }
 
-const FOREVER: Duration = Duration::from_secs(1_000_000);
+fn job_call(key: u64, id: String, work: Work, terms: JobTerms) -> ToolCall {
+    let description = worker_proto::JobAttempt {
+        id,
+        ..Default::default()
+    };
+    ToolCall {
+        job: Some(Arc::new(JobAttempt::new(key, description, terms))),
+        ..work.call()
+    }
+}
 
-type Event = Box<dyn FnOnce(&mut World)>;
+/// The duration of work that hangs.
+pub const FOREVER: Duration = Duration::from_secs(1_000_000);
+
+type Event = Box<dyn FnOnce(&mut World) + Send>;
 
 struct World {
     seed: u64,
@@ -79,6 +135,10 @@ struct World {
 
 impl World {
     fn new(seed: u64, size: usize, slots: u32, is_asyncio: bool) -> Self {
+        Self::starting_at(Instant::now(), seed, size, slots, is_asyncio)
+    }
+
+    fn starting_at(now: Instant, seed: u64, size: usize, slots: u32, is_asyncio: bool) -> Self {
         let settings = PoolSettings {
             size,
             slots,
@@ -89,7 +149,7 @@ impl World {
         let mut world = Self {
             seed,
             state: State::new(Arc::new(settings)),
-            now: Instant::now(),
+            now,
             import_time: ms(random.random_range(20..3_000)),
             random,
             events: BTreeMap::new(),
@@ -117,13 +177,13 @@ impl World {
         self.next_key
     }
 
-    fn at(&mut self, time: Instant, event: impl FnOnce(&mut Self) + 'static) {
+    fn at(&mut self, time: Instant, event: impl FnOnce(&mut Self) + Send + 'static) {
         let number = self.new_key();
         self.events
             .insert((time.max(self.now), number), Box::new(event));
     }
 
-    fn after(&mut self, delay: Duration, event: impl FnOnce(&mut Self) + 'static) {
+    fn after(&mut self, delay: Duration, event: impl FnOnce(&mut Self) + Send + 'static) {
         self.at(self.now + delay, event);
     }
 
@@ -147,22 +207,32 @@ impl World {
     fn run_events(&mut self) {
         let began = self.now;
         while self.open > 0 {
-            let ((time, _), event) = self.events.pop_first().unwrap();
+            let time = self.step();
             assert!(
                 time - began < Duration::from_secs(3_600),
                 "work starves: {:?}",
                 self.open_jobs()
             );
-            self.now = time;
-            event(self);
-            while self.settle() {}
-            self.check_no_slot_is_idle();
-            if self.state.has_prefetched() && !std::mem::replace(&mut self.is_watching, true) {
-                self.after(STALL / 2, |world| {
-                    world.is_watching = false;
-                    world.state.recall_from_stalled(world.now);
-                });
-            }
+        }
+    }
+
+    /// Run the next event, and return its time.
+    fn step(&mut self) -> Instant {
+        let ((time, _), event) = self.events.pop_first().unwrap();
+        self.now = time;
+        event(self);
+        self.react();
+        time
+    }
+
+    fn react(&mut self) {
+        while self.settle() {}
+        self.check_no_slot_is_idle();
+        if self.state.has_prefetched() && !std::mem::replace(&mut self.is_watching, true) {
+            self.after(STALL / 2, |world| {
+                world.is_watching = false;
+                world.state.recall_from_stalled(world.now);
+            });
         }
     }
 
@@ -250,134 +320,5 @@ impl World {
                 );
             }
         }
-    }
-}
-
-fn healthy_work(world: &mut World) -> Work {
-    let (tool, duration) = match world.random.random_range(0..100) {
-        0..2 => (Tool::Quick, world.up_to(2_000)),
-        2..60 => (Tool::Quick, world.up_to(1) / 10),
-        60..75 => (Tool::Slow, world.up_to(1_500)),
-        75..80 => (Tool::Exclusive, world.up_to(300)),
-        _ => (Tool::Wait, world.up_to(5_000)),
-    };
-    Work {
-        tool,
-        duration,
-        crashes: false,
-    }
-}
-
-fn random_run(seed: u64) {
-    let (size, slots) = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)][seed as usize % 6];
-    let mut world = World::new(seed, size, slots, slots > 1 && seed % 4 == 3);
-    // Makes the quick tool known as quick, so that later work is prefetched.
-    for number in 0..40 {
-        let work = Work {
-            tool: Tool::Quick,
-            duration: Duration::from_micros(20),
-            crashes: false,
-        };
-        world.add_call(world.import_time + ms(number), "bob", work, None);
-    }
-    for _ in 0..12 {
-        let burst = world.import_time + world.up_to(30_000);
-        for _ in 0..world.random.random_range(1..12) {
-            let (work, delay) = (healthy_work(&mut world), burst + world.up_to(3));
-            match world.random.random_bool(0.5) {
-                true => world.add_call(delay, "bob", work, None),
-                false => world.add_job(delay, work, FOREVER),
-            }
-        }
-        let hang = Work {
-            duration: FOREVER,
-            ..healthy_work(&mut world)
-        };
-        match world.random.random_range(0..6) {
-            0 => {
-                let duration = world.up_to(1_000);
-                let crash = Work {
-                    duration,
-                    crashes: true,
-                    ..hang
-                };
-                world.add_job(burst, crash, FOREVER);
-            }
-            1 => world.add_job(burst, hang, ms(2_000)),
-            2 => (0..7).for_each(|number| {
-                world.add_call(burst + ms(300 * number), "ann", hang, Some(ms(250)))
-            }),
-            3 => world.add_cancelled_call(burst, hang),
-            4 => world.after(burst + ms(2), World::restart_workers),
-            _ => {}
-        }
-    }
-    world.run();
-}
-
-#[test]
-fn one_users_faults_do_not_hurt_another() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first: u64 = number("SNAKEPIT_SEED", 1);
-    (first..first + number("SNAKEPIT_ROUNDS", 24)).for_each(random_run);
-}
-
-#[test]
-fn long_jobs_stay_parallel_while_the_guilty_one_is_found() {
-    for seed in 0..3 {
-        let mut world = World::new(seed, 1, 128, false);
-        let long = Work {
-            tool: Tool::Slow,
-            duration: Duration::from_secs(120),
-            crashes: false,
-        };
-        let guilty = world.random.random_range(0..=100);
-        for number in 0..=100 {
-            let crash = Work {
-                duration: ms(1_000),
-                crashes: true,
-                ..long
-            };
-            world.add_job(
-                ms(number),
-                if number == guilty { crash } else { long },
-                FOREVER,
-            );
-        }
-        world.run();
-        let began = *world.begun.values().min().unwrap();
-        let healthy = world.jobs.iter().filter(|job| !job.work.crashes);
-        let ends = healthy.map(|job| match job.state {
-            JobState::Ended(time) => time - began,
-            _ => unreachable!(),
-        });
-        let longest = ends.max().unwrap();
-        assert!(longest < 3 * long.duration, "{longest:?}");
-        assert!(world.crashes <= 14, "{} crashes", world.crashes);
-    }
-}
-
-#[test]
-fn a_backlog_of_calls_does_not_starve_jobs() {
-    for (seed, call_ms) in [(1, 100), (2, 900), (3, 2_300)] {
-        let mut world = World::new(seed, 1, 1, false);
-        let work = |duration| Work {
-            tool: Tool::Slow,
-            duration,
-            crashes: false,
-        };
-        // Slightly more calls than the worker can serve, for two minutes.
-        for number in 0..120_000 / call_ms {
-            let delay =
-                world.import_time + ms(number * call_ms * 95 / 100).saturating_sub(ms(3_000));
-            world.add_call(delay, "bob", work(ms(call_ms)), None);
-        }
-        let submitted = world.now + ms(10_000);
-        world.add_job(ms(10_000), work(ms(10)), FOREVER);
-        world.run();
-        let JobState::Ended(ended) = world.jobs[0].state else {
-            unreachable!()
-        };
-        assert!(ended - submitted < ms(20_000), "{:?}", ended - submitted);
     }
 }

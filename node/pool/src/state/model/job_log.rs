@@ -1,7 +1,7 @@
 //! The rules of the job log and the steps of the runner, without Raft.
 
 use super::*;
-use crate::job::{JobAttempt, JobTerms, SLOT_SHARES};
+use crate::job::SLOT_SHARES;
 use crate::state::JOB_WAIT_MAX;
 
 /// The limit of lost attempts.
@@ -63,14 +63,7 @@ impl World {
             is_exclusive: job.work.tool == Tool::Exclusive,
             was_lost: job.losses > 0,
         };
-        let description = worker_proto::JobAttempt {
-            id: id.to_string(),
-            ..Default::default()
-        };
-        ToolCall {
-            job: Some(Arc::new(JobAttempt::new(key, description, terms))),
-            ..job.work.call()
-        }
+        job_call(key, id.to_string(), job.work, terms)
     }
 
     /// Reserve capacity for ready jobs, as many as the pool asks for. Returns whether there were any.

@@ -2,6 +2,7 @@
 # Shared by all scripts. Changes to the root directory of the clone.
 set -euo pipefail
 shopt -s inherit_errexit
+unset CDPATH PYTHONSAFEPATH
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -72,6 +72,8 @@ enum WorkerExit {
     Deliberate,
     /// Ended unexpectedly, after this uptime.
     Crashed(Duration),
+    /// Ended unexpectedly during a job. Lost jobs back off themselves, so calls need not wait for the next worker.
+    CrashedInJob,
 }
 
 impl Pool {
@@ -92,7 +94,7 @@ impl Pool {
             let mut pause = Duration::ZERO;
             match self.serve(&child, worker, &replaced).await {
                 WorkerExit::Replaced(worker) => successor = Some(worker),
-                WorkerExit::Deliberate => crashes = 0,
+                WorkerExit::Deliberate | WorkerExit::CrashedInJob => crashes = 0,
                 WorkerExit::Crashed(uptime) => {
                     let settings = self.settings();
                     let backoff_max = Duration::from_millis(settings.backoff_max_ms);
@@ -274,6 +276,8 @@ impl Pool {
     ) -> WorkerExit {
         let uptime = worker.ready_at.elapsed();
         let (calls_lost, _) = self.call_counts(&worker);
+        let key = worker.connection.key;
+        let had_jobs = self.state().worker_mut(key).is_some_and(|it| it.jobs > 0);
         if kill_reason.is_none() && worker.connection.drained() {
             self.wait_for_exit(&worker.process).await;
         }
@@ -299,7 +303,10 @@ impl Pool {
                 tracing::warn!(worker = id, pool, "worker crashed: {problem}");
                 events::worker_crash(pool, calls_lost, id, &problem.reason);
                 self.record_crash(child, id, reason);
-                WorkerExit::Crashed(uptime)
+                match had_jobs {
+                    true => WorkerExit::CrashedInJob,
+                    false => WorkerExit::Crashed(uptime),
+                }
             }
             _ => WorkerExit::Deliberate,
         };

@@ -40,6 +40,10 @@ impl Pool {
     fn kill_silent(&self) {
         let mut state = self.state();
         for (worker, silence) in state.silent_workers(Instant::now()) {
+            if worker.has_stuck_call() {
+                worker.connection.kill(KillReason::Stuck);
+                continue;
+            }
             if !worker.connection.kill(KillReason::Silent) {
                 continue;
             }

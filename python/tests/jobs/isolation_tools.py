@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from pathlib import Path
@@ -25,6 +26,33 @@ def crash(outside: str, neighbours: int) -> None:
         time.sleep(0.02)
     time.sleep(0.3)
     os._exit(9)
+
+
+@tool
+async def hold_async(outside: str) -> None:
+    Outside(outside).note("healthy")
+    if len(Outside(outside).visits("healthy")) == 1:
+        await asyncio.Event().wait()
+
+
+@tool
+async def block_loop() -> None:
+    time.sleep(3600)  # noqa: ASYNC251
+
+
+@tool
+def exit_now() -> None:
+    os._exit(9)
+
+
+class ApiError(Exception):
+    def __getattr__(self, name: str) -> object:
+        raise KeyError(name)
+
+
+@tool
+def fail(is_odd: bool) -> None:
+    raise ApiError("odd") if is_odd else ValueError("long " * 10_000)
 
 
 @durable(running_max=1, timeout_s=1, retries=1, retry_delay_s=0)

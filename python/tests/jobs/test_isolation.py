@@ -16,7 +16,7 @@ from tests.jobs import isolation_tools, new_tools, old_tools
 from tests.jobs.nodes import POOL, Nodes, pool_of, running, state_at_end
 from tests.jobs.outside import Outside
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import WAIT_S, wait_until
+from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 
 pytestmark = needs_nodes
 THREADS = {"concurrency": "thread", "slots": 16, "breaker_failures": 5}
@@ -59,6 +59,28 @@ def test_cancellations_cost_one_slot_each(client: Client, outside: Outside) -> N
     assert client.submit("echo", text="job").result(WAIT_S) == client.call("echo", text="job").value
     outside.open()
     assert [state_at_end(job) for job in kept] == ["succeeded"] * 6
+
+
+def test_a_cancelled_job_may_not_block_the_event_loop(outside: Outside) -> None:
+    with running(1, isolation_tools, 1, concurrency="asyncio", slots=8, heartbeat_interval_ms=500) as nodes:
+        healthy = nodes.client.submit("hold_async", outside=outside.path, idempotent=True)
+        wait_until(outside.visits)
+        assert state_at_end(nodes.client.submit("block_loop", timeout_s=1)) == "failed"
+        assert (state_at_end(healthy), healthy.status().attempt) == ("succeeded", 2)
+
+
+def test_a_crashing_job_does_not_delay_the_next_worker() -> None:
+    with running(1, isolation_tools, 1, backoff_min_ms=FOREVER_MS, backoff_max_ms=FOREVER_MS) as nodes:
+        for _ in range(2):
+            assert state_at_end(nodes.client.submit("exit_now")) == "failed"
+        assert nodes.client.call("echo", text="served").value == "served"
+
+
+@pytest.mark.parametrize(("is_odd", "message"), [(True, "odd"), (False, "long long")])
+def test_an_unusual_exception_keeps_its_stack(client: Client, is_odd: bool, message: str) -> None:
+    with pytest.raises(errors.ToolError, match=message) as raised:
+        client.call("fail", is_odd=is_odd)
+    assert "isolation_tools.py" in raised.value.traceback
 
 
 def test_a_limited_tool_does_not_overlap_after_its_timeout(client: Client, outside: Outside) -> None:

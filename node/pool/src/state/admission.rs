@@ -229,7 +229,7 @@ impl State {
     /// until its successor is ready, and is killed after its other calls.
     pub(crate) fn give_up_cancelled(&mut self, key: CallKey) {
         for worker in &mut self.workers {
-            let is_serving_on = !worker.draining && worker.running.values().any(|it| it.overdue);
+            let is_serving_on = !worker.draining && worker.has_stuck_call();
             if let Some(held) = worker.running.get_mut(&key).filter(|held| held.cancelled) {
                 held.overdue = true;
                 if !worker.kill_if_stuck(!is_serving_on) {

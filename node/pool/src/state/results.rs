@@ -143,7 +143,9 @@ impl State {
         let Some(worker) = self.worker_mut(key) else {
             return;
         };
-        worker.last_message = now;
+        if !(beat.loop_blocked && worker.has_stuck_call()) {
+            worker.last_message = now;
+        }
         worker.rss_bytes = beat.rss_bytes;
         if settings.recycle_rss_bytes > 0 && beat.rss_bytes >= settings.recycle_rss_bytes {
             worker.connection.retire(RetireReason::Memory);
@@ -208,7 +210,9 @@ impl State {
         let workers = self.workers.iter().filter(|worker| !worker.reconnecting);
         let mut workers: Vec<_> = workers.map(|worker| (worker, silence(worker))).collect();
         workers.retain(|(worker, silence)| {
-            let misses_max = self.settings.misses_max(worker.running() > 0);
+            // A tool may hold the GIL for long, but not after it was cancelled.
+            let is_busy = worker.running() > 0 && !worker.has_stuck_call();
+            let misses_max = self.settings.misses_max(is_busy);
             *silence > worker.connection.settings.heartbeat_interval() * misses_max
         });
         workers

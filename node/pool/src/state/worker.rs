@@ -147,7 +147,7 @@ pub(crate) struct Worker {
     /// Tools whose parameters differ in a newer worker of the pool.
     pub(super) outdated_tools: BTreeSet<String>,
     /// Number of its calls that are attempts of jobs or reservations.
-    pub(super) jobs: usize,
+    pub(crate) jobs: usize,
     /// Number of its reservations.
     reserved: usize,
     /// Whether it is the pool's extra worker, which runs only suspect jobs.
@@ -255,8 +255,13 @@ impl Worker {
         age_max_ms > 0 && now.saturating_duration_since(self.connected_at) >= age_max
     }
 
-    /// Kill the process if stuck calls fill all its slots, or, with `if_idle`, if it has no other calls. A call is stuck if it
-    /// has not ended in time after it was cancelled. Returns whether the worker is killed.
+    /// Whether a call has not ended in time after it was cancelled.
+    pub(crate) fn has_stuck_call(&self) -> bool {
+        self.running.values().any(|held| held.overdue)
+    }
+
+    /// Kill the process if stuck calls fill all its slots, or, with `if_idle`, if it has no other calls. Returns whether the
+    /// worker is killed.
     pub(super) fn kill_if_stuck(&self, if_idle: bool) -> bool {
         let stuck = self.running.values().filter(|held| held.overdue).count();
         let is_killed = stuck >= self.slots || (if_idle && stuck > 0 && stuck == self.running());

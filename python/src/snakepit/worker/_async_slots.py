@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
@@ -43,6 +44,7 @@ class AsyncSlots:
         self._waiting: deque[Invocation] = deque()
         self._running = 0
         self._unsent = 0
+        self._probe: threading.Event | None = None
         self._wake_timer: asyncio.TimerHandle | None = None
 
     def put(self, invocation: Invocation) -> None:
@@ -52,6 +54,19 @@ class AsyncSlots:
     def cancel(self, invocation: Invocation) -> None:
         """Cancel a running call. Its `stop_reason` must be set before. Can be called from any thread."""
         self._tools.post(_cancel, invocation)
+
+    def is_blocked(self, invocations: list[Invocation]) -> bool:
+        """Whether a cancelled call has blocked the loop since the last check. For the connection's loop."""
+        if all(invocation.stop_reason is None for invocation in invocations):
+            self._probe = None
+            return False
+        if self._probe is None or self._probe.is_set():
+            self._probe = threading.Event()
+            self._tools.post(self._probe.set)
+            return False
+        # A healthy call may block the loop too, and the cancelled one then only waits for it.
+        task = asyncio.current_task(self._tools.loop)
+        return task is not None and not any(it.task is task and it.stop_reason is None for it in invocations)
 
     def _add(self, invocation: Invocation) -> None:
         self._waiting.append(invocation)

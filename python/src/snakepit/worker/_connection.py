@@ -165,7 +165,12 @@ async def _send_heartbeats(
     while True:
         number += 1
         rss_bytes = _rss_bytes()
-        heartbeat = Heartbeat(number=number, running=dispatcher.running, rss_bytes=rss_bytes)
+        heartbeat = Heartbeat(
+            number=number,
+            running=dispatcher.running,
+            rss_bytes=rss_bytes,
+            loop_blocked=dispatcher.is_loop_blocked(),
+        )
         outbox.send(FromWorker(heartbeat=heartbeat))
         telemetry.memory(rss_bytes)
         await asyncio.sleep(interval_s)

@@ -156,6 +156,12 @@ class Dispatcher:
         """The number of calls that are running."""
         return len(self._invocations) - len(self._unstarted)
 
+    def is_loop_blocked(self) -> bool:
+        """Whether a cancelled async tool has blocked the tools' loop since the previous check."""
+        with self._lock:
+            on_loop = [it for it in self._invocations.values() if it.executor == ON_LOOP]
+        return self._async.is_blocked(on_loop)
+
     def accept(self, calls: Iterable[Call]) -> None:
         """Accept calls from the node. Calls that cannot run are answered with an error."""
         with self._lock:

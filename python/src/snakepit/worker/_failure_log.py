@@ -16,7 +16,6 @@ from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Chunk, Result
 from snakepit._running import current
-from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
 from snakepit.worker import _outcome, _stacks, _tracebacks
 from snakepit.worker._invocation import Invocation
@@ -32,7 +31,6 @@ _OTHER_KINDS: Final = "other tools failed"
 _SEALED_PREFIX: Final = "sealed:"
 # The node splits lines of more than 8 KiB. A long message must not displace the stack.
 _TRACE_CHARS_MAX: Final = 6000
-_PART_CHARS_MAX: Final = 1000
 # This fits into the smallest limit for messages.
 _REPORT_BYTES_MAX: Final = 48 * 1024
 _TIMED_OUT: Final = "the tool was still running at its deadline"
@@ -161,13 +159,9 @@ def _record(invocation: Invocation, what: str, error: BaseException) -> logging.
     info = (type(error), error, _tracebacks.from_tool(error.__traceback__))
     record = logger.makeRecord(LOGGER, logging.ERROR, "", 0, template, (subject,), info, extra=extra)
     # Formatters use this text in place of their own, which would have secrets and the runtime's frames.
-    text = "".join(_shorten(redact(part[: 4 * _PART_CHARS_MAX])) for part in _tracebacks.format_error(error))
+    text = "".join(map(_tracebacks.shorten_part, _tracebacks.format_error(error)))
     record.exc_text = text[-_TRACE_CHARS_MAX:].rstrip()
     return record
-
-
-def _shorten(part: str) -> str:
-    return part if len(part) <= _PART_CHARS_MAX else f"{part[:_PART_CHARS_MAX]}…\n"
 
 
 def _log_on_thread(record: logging.LogRecord) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable
 from typing import Final
@@ -14,7 +15,7 @@ from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._values import _encoding, _tool_errors
 from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
-from snakepit.worker._tracebacks import format_error
+from snakepit.worker._tracebacks import format_error, shorten_part
 
 # The error types of calls that the worker stopped.
 DEADLINE: Final = "DeadlineExceeded"
@@ -53,13 +54,20 @@ def exception_result(sequence: int, error: BaseException, start_ns: int) -> Resu
     """The result for an exception: type, message, hint, and the traceback without frames of the runtime."""
     if isinstance(error, SnakepitError):
         shorten(error)
-    # The hint of an error of this package is a note, but the result has a field for it.
-    hint_note = f"hint: {getattr(error, 'hint', '')}\n"
-    lines = [line for line in format_error(error) if line != hint_note]
+    lines = format_error(error)
+    # The exception's attributes are the user's code, and must not cost the call its result.
+    with contextlib.suppress(Exception):
+        # The hint of an error of this package is a note, but the result has a field for it.
+        hint_note = f"hint: {getattr(error, 'hint', '')}\n"
+        lines = [line for line in lines if line != hint_note]
+    if sum(map(len, lines)) > TEXT_CHARS_MAX:
+        # A long message must not displace the stack.
+        lines = [shorten_part(line) for line in lines]
     # A single part contains only the message.
     trace = "".join(lines) if len(lines) > 1 else ""
     result = error_result(sequence, type(error).__qualname__, _text(error), start_ns, trace)
-    _tool_errors.explain(result.error, error)
+    with contextlib.suppress(Exception):
+        _tool_errors.explain(result.error, error)
     return result
 
 

@@ -11,8 +11,11 @@ from traceback import TracebackException, format_exception, walk_tb
 from types import TracebackType
 from typing import Final
 
+from snakepit._values._redaction import redact
+
 _WORKER: Final = os.path.dirname(__file__) + os.sep
 _PYTHON: Final = os.path.dirname(os.__file__) + os.sep
+_PART_CHARS_MAX: Final = 1000
 # Modules that call the adapter's code on behalf of the runtime.
 _CALLERS: Final = (
     _WORKER,
@@ -26,7 +29,11 @@ def format_error(error: BaseException, *, keep_all_if_ours: bool = False) -> lis
 
     With `keep_all_if_ours`, the result then has all frames, because the runtime itself has failed.
     """
-    trace = TracebackException(type(error), error, error.__traceback__, compact=True)
+    try:
+        trace = TracebackException(type(error), error, error.__traceback__, compact=True)
+    except Exception:
+        # It reads optional attributes, and a custom `__getattr__` may raise anything for them.
+        return format_locations(error).splitlines(keepends=True)
     for part in _chain(trace):
         frames = [frame for frame in part.stack if not frame.filename.startswith(_WORKER)]
         while frames and frames[0].filename.startswith(_CALLERS):
@@ -35,6 +42,12 @@ def format_error(error: BaseException, *, keep_all_if_ours: bool = False) -> lis
     if keep_all_if_ours and not any(part.stack for part in _chain(trace)):
         return format_exception(error)
     return list(trace.format())
+
+
+def shorten_part(part: str) -> str:
+    """The beginning of one part of a traceback, without secrets."""
+    part = redact(part[: 4 * _PART_CHARS_MAX])
+    return part if len(part) <= _PART_CHARS_MAX else f"{part[:_PART_CHARS_MAX]}…\n"
 
 
 def format_locations(error: BaseException) -> str:

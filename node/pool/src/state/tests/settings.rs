@@ -45,6 +45,35 @@ fn a_worker_keeps_its_heartbeat_interval() {
 }
 
 #[test]
+fn a_stuck_call_may_not_freeze_its_worker() {
+    let silent_after_12_s = |is_stuck: bool, heartbeat: Option<bool>| {
+        let mut bench = Bench::new(1, 3, 8);
+        let [(call, _a), (_, _b)] = [bench.call(), bench.call()];
+        bench.next_calls(1).unwrap();
+        if is_stuck {
+            bench.cancel(call);
+            bench.update(|state, _| state.give_up_cancelled(call));
+        }
+        let rounds = [0; 6].map(|_| {
+            bench.now += Duration::from_secs(2);
+            if let Some(loop_blocked) = heartbeat {
+                let beat = worker_proto::Heartbeat {
+                    loop_blocked,
+                    ..Default::default()
+                };
+                bench.update(|state, now| state.handle_heartbeat(1, &beat, now));
+            }
+            bench.state.silent_workers(bench.now).len()
+        });
+        rounds[5] == 1
+    };
+    assert!(silent_after_12_s(true, None), "it holds the GIL");
+    assert!(silent_after_12_s(true, Some(true)), "it blocks the loop");
+    assert!(!silent_after_12_s(true, Some(false)));
+    assert!(!silent_after_12_s(false, None) && !silent_after_12_s(false, Some(true)));
+}
+
+#[test]
 fn a_process_that_stood_still_gives_its_workers_time() {
     let mut bench = Bench::new(1, 1, 1);
     let mut silent_after = |ms| {

@@ -58,6 +58,14 @@ fn missing_settings_have_defaults() {
 }
 
 #[test]
+fn a_list_with_commas_may_be_an_array() {
+    let text = format!("{MINIMAL}join = []\n[listen]\nweb_origins = ['http://a', 'http://b']\n");
+    let settings = load(&text, &[], Flags::default()).unwrap();
+    assert_eq!(settings.listen.web_origins, "http://a,http://b");
+    assert!(settings.source("listen.web_origins").starts_with("file /"));
+}
+
+#[test]
 fn later_sources_override_earlier_ones() {
     let text = format!(
         "{MINIMAL}[raft]\nsnapshot_entries = 1_001\nlog_entries_kept = 0x10\n[log]\nformat = \"json\"\n"

@@ -32,6 +32,8 @@ pub struct Flags {
 }
 
 const PREFIX: &str = "SNAKEPIT_";
+/// The settings whose text is a list with commas. A file may have an array instead.
+const LISTS: [(&str, &str); 2] = [("listen", "web_origins"), ("node", "join")];
 
 /// Environment variables of this process that begin with `SNAKEPIT_`. Bytes that are not valid UTF-8 are replaced.
 pub fn environment() -> impl Iterator<Item = (String, String)> {
@@ -128,14 +130,28 @@ fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
             "cannot read the settings {name}: {error}; hint: check the path given to --config"
         ))
     })?;
-    let settings = toml::from_str(&text).map_err(|error| {
+    let mut settings = toml::from_str(&text).map_err(|error| {
         let error = error.to_string();
         problem(format!(
             "{name}: {}; hint: put a [section] header above each group of settings, and quote strings",
             error.trim_end()
         ))
     })?;
+    for list in LISTS {
+        join_list(&mut settings, list);
+    }
     Ok(SettingsSource { name, settings })
+}
+
+/// Replace an array of strings by one text with commas.
+fn join_list(settings: &mut Value, (section, key): (&str, &str)) {
+    if let Value::Dict(_, sections) = settings
+        && let Some(Value::Dict(_, section)) = sections.get_mut(section)
+        && let Some(value) = section.get_mut(key)
+        && let Ok(items) = value.deserialize::<Vec<String>>()
+    {
+        *value = items.join(",").into();
+    }
 }
 
 /// One setting that is written as text.

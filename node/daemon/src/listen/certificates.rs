@@ -43,6 +43,7 @@ struct Files {
 struct Configs {
     client: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
+    web: Arc<ServerConfig>,
     /// `None` without a node key, because nodes trust nothing else.
     peer: Option<Arc<ServerConfig>>,
     /// `None` if there is no own certificate.
@@ -81,7 +82,8 @@ impl Certificates {
         let configs = self.configs.borrow();
         let config = match port {
             Port::Client => configs.client.clone(),
-            Port::Http | Port::Web => configs.http.clone(),
+            Port::Http => configs.http.clone(),
+            Port::Web => configs.web.clone(),
             Port::Peer => configs.peer.clone()?,
         };
         let keys = self.keys.as_ref().map(|keys| keys.borrow().clone());
@@ -173,9 +175,12 @@ impl Files {
         };
         let mut http = ServerConfig::clone(&client);
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let mut web = http.clone();
+        web.alpn_protocols.insert(0, b"h2".to_vec());
         let configs = Configs {
             client,
             http: Arc::new(http),
+            web: Arc::new(web),
             peer: keys.as_ref().map(NodeKeys::peer_server_config),
             own_end,
         };

@@ -19,6 +19,8 @@ use super::write_batching::BatchedWrites;
 pub(crate) struct Connection {
     stream: BatchedWrites<Socket>,
     remote: Remote,
+    /// Whether the handshake of TLS has chosen HTTP/2.
+    pub(super) is_http2: bool,
     /// Ends when the connection must make room for another one. `None` if it never has to.
     replaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -40,6 +42,7 @@ impl Connection {
             stream,
             remote: Remote { caller, place },
             replaced,
+            is_http2: false,
         }
     }
 

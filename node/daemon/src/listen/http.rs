@@ -1,9 +1,9 @@
-//! Serves HTTP/1 on a listener.
+//! Serves HTTP on a listener: HTTP/2 if the handshake of TLS has chosen it, and otherwise HTTP/1.
 
 use std::io;
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
@@ -11,11 +11,12 @@ use hyper_util::service::TowerToHyperService;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 
-use super::IDLE_MAX;
+use super::http2::Http2;
 use super::listener::Listener;
+use super::{IDLE_MAX, unread};
 
-/// Serve HTTP until `stop`, then wait up to `grace` for running requests. A connection without traffic is closed
-/// after 30 s. The extensions of each request contain a [`Remote`](super::Remote).
+/// Serve HTTP until `stop`, then wait up to `grace` for running requests. A connection without requests is closed
+/// after [`IDLE_MAX`]. The extensions of each request contain a [`Remote`](super::Remote).
 ///
 /// # Errors
 ///
@@ -30,8 +31,23 @@ pub(crate) async fn serve_http(
     tracing::info!(%address, "serving HTTP");
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
+    let router = router.layer(middleware::map_request(unread::discard_later));
+    let http2 = Http2 {
+        router: router.clone(),
+        limit: listener.limit.clone(),
+        connections_max: listener.connections_max,
+        stop: stop.clone(),
+    };
     let graceful = GracefulShutdown::new();
     while let Some(connection) = stop.run_until_cancelled(listener.accept()).await {
+        if connection.is_http2 {
+            let (served, watcher) = (http2.clone().serve(connection), graceful.watcher());
+            tokio::spawn(async move {
+                served.await;
+                drop(watcher);
+            });
+            continue;
+        }
         let router = router.clone().layer(Extension(connection.connect_info()));
         let service = TowerToHyperService::new(router);
         let connection = http.serve_connection(TokioIo::new(connection), service);

@@ -17,7 +17,7 @@ use super::connection::Connection;
 use super::limit::{Limit, Place};
 use super::tls::{Socket, Tls};
 use super::write_batching::BatchedWrites;
-use super::{IDLE_MAX, Port};
+use super::{Port, STALL_MAX};
 use crate::config::Settings;
 use crate::telemetry::CONNECTIONS;
 
@@ -74,7 +74,8 @@ struct Rules {
 pub(crate) struct Listener {
     socket: TcpListener,
     rules: Arc<Rules>,
-    limit: Arc<Limit>,
+    pub(super) limit: Arc<Limit>,
+    pub(super) connections_max: usize,
     /// Number of connections that were refused because there were too many.
     refused: u64,
     /// Connections that are not ready yet. Each has a task, so that a silent caller delays nobody else.
@@ -116,6 +117,7 @@ impl Listener {
             socket: bind(port, address).await?,
             rules: Arc::new(rules),
             limit: Limit::new(connections_max),
+            connections_max,
             refused: 0,
             opening: JoinSet::new(),
         })
@@ -231,11 +233,16 @@ impl Rules {
         let caller = self.trust.caller(proof, socket, peer);
         if matches!(self.port, Port::Http | Port::Web) {
             // Close the connection if the client does not read its response.
-            let _ = rustix::net::sockopt::set_tcp_user_timeout(socket, IDLE_MAX.as_millis() as u32);
+            let _ =
+                rustix::net::sockopt::set_tcp_user_timeout(socket, STALL_MAX.as_millis() as u32);
         }
         // A further HTTP connection always closes the oldest one, so that idle ones never block a health check.
         let keeps_place = self.port != Port::Http && !matches!(caller, Caller::Stranger(_));
+        let is_http2 =
+            matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(b"h2"));
         let stream = BatchedWrites::new(stream, self.batch_responses);
-        Connection::new(stream, caller, place, keeps_place)
+        let mut connection = Connection::new(stream, caller, place, keeps_place);
+        connection.is_http2 = is_http2;
+        connection
     }
 }

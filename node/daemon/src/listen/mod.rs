@@ -6,6 +6,7 @@ mod certificate_end;
 mod certificates;
 mod connection;
 mod http;
+mod http2;
 mod limit;
 mod listener;
 mod local_user;
@@ -14,6 +15,7 @@ mod stop;
 mod tests;
 mod tls;
 pub(crate) mod tool_frames;
+mod unread;
 mod write_batching;
 
 use std::time::Duration;
@@ -25,8 +27,11 @@ pub(crate) use listener::{Listener, Listeners};
 pub use local_user::user_of_own_connection;
 pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
 
-/// A connection without traffic is closed after this time.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+/// An HTTP connection without requests is closed after this time. Load balancers usually keep theirs for 60 s, and a request
+/// fails if the node closes first.
+const IDLE_MAX: Duration = Duration::from_secs(75);
+/// An HTTP response is abandoned if its client takes none of it for this time.
+const STALL_MAX: Duration = Duration::from_secs(30);
 
 snakepit_machine::text_enum! {
     /// What a listener is for. The text is the name in the section `[listen]` and in metrics.

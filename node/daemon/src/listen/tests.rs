@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderMap, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, CertifiedKey, KeyPair};
@@ -17,10 +20,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 
 use super::caller::{Caller, Stranger};
-use super::{Certificates, Listeners};
+use super::{Certificates, Listeners, serve_http};
 use crate::config::Settings;
 
 /// Time for a connection to be accepted. It is shorter than the time that silent callers have.
@@ -198,4 +202,44 @@ async fn clients_choose_the_certificate_by_its_name() {
         let (connection, _client) = tokio::join!(listener.accept(), connect(address, tls));
         assert_eq!(connection.connect_info().caller, Caller::Anybody);
     }
+}
+
+#[tokio::test]
+async fn http2_has_the_host_the_limit_and_the_stop_of_http1() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut settings, keys) = settings(&dir);
+    settings.listen.web = "127.0.0.1:0".into();
+    settings.limits.web_connections_max = 3;
+    let listener = listen(&settings).await.web.unwrap();
+    let address = listener.address().unwrap();
+    // Each response has the host of its request, and ends with the body of its request.
+    let echo = async |headers: HeaderMap, body: Body| ([("host", headers["host"].clone())], body);
+    let (router, stop) = (Router::new().fallback(echo), CancellationToken::new());
+    let hour = Duration::from_secs(3_600);
+    let server = tokio::spawn(serve_http(listener, router, stop.clone(), hour));
+    let connect = async || {
+        let (config, name) = as_node(&keys).unwrap();
+        let stream = TcpStream::connect(address).await.unwrap();
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        h2::client::handshake(stream.unwrap()).await.unwrap()
+    };
+    // This client never reads, so it does not confirm the end of its connection.
+    let _silent = connect().await;
+    let (mut client, connection) = connect().await;
+    tokio::spawn(connection);
+    let mut send = async || {
+        let request = Request::post("https://page.example:1/").body(()).unwrap();
+        let (response, body) = client.send_request(request, false).unwrap();
+        response.await.map(|response| (response, body))
+    };
+    let running = [send().await.unwrap(), send().await.unwrap()];
+    let refused = send().await.unwrap_err();
+    assert_eq!(refused.reason(), Some(h2::Reason::REFUSED_STREAM));
+    stop.cancel();
+    for (mut response, mut body) in running {
+        assert_eq!(response.headers()["host"], "page.example:1");
+        body.send_data("late".into(), true).unwrap();
+        assert_eq!(response.body_mut().data().await.unwrap().unwrap(), "late");
+    }
+    server.await.unwrap().unwrap();
 }

@@ -2,6 +2,7 @@
 
 mod api;
 pub mod config;
+mod event_stream;
 mod failure;
 mod gate;
 mod health;

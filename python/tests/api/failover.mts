@@ -48,3 +48,13 @@ assert.equal(state, "succeeded");
 const path = `${until}.runs`;
 await assert.rejects(follow((api, options) => api.POST("/v1/stream/die", { ...options, body: { path } })).next());
 assert.equal(readFileSync(path, "utf8"), "ran");
+
+// A browser does not say why a connection has failed, and a new watch must try another node anyway.
+let failures = 1;
+const inBrowser = (request: Request) => (failures-- > 0 ? Promise.reject(new TypeError("Failed to fetch")) : fetch(request));
+const again = follow<Schemas["Update"]>(
+  (api, options) => api.GET("/v1/watch", { ...options, fetch: inBrowser, params: { query: { ...query, initial: true } } }),
+  true,
+);
+assert.equal((await again.next()).value?.value, 3);
+await again.return();

@@ -1,5 +1,9 @@
 """Sessions, variables, watches and the log over HTTP."""
 
+import math
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
 import pytest
 
 
@@ -26,6 +30,82 @@ def test_values_are_those_of_python(nodes, session):
             assert repr([python["x"], *python["list"]]) == repr([expected] * 2)
             read = [session("GET variable", name="x")["value"], *session.all("items", name="list")]
             assert repr(read) == repr([value] * 2)
+
+
+def test_a_variable_is_written_back_with_its_type(nodes, session):
+    values = [
+        math.inf,
+        "Infinity",
+        np.zeros((0, 2)),
+        np.float32([[0.1, math.nan]]),
+        {"shape": [], "data": [1]},
+    ]
+    session("POST variable", {"type": "embedding", "value": [0.1], "dtype": "float32"}, name="embedding")
+    with nodes.connect() as client:
+        python = client.session(session.query["session"])
+        for number, value in enumerate(values):
+            python[f"v{number}"] = value
+        for read in session.all("variables"):
+            name, before = read["name"], repr(python[read["name"]])
+            types = {key: read[key] for key in ("type", "dtype") if key in read}
+            assert session("GET variable", name=name) == read
+            session("PUT variable", {"value": read["value"], **types}, name=name)
+            assert repr(python[name]) == before
+            session("POST commit", {"changes": [{"name": name, "set": read["value"], **types}]})
+            assert repr(python[name]) == before
+        assert session("GET variable", name="embedding")["dtype"] == "float32"
+        session("PUT variable", {"value": "Infinity"}, name="v0")
+        assert python["v0"] == "Infinity"
+
+
+def test_conditions_that_several_versions_meet(session):
+    x = session.at(name="x")
+    x.having(if_match="*").problem(412, "PUT variable", {"value": 0})
+    old = x("PUT variable", {"value": [1]})["etag"]
+    keyed = x.having(if_match=f'"other", {old[:-1]}-gzip"', idempotency_key="k")
+    new = keyed("POST items", {"items": [2]})
+    assert keyed("POST items", {"items": [2]}) == new
+    x.having(if_match=f'"1.1", {old}').problem(412, "POST rollback", {"version": 1})
+    x.having(if_match="*", if_none_match=new["etag"]).problem(412, "PUT variable", {"value": 0})
+    x.having(if_none_match='"*"').problem(400, "PUT variable", {"value": 0})
+    x.having(if_match="*")("POST rollback", {"version": 1})
+    x.having(if_none_match=old)("POST items", {"items": [3]})
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda item: x.having(if_match="*")("POST items", {"items": [item]}), [4] * 12))
+    assert x("GET variable")["value"] == [1, 3] + [4] * 12
+
+
+@pytest.mark.parametrize(("name", "body"), [("once", {}), ("sealed:once", {"subject": "ann"})])
+def test_a_creation_can_refuse_to_replace(api, name, body):
+    x, new = api.at(session=name, name="x"), api.having(if_none_match="*").at(session=name)
+    new("PUT session", body)
+    new.problem(412, "PUT session", body)
+    rate, keyed = {"type": "float", "value": 0, "constraints": {"max": 1}}, new.having(idempotency_key="k")
+    new.problem(400, "POST variable", rate | {"value": 2}, name="x")
+    created = keyed("POST variable", rate, name="x")
+    x.having(if_match=created["etag"])("PUT variable", {"value": 1})
+    assert not new.problem(412, "POST variable", rate, name="x")["maybe_done"]
+    assert keyed("POST variable", rate, name="x") == created
+    assert x("GET variable").items() >= (rate | {"value": 1}).items()
+
+
+def test_new_access_rules_outdate_a_cached_variable(nodes, session):
+    cached = session.at(name="x").having(
+        if_none_match=session("PUT variable", {"value": 1}, name="x")["etag"]
+    )
+    assert cached.send("GET variable").status == 304
+    with nodes.connect() as client:
+        client.session(session.query["session"]).set_access("x", {"write": {"principals": ["ann"]}})
+    assert "ann" in str(cached("GET variable")["access"])
+
+
+def test_options_as_python_libraries_send_them(session):
+    session("PUT variable", {"value": 1}, name="True")
+    [variable] = session.all("variables", without_values=True, pattern="True", limit="")
+    assert "value" not in variable
+    job = session("POST submit/echo", name="", start_at="", when_ended="", cron="", replace=False)
+    assert not job["id"].startswith("@")
+    session.problem(400, "GET variables", limt="")
 
 
 def test_a_tag_names_one_version_of_one_variable(session):
@@ -123,6 +203,7 @@ def test_an_error_names_what_is_wrong_with_the_input(api, session):
     api.problem(400, "GET jobs", session="")
     api.problem(404, "GET sessions/demo")
     assert api.send("GET commit").headers["allow"] == "POST"
+    assert api.send("POST tools").headers["allow"] == "GET, HEAD"
     assert x("GET variable")["value"] == "é"
 
 

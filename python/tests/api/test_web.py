@@ -25,6 +25,9 @@ def test_only_pages_of_named_origins_get_in(browser, nodes, session, origin):  #
             page.evaluate(FETCH, [url, {"headers": user.headers}])
             == session("GET variable", name="x")["etag"]
         )
+        put = {"method": "PUT", "body": '{"value": 1}', "headers": user.headers, "credentials": "include"}
+        tag = page.evaluate(FETCH, [url.replace("/items", "/variable"), put])
+        assert tag == session("GET variable", name="x")["etag"]
     assert "listen.web_origins" in user.having(origin="null").problem(403, "GET session")["hint"]
     session.having(origin=origin, host="rebound.example").problem(403, "GET session")
     assert Mcp(nodes.mcp_urls[0], headers={"Origin": origin}).call("echo").status == 403

@@ -1,6 +1,9 @@
 """Calls, streams and jobs over HTTP."""
 
+import json
+
 from tests.api.client import Api
+from tests.support.mcp_node import Mcp
 
 
 def test_arguments_and_results_are_plain_json(api):
@@ -48,3 +51,30 @@ def test_a_job_is_cancelled_retried_and_followed(api, nodes, session, tmp_path):
         until.touch()
         *_, last, end = events
     assert (call["session"], last.data["state"], end.event) == (session.query["session"], "succeeded", "end")
+
+
+def test_any_text_survives_a_simple_line_reader(session):
+    text = "Grüße ✅ \x0c\x1e\x85\u2028\u2029"
+    job = session("POST submit/echo", {"value": text})
+    with Api(session.url).open("GET job/progress", **job) as response:
+        lines = response.read().decode(response.headers.get_content_charset("latin-1")).splitlines()
+    *_, last, _ = (json.loads(line.removeprefix("data:")) for line in lines if line.startswith("data:"))
+    assert last["result"] == text
+
+
+def test_an_event_source_is_told_when_to_stop(api, session):
+    source = api.at(**session("POST submit/echo"), event_source="true")
+    with source.follow("GET job/progress") as events:
+        *_, end = events
+    assert source.having(last_event_id=end.id).send("GET job/progress").status == 204
+    with session.follow("GET watch", event_source="true") as events:
+        session("DELETE session")
+        ready, problem = events
+    assert (problem.event, problem.id) == ("problem", ready.id)
+    session.having(last_event_id=problem.id).problem(404, "GET watch", event_source="true")
+
+
+def test_an_early_error_reaches_a_client_that_is_still_sending(api, nodes):
+    body, token = b" " * (16 << 20), {"authorization": "Bearer sp_nobody_wrong"}
+    api.having(**token).problem(401, "POST call/echo", body)
+    assert Mcp(nodes.mcp_urls[0], headers=token).post(body).status == 401

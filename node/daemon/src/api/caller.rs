@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use prost::Message;
 use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
-use snakepit_proto::session::Seen;
 
 use super::etag::Tags;
 use super::problem::Problem;
@@ -55,6 +54,12 @@ fn digest(parts: &[&[u8]]) -> String {
             .update(part);
     }
     hasher.finalize().to_hex()[..32].to_owned()
+}
+
+/// Whether a write has failed because its variable is not in the expected state.
+pub(super) fn is_unmet(problem: &Problem) -> bool {
+    problem.0.kind == ErrorKind::Conflict.as_str()
+        || problem.0.missing.as_deref() == Some("variable")
 }
 
 impl Caller {
@@ -135,15 +140,10 @@ impl Caller {
         self.key.as_ref().map_or_else(random, |key| key.id.clone())
     }
 
-    /// What the headers of a write demand of its variable.
-    pub(super) fn condition(&self, name: &str) -> Result<Option<Seen>> {
-        match (self.header(IF_MATCH)?, self.header(IF_NONE_MATCH)?) {
-            (None, None) => Ok(None),
-            (tag @ Some(_), None) | (tag @ None, Some("*")) => self.tags.seen(name, tag).map(Some),
-            _ => Err(Problem::invalid(
-                "a write accepts either If-Match with one tag, or `If-None-Match: *`; hint: send only one of them",
-            )),
-        }
+    /// Get arrays with their element type, which their JSON can lack.
+    pub(super) fn ask_for_raw_arrays(&mut self) {
+        let raw = HeaderValue::from_static("raw");
+        self.client.headers.insert(headers::ARRAYS, raw);
     }
 
     /// Serve a request that can be repeated without harm.
@@ -159,8 +159,18 @@ impl Caller {
     }
 
     /// Serve a change of a session. It gets a request id, so it takes effect once if the node or the caller repeats it.
-    pub(super) async fn write<M: Clone + Message, T, F: Future<Output = Reply<T>>>(
+    pub(super) async fn write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         mut self,
+        session_id: &str,
+        message: M,
+        handle: impl Fn(Scope, M) -> F,
+    ) -> Result<T> {
+        self.attempt(session_id, message, handle).await
+    }
+
+    /// Like [`Self::write`], for a caller that may try another change if this one is rejected.
+    pub(super) async fn attempt<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
+        &mut self,
         session_id: &str,
         message: M,
         handle: impl Fn(Scope, M) -> F,
@@ -183,9 +193,7 @@ impl Caller {
             .iter()
             .any(|name| self.sent.contains_key(*name));
         self.read(message, checked).await.map_err(|problem| {
-            let has_changed = problem.0.kind == ErrorKind::Conflict.as_str()
-                || problem.0.missing.as_deref() == Some("variable");
-            match has_condition && has_changed {
+            match has_condition && is_unmet(&problem) {
                 true => problem.with_status(StatusCode::PRECONDITION_FAILED),
                 false => problem.with_hint_for(&[ErrorKind::Unknown], "retry the request if it has an Idempotency-Key; otherwise, check whether it took effect"),
             }

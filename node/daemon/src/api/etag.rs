@@ -48,9 +48,10 @@ impl Tags {
     }
 }
 
-/// Proxies that compress add `W/`, and shells remove quotes.
+/// Proxies that compress add `W/` or a suffix such as `-gzip`, and shells remove quotes.
 fn bare(tag: &str) -> &str {
-    tag.trim().trim_start_matches("W/").trim_matches('"')
+    let tag = tag.trim().trim_start_matches("W/").trim_matches('"');
+    tag.split_once('-').map_or(tag, |(tag, _)| tag)
 }
 
 /// Whether a list of tags has this one.

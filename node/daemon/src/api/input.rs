@@ -1,5 +1,7 @@
 //! Reads queries and bodies. The limits of a body are checked in its text, before anything is built from it.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jsonschema::JsonType;
 use percent_encoding::percent_decode_str;
@@ -22,6 +24,47 @@ const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Nothing {}
+
+/// The optional parameters of a query, and whether each is a boolean.
+pub(super) struct Options(BTreeMap<String, bool>);
+
+impl Options {
+    pub(super) fn of<T: JsonSchema>() -> Self {
+        let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
+        let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
+        let properties = schema["properties"].as_object().into_iter().flatten();
+        // An empty session is an error, see `query`.
+        let options = properties
+            .filter(|(name, _)| *name != "session" && !required.iter().any(|other| other == *name))
+            .map(|(name, schema)| {
+                let kind = schema["type"].get(0).unwrap_or(&schema["type"]);
+                (name.clone(), kind == "boolean")
+            });
+        Self(options.collect())
+    }
+
+    /// The query as its parser expects it. httpx sends `None` as an empty value, and `requests` sends `True`.
+    pub(super) fn normalize(&self, query: &str) -> String {
+        let pairs = query.split('&').filter_map(|pair| {
+            let Some((name, value)) = pair.split_once('=') else {
+                return Some(pair.to_owned());
+            };
+            match (self.0.get(name), truth(value)) {
+                (Some(_), _) if value.is_empty() => None,
+                (Some(true), Some(truth)) => Some(format!("{name}={truth}")),
+                _ => Some(pair.to_owned()),
+            }
+        });
+        pairs.collect::<Vec<_>>().join("&")
+    }
+}
+
+/// A boolean in a query.
+pub(super) fn truth(text: &str) -> Option<bool> {
+    let is_among = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+    let is_true = is_among(&["true", "1", "on"]);
+    (is_true || is_among(&["false", "0"])).then_some(is_true)
+}
 
 pub(super) fn query<T: DeserializeOwned>(text: &str) -> Result<T> {
     // The parser would replace such bytes, and two names would become one.
@@ -126,12 +169,32 @@ fn object(body: &[u8]) -> Result<Text<'_>> {
             Ok(_) => {
                 "is not a JSON object; hint: send an object, such as {\"value\": 1}".to_owned()
             }
-            Err(error) => format!(
-                "is not JSON: {error}; hint: send an object, with keys and strings in double quotes"
-            ),
+            Err(error) => format!("is not JSON: {error}; hint: {}", syntax_hint(body, &error)),
         }
     };
     Err(Problem::invalid(format!("the body {problem}")))
+}
+
+/// What to do about the mistake at the position of an error.
+fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
+    let lines = body.split_inclusive(|byte| *byte == b'\n');
+    let earlier = lines.take(error.line().saturating_sub(1));
+    let offset = earlier.map(<[u8]>::len).sum::<usize>() + error.column().saturating_sub(1);
+    let (before, rest) = body.split_at(offset.min(body.len()));
+    let starts = |words: &[&str]| words.iter().any(|word| rest.starts_with(word.as_bytes()));
+    if error.is_eof() {
+        "the body ends too early, so check its brackets and quotes"
+    } else if starts(&["NaN", "Infinity"]) {
+        "JSON has no NaN or Infinity; send null, or for a variable a string with \"type\": \"float\""
+    } else if starts(&["//", "/*", "#"]) {
+        "JSON has no comments, so remove them"
+    } else if starts(&["]", "}"]) && before.trim_ascii_end().ends_with(b",") {
+        "remove the comma before the closing bracket"
+    } else if starts(&["True", "False", "None"]) {
+        "JSON spells these true, false and null"
+    } else {
+        "send an object, with keys and strings in double quotes"
+    }
 }
 
 /// The deepest nesting of brackets outside of strings.
@@ -172,12 +235,29 @@ fn count_parts(text: Text<'_>, levels: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_syntax_error_names_its_cause() {
+        for (body, hint) in [
+            (r#"{"é": NaN}"#, "no NaN"),
+            ("{\r\n\"a\": [\n-Infinity]}", "no NaN"),
+            ("{\n  // why\n}", "no comments"),
+            (r#"{"a": 1 /* why */}"#, "no comments"),
+            (r#"{"a": 1} # why"#, "no comments"),
+            ("{\"a\": 1,\n}", "comma"),
+            (r#"{"a": [1,]}"#, "comma"),
+            (r#"{"a": None}"#, "null"),
+            (r#"{"a": "b}"#, "too early"),
+            ("{'a': 1}", "double quotes"),
+        ] {
+            let problem = serde_json::to_value(object(body.as_bytes()).unwrap_err()).unwrap();
+            assert!(problem["hint"].to_string().contains(hint), "{problem}");
+        }
+    }
 
     proptest! {
         #![proptest_config(crate::json::random_tests::seeded(256))]

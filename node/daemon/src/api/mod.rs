@@ -2,7 +2,9 @@
 //!
 //! Ids and names are in the query. In a path, clients and proxies would change those with slashes and dots.
 
+mod array;
 mod caller;
+mod condition;
 mod etag;
 mod input;
 mod openapi;
@@ -21,7 +23,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use snakepit_proto::headers;
@@ -30,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use self::caller::Caller;
 use self::problem::Problem;
 use self::routes::ROUTES;
+use self::sse::EventSource;
 use crate::gate::{HistoryGate, WebGate};
 use crate::json::checkers::Checkers;
 use crate::services::Node;
@@ -63,9 +66,10 @@ impl Api {
     ) -> Result<Response> {
         if let Some(origin) = self.gate.check_origin(&mut head)? {
             added.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            // A proxy in front of the node may need cookies.
             added.insert(
-                header::ACCESS_CONTROL_EXPOSE_HEADERS,
-                HeaderValue::from_static("*"),
+                header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                HeaderValue::from_static("true"),
             );
             if head.method == Method::OPTIONS {
                 return Ok(preflight(&head.headers));
@@ -81,7 +85,7 @@ impl Api {
         let admission = client.admit(route.method).await?;
         route.check_headers(&head.headers)?;
         let body = self.gate.read_body(body, &replica.settings.limits).await;
-        let body = body.map_err(|(status, reason)| Problem::invalid(reason).with_status(status))?;
+        let body = body.map_err(|(code, status)| Problem::from(status).with_status(code))?;
         let caller = Caller::new(self, client, admission.user, route.method, head)?;
         route.serve(caller, &query, body, admission.end)?.await
     }
@@ -89,7 +93,11 @@ impl Api {
 
 async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
     let ((head, body), mut added) = (request.into_parts(), HeaderMap::new());
-    let mut response = api.answer(head, body, &mut added).await.into_response();
+    let source = EventSource::of(&head);
+    let mut response = match (api.answer(head, body, &mut added).await, source) {
+        (Err(problem), Some(source)) => source.refusal(problem),
+        (answer, _) => answer.into_response(),
+    };
     let headers = response.headers_mut();
     headers.extend(added);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -97,6 +105,12 @@ async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
+    if headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN) {
+        // For requests with cookies, browsers ignore the `*`.
+        let names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
+        let names = HeaderValue::try_from(format!("*, {}", names.join(", ")));
+        headers.extend(names.map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, names)));
+    }
     response
 }
 
@@ -105,7 +119,10 @@ fn preflight(sent: &HeaderMap) -> Response {
     let wanted = sent.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
     let wanted = wanted.map(|names| [(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone())]);
     let fixed = [
-        (header::ACCESS_CONTROL_ALLOW_METHODS, "*"),
+        (
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            "*, PUT, PATCH, DELETE",
+        ),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
     ];
     (StatusCode::NO_CONTENT, fixed, wanted, ()).into_response()

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::Result;
 use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, KEY};
-use super::input::{self, Input};
+use super::input::{self, Input, Options};
 use super::output::Output;
 use super::problem::Problem;
 use crate::gate::TokenEnd;
@@ -65,8 +65,10 @@ impl Route {
         O: Output + Send,
         F: Future<Output = Result<O>> + Send + 'static,
     {
+        let options = Options::of::<Q>();
         let serve = move |caller, query: &str, body, mut end: TokenEnd| -> Served {
-            let output = Box::pin(handle(caller, input::query(query)?, B::read(body)?));
+            let query = input::query(&options.normalize(query))?;
+            let output = Box::pin(handle(caller, query, B::read(body)?));
             Ok(Box::pin(async move {
                 tokio::select! {
                     biased;
@@ -147,7 +149,8 @@ pub(super) fn find<'a>(
              /v1/session?session=ID"
         )).into());
     }
-    added.extend(HeaderValue::from_str(&verbs).map(|verbs| (header::ALLOW, verbs)));
+    let allowed = HeaderValue::try_from(verbs.replace("GET", "GET, HEAD"));
+    added.extend(allowed.map(|verbs| (header::ALLOW, verbs)));
     let problem = Problem::invalid(format!("{path} does not support {verb}; hint: use {verbs}"));
     Err(problem.with_status(StatusCode::METHOD_NOT_ALLOWED))
 }

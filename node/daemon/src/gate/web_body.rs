@@ -1,4 +1,4 @@
-//! Receives the body of a request to the web port, within the limits of size and time.
+//! Receives the body of a request to the web port, within the limits of size and speed.
 
 use std::time::Duration;
 
@@ -6,49 +6,126 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use hyper::StatusCode;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::web::WebGate;
 use crate::config::LimitSettings;
+use crate::failure::Failure;
+
+/// Each byte earns its body this much more time, so the minimum rate is 1 kB/s.
+const TIME_PER_BYTE: Duration = Duration::from_millis(1);
+
+/// The status in HTTP, and the reason.
+type Refusal = (StatusCode, Status);
 
 impl WebGate {
-    /// The whole body, or the status and the reason of its refusal.
+    /// The whole body, or its refusal.
     pub(crate) async fn read_body(
         &self,
         body: Body,
         limits: &LimitSettings,
-    ) -> Result<Bytes, (StatusCode, String)> {
+    ) -> Result<Bytes, Refusal> {
         let bytes_max = limits.message_bytes_max;
-        let too_large = || {
-            let reason = format!(
-                "the request is larger than {bytes_max} bytes (limits.message_bytes_max), or the node is receiving too \
-                 much data at once; hint: send less"
-            );
-            (StatusCode::PAYLOAD_TOO_LARGE, reason)
-        };
         if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
-            return Err(too_large());
+            return Err(too_large(bytes_max));
         }
-        let body = read(self.count(body), bytes_max);
-        let time_limit = Duration::from_millis(limits.request_timeout_ms);
-        let body = tokio::time::timeout(time_limit, body).await.map_err(|_| {
-            let reason = "timed out waiting for the request body; hint: retry";
-            (StatusCode::REQUEST_TIMEOUT, reason.to_owned())
-        })?;
-        body.ok_or_else(too_large)
+        let silence_max = Duration::from_millis(limits.request_timeout_ms);
+        read(self.count(body), bytes_max, silence_max).await
     }
 }
 
-/// Read a body into one piece of memory, without keeping its parts. Returns `None` if it is too large or breaks.
-async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
+/// Read a body into one piece of memory, without keeping its parts.
+async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Bytes, Refusal> {
     let expected = http_body::Body::size_hint(&body).lower() as usize;
     let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
     // The system provides this memory only when data arrives. Growing would leave copies behind.
-    whole.try_reserve_exact(expected.min(bytes_max)).ok()?;
-    while let Some(part) = parts.next().await {
-        let part = part
-            .ok()
-            .filter(|part| whole.len() + part.len() <= bytes_max)?;
-        whole.extend_from_slice(&part);
+    if whole.try_reserve_exact(expected.min(bytes_max)).is_err() {
+        let reason = "the node has no memory for this request now; hint: back off and retry";
+        let status = Failure::Exhausted(reason.into(), None).into_status();
+        return Err((StatusCode::TOO_MANY_REQUESTS, status));
     }
-    Some(whole.into())
+    let mut deadline = Instant::now() + silence_max;
+    loop {
+        let part = tokio::time::timeout_at(deadline, parts.next()).await;
+        let Some(part) = part.map_err(|_| too_slow())? else {
+            return Ok(whole.into());
+        };
+        let part = part.map_err(broken)?;
+        if whole.len() + part.len() > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        whole.extend_from_slice(&part);
+        let earned = TIME_PER_BYTE * u32::try_from(part.len()).unwrap_or(u32::MAX);
+        deadline = (deadline + earned).min(Instant::now() + silence_max);
+    }
+}
+
+fn invalid(code: StatusCode, reason: impl Into<String>) -> Refusal {
+    (code, Failure::Invalid(reason.into()).into_status())
+}
+
+fn too_large(bytes_max: usize) -> Refusal {
+    let reason = format!(
+        "the request is larger than {bytes_max} bytes (limits.message_bytes_max); hint: send less"
+    );
+    invalid(StatusCode::PAYLOAD_TOO_LARGE, reason)
+}
+
+fn too_slow() -> Refusal {
+    let reason = "the request body paused for longer than limits.request_timeout_ms, or arrived at less than 1 kB/s; \
+        hint: check the connection and Content-Length, then retry";
+    invalid(StatusCode::REQUEST_TIMEOUT, reason)
+}
+
+/// The node is receiving too much at once, or the client has not finished its body.
+fn broken(error: axum::Error) -> Refusal {
+    match Status::from_error(error.into_inner()) {
+        status if status.code() == Code::ResourceExhausted => {
+            (StatusCode::TOO_MANY_REQUESTS, status)
+        }
+        _ => invalid(
+            StatusCode::BAD_REQUEST,
+            "the request body is incomplete or badly framed; hint: check Content-Length, then retry",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::stream;
+
+    use super::*;
+    use crate::config::Settings;
+
+    /// The status for a body with so many parts of this size, which arrive 10 ms apart.
+    async fn status_of(settings: &Settings, parts: usize, bytes: usize) -> StatusCode {
+        let start = Instant::now();
+        let body = stream::iter(0..parts).then(move |number| async move {
+            tokio::time::sleep_until(start + Duration::from_millis(10 * number as u64)).await;
+            Ok::<_, Infallible>(vec![b' '; bytes])
+        });
+        let gate = WebGate::new(settings, None);
+        let read = gate.read_body(Body::from_stream(body), &settings.limits);
+        read.await.map_or_else(|(code, _)| code, |_| StatusCode::OK)
+    }
+
+    #[tokio::test]
+    async fn a_body_may_take_any_time_at_the_minimum_rate() {
+        let mut settings = Settings::default();
+        settings.limits.request_timeout_ms = 100;
+        assert_eq!(status_of(&settings, 30, 100).await, 200);
+        assert_eq!(status_of(&settings, 100_000, 1).await, 408);
+    }
+
+    #[tokio::test]
+    async fn only_an_overload_asks_for_a_retry() {
+        let mut settings = Settings::default();
+        settings.limits.received_bytes_max = 150;
+        assert_eq!(status_of(&settings, 2, 100).await, 429);
+        settings.limits.message_bytes_max = 50;
+        assert_eq!(status_of(&settings, 2, 100).await, 413);
+    }
 }

@@ -161,6 +161,7 @@ pub(super) async fn stream(
     Ok(Events {
         events: events.boxed(),
         has_effect: true,
+        is_for_event_source: false,
     })
 }
 

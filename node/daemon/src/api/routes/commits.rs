@@ -15,6 +15,7 @@ use super::submits::NewJob;
 use super::variables::{VariableQuery, Written};
 use crate::api::Result;
 use crate::api::caller::Caller;
+use crate::api::condition::{Choice, Condition};
 use crate::api::etag::Tags;
 use crate::api::input::Body;
 use crate::api::output::Tagged;
@@ -34,6 +35,10 @@ struct Change {
         skip_serializing_if = "Option::is_none"
     )]
     set: Option<Value>,
+    /// With `set`, the value's type, as returned by a read.
+    r#type: Option<String>,
+    /// With `set`, the element type of an embedding or tensor, as returned by a read.
+    dtype: Option<String>,
     /// Amount to add. A missing variable counts as 0.
     #[schemars(with = "Option<f64>")]
     add: Option<Value>,
@@ -59,16 +64,23 @@ impl Change {
                 .is_some()
     }
 
-    fn message(&self) -> Result<session::Change> {
+    fn message(&self, room: &mut u64) -> Result<session::Change> {
         let mut message = session::Change {
             name: self.name.clone(),
             ..Default::default()
         };
         let is_deletion = self.delete == Some(true);
+        let (name, dtype) = (self.r#type.as_deref(), self.dtype.as_deref());
+        if self.set.is_none() && name.or(dtype).is_some() {
+            return Err(Problem::invalid(format!(
+                "the change to {} has a type, but no value to set; hint: omit type and dtype",
+                self.name
+            )));
+        }
         message.change = Some(
             match (&self.set, &self.add, is_deletion, self.is_of_list()) {
                 (Some(value), None, false, false) => {
-                    let (value, payload) = value.message();
+                    let (value, payload) = value.typed(name, dtype, room)?;
                     message.binary = payload;
                     Action::Set(value)
                 }
@@ -120,26 +132,38 @@ impl Change {
 async fn send(
     caller: Caller,
     session: &str,
-    seen: Vec<Seen>,
+    (seen, choice): (Vec<Seen>, Option<Choice>),
     changes: Vec<Change>,
     submits: Vec<Submit>,
 ) -> Result<BTreeMap<String, Written>> {
+    let mut room = caller.api.node.replica.settings.limits.change_bytes_max;
+    let messages = changes.iter().map(|change| change.message(&mut room));
     let request = CommitRequest {
         session_id: session.to_owned(),
         seen,
-        changes: changes.iter().map(Change::message).collect::<Result<_>>()?,
+        changes: messages.collect::<Result<_>>()?,
         submits,
         ..Default::default()
     };
     let tags = caller.tags;
-    let mut changed = match request.submits.is_empty() {
-        true => {
+    let mut changed = match (choice, request.submits.is_empty()) {
+        (Some(choice), _) => {
+            let handle = |scope, mut request: CommitRequest, seen| {
+                request.seen.push(seen);
+                sessions::commit::handle(scope, request)
+            };
+            choice
+                .write(caller, session, request, handle)
+                .await?
+                .changed
+        }
+        (None, true) => {
             caller
                 .write(session, request, sessions::commit::handle)
                 .await?
                 .changed
         }
-        false => {
+        (None, false) => {
             caller
                 .write(session, request, jobs::commit::handle)
                 .await?
@@ -161,7 +185,11 @@ async fn send_one(
     query: VariableQuery,
     mut change: Change,
 ) -> Result<Tagged<Written>> {
-    let seen = Vec::from_iter(caller.condition(&query.name)?);
+    let seen = match Condition::of(&caller, &query.name)? {
+        Condition::None => (Vec::new(), None),
+        Condition::Exact(seen) => (vec![seen], None),
+        Condition::Choice(choice) => (Vec::new(), Some(choice)),
+    };
     change.name = query.name;
     let changed = send(caller, &query.session, seen, vec![change], Vec::new()).await?;
     Ok(changed.into_values().next().unwrap_or_default().tagged())
@@ -171,6 +199,10 @@ async fn send_one(
 #[serde(deny_unknown_fields)]
 pub(super) struct NewValue {
     value: Value,
+    /// The value's type, as returned by a read. Without it, `"NaN"` is a string and a tensor is a map, unless the variable has a fixed type.
+    r#type: Option<String>,
+    /// The element type of an embedding or tensor, as returned by a read.
+    dtype: Option<String>,
 }
 
 pub(super) async fn set(
@@ -180,6 +212,8 @@ pub(super) async fn set(
 ) -> Result<Tagged<Written>> {
     let change = Change {
         set: Some(new.value),
+        r#type: new.r#type,
+        dtype: new.dtype,
         ..Change::default()
     };
     send_one(caller, query, change).await
@@ -207,7 +241,7 @@ pub(super) async fn append(
 }
 
 pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Result<()> {
-    if caller.condition(&query.name)?.is_some() {
+    if !matches!(Condition::of(&caller, &query.name)?, Condition::None) {
         let change = Change {
             delete: Some(true),
             ..Change::default()
@@ -265,6 +299,6 @@ pub(super) async fn commit(
         .map(|job| format!("{}@{session}", job.name))
         .collect();
     let changes = commit.changes.unwrap_or_default();
-    let changed = send(caller, &session, seen, changes, submits).await?;
+    let changed = send(caller, &session, (seen, None), changes, submits).await?;
     Ok(Json(Committed { changed, jobs }))
 }

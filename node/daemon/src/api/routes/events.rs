@@ -151,6 +151,8 @@ with_filter!(FollowQuery {
     after: Option<u64>,
     /// In place of the header `Last-Event-ID`.
     last_event_id: Option<String>,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
+    event_source: bool,
 });
 
 /// After a restore, a position can belong to another event. So an id has a part of the hash.
@@ -216,5 +218,5 @@ pub(super) async fn follow(
     let events = stream::iter([Ok(Event::Ready(id))])
         .chain(events.take_until(cut_off))
         .chain(stream::iter([Err(end.into())]));
-    Ok(Events::of_read(events.boxed()))
+    Ok(Events::of_read(events.boxed(), query.event_source))
 }

@@ -156,10 +156,19 @@ pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<
     )))
 }
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FollowQuery {
+    id: JobId,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects, and respond with 204 once it has seen `end`, so that it stops.
+    #[serde(default)]
+    event_source: bool,
+}
+
 /// Each message has the whole state, so a stream continues with the current one. Its id names the job's submit.
 pub(super) async fn follow(
     mut caller: Caller,
-    JobQuery { id }: JobQuery,
+    FollowQuery { id, event_source }: FollowQuery,
     (): (),
 ) -> Result<Events<Job>> {
     let last = caller.last_event_id(None)?;
@@ -184,7 +193,7 @@ pub(super) async fn follow(
             let id = format!("{}.{}", job.position, job.attempt);
             Ok(Event::Message(Some(id), Job::with_values(job)))
         });
-    Ok(Events::of_read(events.boxed()))
+    Ok(Events::of_read(events.boxed(), event_source))
 }
 
 /// `None` after the end of the job.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use axum::Json;
+use axum::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_machine::Rejection;
+use snakepit_machine::{Rejection, RejectionKind};
 use snakepit_proto::bridge::{
     CleanupSessionRequest, GetSessionRequest, GetSessionResponse, HeartbeatRequest,
     InitializeSessionRequest, SessionConfig,
@@ -15,8 +16,10 @@ use snakepit_proto::cluster::ListSessionsRequest;
 
 use crate::api::Result;
 use crate::api::caller::Caller;
+use crate::api::condition::only_creates;
 use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, page};
+use crate::api::problem::Problem;
 use crate::api::value::{Time, some};
 use crate::failure::Failure;
 use crate::services::bridge::{cleanup_session, get_session, heartbeat, initialize_session};
@@ -123,10 +126,19 @@ pub(super) async fn create(
         subject: new.subject.unwrap_or_default(),
         ttl_is_minimum: false,
     };
+    let must_be_new = only_creates(&caller)?;
     let created = caller
         .write(&id, request, initialize_session::handle)
         .await?
         .created;
+    if must_be_new && !created {
+        let message = format!("session {id} exists; hint: use it, or choose another id");
+        let problem = Problem::from(Failure::from(Rejection::new(
+            RejectionKind::Conflict,
+            message,
+        )));
+        return Err(problem.with_status(StatusCode::PRECONDITION_FAILED));
+    }
     Ok(Json(SessionCreated { id, created }))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::{Rejection, RejectionKind, RowsExt as _};
 use snakepit_proto::bridge::{
     self, GetVariableRequest, ListVariablesRequest, RegisterVariableRequest,
 };
@@ -12,6 +12,7 @@ use snakepit_proto::session::ReadListRequest;
 
 use crate::api::Result;
 use crate::api::caller::{Caller, IF_NONE_MATCH};
+use crate::api::condition::only_creates;
 use crate::api::etag::{Tags, is_among};
 use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, Tagged, page};
@@ -35,7 +36,11 @@ pub(super) struct Variable {
     value: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     long_list: Option<LongList>,
+    /// Send this with `value` to write the value back exactly.
     r#type: String,
+    /// The element type of an embedding or tensor. Send it back with `type`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dtype: Option<String>,
     version: i32,
     /// Identifies this version in `If-Match` and in commits.
     etag: String,
@@ -59,11 +64,13 @@ impl Variable {
     pub(super) fn new(variable: bridge::Variable, tags: Tags) -> Result<Self> {
         let value = variable
             .value
-            .map(|value| Value::stored(Some(&value), &variable.binary_value));
+            .map(|value| Value::with_dtype(&value, &variable.binary_value));
+        let (value, dtype) = value.transpose()?.unzip();
         let at = variable.unsent_position;
         Ok(Self {
             name: variable.name,
-            value: value.transpose()?,
+            value,
+            dtype: dtype.flatten(),
             long_list: some(variable.unsent_items).map(|length| LongList { length, at }),
             r#type: variable.r#type,
             version: variable.version,
@@ -113,22 +120,35 @@ impl Written {
     }
 }
 
-pub(super) async fn get(caller: Caller, query: VariableQuery, (): ()) -> Result<Tagged<Variable>> {
+pub(super) async fn get(
+    mut caller: Caller,
+    query: VariableQuery,
+    (): (),
+) -> Result<Tagged<Variable>> {
+    caller.ask_for_raw_arrays();
     let request = GetVariableRequest {
-        session_id: query.session,
+        session_id: query.session.clone(),
         variable_identifier: query.name,
         bypass_cache: false,
         allow_unsent: true,
     };
     let response = caller.read(request, get_variable::handle).await?;
     let variable = Variable::new(response.variable.unwrap_or_default(), caller.tags)?;
-    let is_known = caller
-        .header(IF_NONE_MATCH)?
-        .is_some_and(|tags| is_among(&variable.etag, tags));
+    let is_known = caller.header(IF_NONE_MATCH)?.is_some_and(|tags| {
+        is_among(&variable.etag, tags)
+            && (tags == "*" || !has_newer_rules(&caller, &query.session, &variable.name))
+    });
     Ok(Tagged {
         etag: Some(variable.etag.clone()),
         body: (!is_known).then_some(variable),
     })
+}
+
+/// Whether the access rules may have changed since the version was written. Its tag does not cover them.
+fn has_newer_rules(caller: &Caller, session_id: &str, name: &str) -> bool {
+    let rows = caller.api.node.replica.state.rows();
+    let row = rows.variable_named(session_id, name).ok().flatten();
+    row.is_none_or(|row| row.rules_position > row.position())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -147,7 +167,8 @@ pub(super) struct ListQuery {
     page: String,
 }
 
-pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Variable> {
+pub(super) async fn list(mut caller: Caller, query: ListQuery, (): ()) -> Paged<Variable> {
+    caller.ask_for_raw_arrays();
     let request = ListVariablesRequest {
         session_id: query.session,
         pattern: query.pattern,
@@ -171,6 +192,8 @@ pub(super) struct NewVariable {
     /// The variable's type, such as `float`, `string`, `choice` or `any`. To set only the value, use PUT.
     r#type: String,
     value: Value,
+    /// The element type of an embedding or tensor, as returned by a read.
+    dtype: Option<String>,
     /// Constraints on the value, such as `{"min": 0, "max": 1}`.
     constraints: Option<Value>,
     /// Who may read, write and watch the variable.
@@ -186,7 +209,10 @@ pub(super) async fn register(
     let text =
         |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
     let tags = caller.tags;
-    let (value, payload) = new.value.message();
+    let dtype = new.dtype.as_deref();
+    let name = dtype.and(Some(new.r#type.as_str()));
+    let mut room = caller.api.node.replica.settings.limits.change_bytes_max;
+    let (value, payload) = new.value.typed(name, dtype, &mut room)?;
     let request = RegisterVariableRequest {
         session_id: query.session.clone(),
         name: query.name,
@@ -198,10 +224,22 @@ pub(super) async fn register(
         metadata: new.metadata.unwrap_or_default(),
         free_type: false,
     };
-    let response = caller
-        .write(&query.session, request, register_variable::handle)
-        .await?;
-    Ok(Written::new(&response.variable_id, response.version, tags).tagged())
+    let session = &query.session;
+    let response = match only_creates(&caller)? {
+        true => {
+            caller
+                .write(session, request, register_variable::create)
+                .await?
+        }
+        false => {
+            caller
+                .write(session, request, register_variable::handle)
+                .await?
+        }
+    };
+    let mut written = Written::new(&response.variable_id, response.version, tags);
+    written.etag.take_if(|_| response.variable_id.is_empty());
+    Ok(written.tagged())
 }
 
 #[derive(Deserialize, JsonSchema)]

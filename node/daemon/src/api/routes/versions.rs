@@ -9,11 +9,13 @@ use snakepit_proto::bridge::{
     self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, VariableUpdate,
     WatchVariablesRequest,
 };
+use snakepit_proto::session::Seen;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::variables::{Variable, VariableQuery, Written};
 use crate::api::Result;
 use crate::api::caller::Caller;
+use crate::api::condition::Condition;
 use crate::api::etag::Tags;
 use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, Tagged, page};
@@ -145,19 +147,31 @@ pub(super) async fn roll_back(
     query: VariableQuery,
     Body(target): Body<Rollback>,
 ) -> Result<Tagged<Written>> {
-    let (seen, tags) = (caller.condition(&query.name)?, caller.tags);
-    let (variable_identifier, expected_version) =
-        seen.map_or((query.name, 0), |seen| (seen.variable_id, seen.version));
+    let (condition, tags) = (Condition::of(&caller, &query.name)?, caller.tags);
     let request = RollbackVariableRequest {
         session_id: query.session.clone(),
-        variable_identifier,
+        variable_identifier: query.name,
         target_version: target.version.get(),
-        expected_version,
         ..Default::default()
     };
-    let response = caller
-        .write(&query.session, request, rollback_variable::handle)
-        .await?;
+    let only_from = |request: RollbackVariableRequest, seen: Seen| RollbackVariableRequest {
+        variable_identifier: seen.variable_id,
+        expected_version: seen.version,
+        ..request
+    };
+    let (session, handle) = (&query.session, rollback_variable::handle);
+    let response = match condition {
+        Condition::None => caller.write(session, request, handle).await?,
+        Condition::Exact(seen) => {
+            caller
+                .write(session, only_from(request, seen), handle)
+                .await?
+        }
+        Condition::Choice(choice) => {
+            let handle = |scope, request, seen| handle(scope, only_from(request, seen));
+            choice.write(caller, session, request, handle).await?
+        }
+    };
     let variable = response.variable.unwrap_or_default();
     Ok(Written::new(&variable.id, variable.version, tags).tagged())
 }
@@ -174,6 +188,9 @@ pub(super) struct WatchQuery {
     initial: bool,
     /// Alternative to the `Last-Event-ID` header.
     last_event_id: Option<String>,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
+    #[serde(default)]
+    event_source: bool,
 }
 
 /// A variable after a change.
@@ -202,7 +219,8 @@ fn event(update: VariableUpdate, index: u64, tags: Tags) -> Result<Event<Update>
     Ok(Event::Message(id, update))
 }
 
-pub(super) async fn watch(caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
+pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
+    caller.ask_for_raw_arrays();
     let id = caller.last_event_id(query.last_event_id)?;
     let (after_position, known_index) = id.as_deref().map_or(Ok((0, 0)), parse_id)?;
     let request = WatchVariablesRequest {
@@ -231,5 +249,6 @@ pub(super) async fn watch(caller: Caller, query: WatchQuery, (): ()) -> Result<E
             });
     Ok(Events::of_read(
         stream::iter(ready_after(0)).chain(updates).boxed(),
+        query.event_source,
     ))
 }

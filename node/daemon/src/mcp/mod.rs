@@ -94,7 +94,7 @@ impl Endpoint {
         let body = self.gate.read_body(body, limits).await;
         Ok((
             visitor,
-            body.map_err(|(status, reason)| Fault::request(status, reason))?,
+            body.map_err(|(code, status)| Fault::request(code, status.message()))?,
         ))
     }
 

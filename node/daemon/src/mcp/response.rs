@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use serde_json::{Value as Json, json};
 use tonic::{Code, Status};
 
 use super::content::Content;
+use crate::event_stream;
 
 /// The response to a longer call begins before its end, because clients and proxies close silent connections.
 pub(super) const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -132,12 +133,10 @@ impl Running {
                     envelope.message(&content)
                 }
             };
-            // In JSON, a line break can only be white space. In a stream, it would end the data.
-            Ok::<_, Infallible>(Event::default().data(message.replace(['\r', '\n'], " ")))
+            Event::default().data(event_stream::one_line(&message))
         };
-        let events = Sse::new(stream::iter(first).chain(self.updates).map(event));
-        let events = events.keep_alive(KeepAlive::new().interval(SILENCE_MAX));
-        ([UNBUFFERED], events).into_response()
+        let events = stream::iter(first).chain(self.updates).map(event);
+        event_stream::response(events, SILENCE_MAX)
     }
 }
 
@@ -250,7 +249,7 @@ impl Fault {
 
     pub(super) fn response(self) -> Response {
         let mut response = json_response(self.status, self.message());
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(self.status.as_u16(), 429 | 503) {
             response.headers_mut().insert(header::RETRY_AFTER, 1.into());
         }
         if self.status == StatusCode::UNAUTHORIZED {

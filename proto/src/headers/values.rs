@@ -36,7 +36,7 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<Cow<'a, str
     if let Some(value) = headers.get(name) {
         let text = value.to_str().map_err(|_| {
             BadHeader(format!(
-                "{name} is not printable ASCII; hint: send it as UTF-8 in {name}-bin"
+                "{name} is not printable ASCII; hint: send it in {name}-bin, as UTF-8 encoded in Base64"
             ))
         })?;
         return Ok(Some(text.into()));
@@ -49,7 +49,7 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<Cow<'a, str
     match bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
         Some(text) => Ok(Some(text.into())),
         None => Err(BadHeader(format!(
-            "{binary_name} is not text; hint: encode it as UTF-8"
+            "{binary_name} is not text; hint: send UTF-8 encoded in Base64"
         ))),
     }
 }

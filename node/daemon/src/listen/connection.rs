@@ -18,6 +18,8 @@ use super::tls::Socket;
 pub(crate) struct Connection {
     stream: Socket,
     remote: Remote,
+    /// Whether the handshake of TLS has chosen HTTP/2.
+    pub(super) is_http2: bool,
     /// Ends when the connection must make room for another one. `None` if it never has to.
     replaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -34,6 +36,7 @@ impl Connection {
             stream,
             remote: Remote { caller, place },
             replaced,
+            is_http2: false,
         }
     }
 

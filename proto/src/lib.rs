@@ -82,6 +82,11 @@ impl From<bridge::ExecuteElixirToolRequest> for bridge::ExecuteToolRequest {
 }
 
 impl bridge::ToolError {
+    /// Whether the worker has rejected the arguments, so that the tool did not start.
+    pub fn rejects_arguments(&self) -> bool {
+        (self.details.get("stage")).is_some_and(|stage| stage == "arguments")
+    }
+
     /// What to do about the exception; empty if it is not known. Also reads errors of earlier releases, which have the
     /// hint in the field of the kind. The schema explains this.
     pub fn advice(&self) -> &str {

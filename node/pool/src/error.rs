@@ -255,7 +255,7 @@ impl CallError {
             Self::DeadlineExceeded { maybe }
             | Self::Lost { maybe, .. }
             | Self::Cancelled { maybe } => *maybe,
-            Self::ToolFailed { .. } => true,
+            Self::ToolFailed { error } => !error.rejects_arguments(),
             _ => false,
         }
     }

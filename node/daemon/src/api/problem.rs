@@ -78,7 +78,10 @@ impl Problem {
                 class => format!("{class}: {}", error.message),
             },
             hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
-            maybe_done: true,
+            // An earlier attempt may have run, and a job exists even if it fails.
+            maybe_done: !error.rejects_arguments()
+                || response.attempts > 1
+                || response.metadata.contains_key("job_id"),
             job: response.metadata.remove("job_id"),
             exception: Some(Exception {
                 r#type: error.r#type,

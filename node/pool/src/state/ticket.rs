@@ -180,6 +180,7 @@ impl Ticket {
             // 0 would mean that there is no deadline.
             deadline_ms: deadline_ms.max(1),
             stream: self.is_stream(),
+            nested_arrays: self.call.request.nested_arrays,
             call_token: token(key, self.secret),
             principal: self.call.principal.name.clone(),
             atomic: self.call.atomic,

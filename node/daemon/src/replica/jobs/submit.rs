@@ -287,15 +287,20 @@ impl Replica {
         if serial == Serial::Guessed && self.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
+        // Earlier clients send no dtypes of nested arrays, and their submits must stay equal to those of later ones.
+        let (dtypes, metadata) = take(&mut submit.metadata)
+            .into_iter()
+            .partition(|(key, _)| key.starts_with("dtypes:"));
         let arguments = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
-            metadata: take(&mut submit.metadata),
+            metadata,
             ..ExecuteToolRequest::default()
         };
         // These only repeat options, and depend on how a client has spelt them. So they are not part of the digest.
         let optional = ExecuteToolRequest {
             parameters_if_declared: take(&mut submit.parameters_if_declared),
+            metadata: dtypes,
             ..ExecuteToolRequest::default()
         };
         let bytes = (arguments.encoded_len() + optional.encoded_len()) as u64;

@@ -45,6 +45,7 @@ const RESERVED: &[&str] = &[
     "SNAKEPIT_WORKER_INSTANCE",
     "SNAKEPIT_WORKER_RECONNECT_MS",
     "SNAKEPIT_WORKER_PLACE",
+    "SNAKEPIT_WORKER_TYPED_RESULTS",
     INSTANCE,
 ];
 
@@ -229,6 +230,9 @@ pool_settings! {
         concurrency: Concurrency = Concurrency::default();
         /// How often the adapter class is instantiated.
         instance: Instance = Instance::default();
+        /// Check and serialize each result by its tool's return annotation. See
+        /// docs/reference/values.md#typed-results.
+        typed_results: bool = false;
         /// How worker processes start.
         start: Start = Start::default();
         /// Import the adapter once, before forking workers. This saves startup time and memory, but does not work with

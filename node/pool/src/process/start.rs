@@ -188,6 +188,9 @@ impl Pool {
             let instance = settings.instance.name().to_owned();
             variables.push(("SNAKEPIT_WORKER_INSTANCE", instance));
         }
+        if settings.typed_results {
+            variables.push(("SNAKEPIT_WORKER_TYPED_RESULTS", "1".to_owned()));
+        }
         variables
     }
 

@@ -16,6 +16,8 @@ use crate::stream::connection::Connection;
 
 /// Maximum number of new connections of one worker that its supervisor has not processed yet.
 const CONNECTIONS_MAX: usize = 4;
+/// The first revision of the protocol whose workers obey `typed_results`.
+const TYPED_RESULTS_SINCE: u32 = 4;
 
 /// Lets a worker connect. Dropping it makes the worker unknown.
 pub(crate) struct Registration {
@@ -84,6 +86,12 @@ impl Shared {
                 "unknown worker; hint: only the node starts workers, other processes can offer tools on its client address",
             ));
         };
+        // It would send the fields that the annotations of its tools are meant to hide.
+        if worker.settings.typed_results && hello.revision < TYPED_RESULTS_SINCE {
+            return Err(Status::failed_precondition(
+                "the pool sets typed_results, which this worker does not support; hint: upgrade the snakepit package in the pool's Python environment",
+            ));
+        }
         worker.has_connected = true;
         let connection = Arc::new(Connection::new(worker.key, worker.settings.clone()));
         let sent = worker.connections.try_send(connection.clone());

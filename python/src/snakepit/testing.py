@@ -32,17 +32,20 @@ from snakepit._values._codec import Codec
 __all__ = ["AsyncMemoryClient", "MemoryClient", "connect", "connect_async"]
 
 
-def connect(adapter: Source, *, principal: str = "test") -> MemoryClient:
+def connect(adapter: Source, *, principal: str = "test", typed_results: bool = False) -> MemoryClient:
     """Create an in-memory client for `adapter`: a module, a class, an import path or a list of functions.
 
     Raises the same errors as a worker would when loading the adapter. Changes are attributed to `principal`.
+    Set `typed_results` if the adapter's pool has this setting.
     """
-    return MemoryClient(MemoryEndpoints(Node(adapter, principal)))
+    return MemoryClient(MemoryEndpoints(Node(adapter, principal, typed_results=typed_results)))
 
 
-def connect_async(adapter: Source, *, principal: str = "test") -> AsyncMemoryClient:
+def connect_async(
+    adapter: Source, *, principal: str = "test", typed_results: bool = False
+) -> AsyncMemoryClient:
     """The asyncio version of `connect`, for example for testing a web service."""
-    return AsyncMemoryClient(AsyncMemoryEndpoints(Node(adapter, principal)))
+    return AsyncMemoryClient(AsyncMemoryEndpoints(Node(adapter, principal, typed_results=typed_results)))
 
 
 class MemoryClient(Client):

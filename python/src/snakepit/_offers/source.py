@@ -16,14 +16,14 @@ Source = str | type | ModuleType | Iterable[Callable[..., Any]]
 _HOW_TO_NAME: Final = 'define it with def, or give it a name: tool(name="...")(function)'
 
 
-def create_host(source: Source, *, slots: int) -> _host.Host:
+def create_host(source: Source, *, slots: int, typed_results: bool = False) -> _host.Host:
     """Create the host. Raises Invalid if there are no tools, or they do not support this number of slots."""
     if isinstance(source, str):
-        host = _host.load(source, slots=slots)
+        host = _host.load(source, slots=slots, typed_results=typed_results)
     elif isinstance(source, (type, ModuleType)):
-        host = _host.Host(source, instance=None, slots=slots)
+        host = _host.Host(source, instance=None, slots=slots, typed_results=typed_results)
     else:
-        host = _host.Host(_create_module(source), instance=None, slots=slots)
+        host = _host.Host(_create_module(source), instance=None, slots=slots, typed_results=typed_results)
     if slots > 1:
         host.require_thread_safe()
     return host

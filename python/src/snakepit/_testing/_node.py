@@ -39,13 +39,13 @@ _READS: Final = ("Get", "List", "Read", "Ping")
 class Node:
     """Answers requests, and gives tools the sessions of their calls."""
 
-    def __init__(self, source: Source, principal: str) -> None:
+    def __init__(self, source: Source, principal: str, *, typed_results: bool = False) -> None:
         self._memory = Memory()
         self._principal = principal
         self._numbers = itertools.count(1)
         # For whom each call runs.
         self._callers: dict[str, str] = {}
-        self._worker = Worker(source, self)
+        self._worker = Worker(source, self, typed_results=typed_results)
         self.jobs = Jobs(self._memory, self._worker.find, self._run_attempt)
 
     def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:

@@ -31,9 +31,9 @@ WORKER_ID: Final = "test"
 class Worker:
     """One worker with one slot. `node` has the sessions of its tools."""
 
-    def __init__(self, source: Source, node: Any) -> None:
+    def __init__(self, source: Source, node: Any, *, typed_results: bool) -> None:
         self._node = node
-        self._host = create_host(source, slots=1)
+        self._host = create_host(source, slots=1, typed_results=typed_results)
         self.specs = self._host.specs
         self._loop = ToolLoop()
         outbox: Any = self
@@ -154,6 +154,7 @@ class Worker:
             binary_parameters=request.binary_parameters,
             metadata=request.metadata,
             stream=request.stream,
+            nested_arrays=request.nested_arrays,
             atomic=bool(request.session_id),
             may_submit=True,
         )
@@ -190,7 +191,7 @@ class ChunkStream:
         self._ended = True
         if item.success or self._invocation.stop_reason is not None:
             raise StopIteration
-        raise _tool_errors.read(item.error)
+        raise _tool_errors.read(item.error, is_only_attempt=True)
 
     def cancel(self) -> None:
         """Stop the tool. It ends at its next value."""

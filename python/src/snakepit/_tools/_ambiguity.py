@@ -9,14 +9,11 @@ from decimal import Decimal
 from enum import EnumType
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import PurePath
-from typing import Any, Final, Literal
+from typing import Any, Final
 from uuid import UUID
 
-from snakepit._tools import _records
-from snakepit._tools._records import choices, fields_of, split
-from snakepit._tools._schemas import members
-from snakepit._tools._strict_readers import LISTS, MAPS
-from snakepit._values._misfit import MisfitError, name_of
+from snakepit._tools._types import NO_DEFAULT, Type
+from snakepit._values._misfit import MisfitError
 
 # Each of these has texts of its own, but a `str` or a path can have them too.
 _TEXTS: Final = (date, time, Decimal, UUID, IPv4Address, IPv6Address)
@@ -24,22 +21,32 @@ _SCALARS: Final = (type(None), bool, int, float, str, bytes)
 
 # The pairs that are being compared, because types can contain themselves.
 _Open = tuple[tuple[Any, Any], ...]
+# A type, or a tuple with one constant.
+_Form = Type | tuple[Any]
 
 
-def refuse(hint: Any) -> None:
-    """Raise MisfitError if an annotation has such a union at any depth."""
-    for found in _records.within(hint):
-        for pair in itertools.combinations(found, 2):
-            if _are_confused(pair[0], pair[1], ()):
-                names = " and ".join(one.__name__ if isinstance(one, type) else str(one) for one in pair)
+def refuse(parsed: Type) -> None:
+    """Raise MisfitError if a type has such a union at any depth.
+
+    Inside its models, pydantic decides between values such as `UUID | str`, but not between classes with
+    fields: there, a wrong choice changes what a program does.
+    """
+    outside = set(parsed.within(skipping="model"))
+    for union in (one for one in parsed.within() if one.kind == "union"):
+        for pair in itertools.combinations(union.choices, 2):
+            matters = union in outside or any(one.kinds & {"record", "model", "struct"} for one in pair)
+            if matters and _are_confused(pair[0], pair[1], ()):
+                names = " and ".join(
+                    one.hint.__name__ if isinstance(one.hint, type) else str(one.hint) for one in pair
+                )
                 raise MisfitError(
                     f"has a union of {names}, which can look the same in JSON",
                     "use classes that differ in a Literal field",
                 )
 
 
-def _are_confused(one: Any, other: Any, above: _Open) -> bool:
-    if one == other or (one, other) in above or not overlap(one, other):
+def _are_confused(one: Type, other: Type, above: _Open) -> bool:
+    if one.hint == other.hint or (one, other) in above or not overlap(one, other):
         return False
     if _class(one) is not _class(other):
         # JSON has these types itself, and `Any` promises no class.
@@ -47,89 +54,82 @@ def _are_confused(one: Any, other: Any, above: _Open) -> bool:
         return Any not in classes and not classes.issubset(_SCALARS)
     return any(
         _are_confused(first, second, (*above, (one, other)))
-        for parts in _parts(one, other)
-        for first, second in itertools.product(*map(choices, parts))
+        for left, right in _parts(one, other)
+        for first, second in itertools.product(left.choices, right.choices)
     )
 
 
-def _class(hint: Any) -> Any:
-    """The class of the values of an annotation."""
-    kind, inner = split(hint)
-    if kind is Literal:
-        return type(inner[0])
-    if kind is object or not isinstance(kind, type):
-        return Any
-    return dict if members.is_typed_dict(kind) else LISTS.get(kind) or MAPS.get(kind) or kind
+def _class(parsed: Type) -> Any:
+    """The class of the values of a type."""
+    if parsed.kind == "literal":
+        return type(parsed.inner[0])
+    return Any if parsed.kind in ("any", "unknown") else parsed.cls
 
 
-def _parts(one: Any, other: Any) -> Iterable[tuple[Any, Any]]:
+def _parts(one: Type, other: Type) -> Iterable[tuple[Type, Type]]:
     """The types that two containers have at the same places."""
-    first, second = fields_of(one), fields_of(other)
+    first, second = one.sent, other.sent
     if first is None and second is None:
-        if split(one)[0] in MAPS:
-            return zip(split(one)[1] or (Any, Any), split(other)[1] or (Any, Any), strict=False)
-        return itertools.product(_items(one), _items(other)) if split(one)[0] in LISTS else ()
+        is_map = one.kind == "map"
+        return zip(one.args, other.args, strict=False) if is_map else itertools.product(one.args, other.args)
     if first is None or second is None:
-        item = _items(one if first is None else other)[-1]
+        item = (one if first is None else other).args[-1]
         return [(field, item) for field in (first or second or {}).values()]
     return [(first[name], second[name]) for name in first if name in second]
 
 
-def _items(hint: Any) -> list[Any]:
-    return [item for item in split(hint)[1] if item is not ...] or [Any]
-
-
-def overlap(one: Any, other: Any, above: _Open = ()) -> bool:
-    """Whether two annotations have some JSON in common."""
+def overlap(one: Type, other: Type, above: _Open = ()) -> bool:
+    """Whether two types have some JSON in common."""
     return (one, other) in above or any(
-        _choices_overlap(first, second, (*above, (one, other)))
+        _forms_overlap(first, second, (*above, (one, other)))
         for first, second in itertools.product(_forms(one), _forms(other))
     )
 
 
-def _forms(hint: Any) -> Iterable[Any]:
-    """The choices of an annotation. Each constant is one, as a tuple with its value."""
-    for choice in choices(hint):
-        kind, inner = split(choice)
-        if kind is Literal or isinstance(kind, EnumType):
-            yield from ((getattr(constant, "value", constant),) for constant in inner or choice)
-        elif getattr(kind, "__pydantic_root_model__", False):
-            yield from _forms(kind.model_fields["root"].annotation)
+def _forms(parsed: Type) -> Iterable[_Form]:
+    """The choices of a type. Each constant is one."""
+    for choice in parsed.choices:
+        if choice.kind == "literal" or isinstance(choice.origin, EnumType):
+            yield from ((getattr(constant, "value", constant),) for constant in choice.inner or choice.origin)
+        elif choice.root is not None:
+            yield from _forms(choice.root)
         else:
             yield choice
 
 
-def _choices_overlap(one: Any, other: Any, above: _Open) -> bool:
-    if one == other or (isinstance(one, tuple) and isinstance(other, tuple)):
-        return bool(one == other)
+def _forms_overlap(one: _Form, other: _Form, above: _Open) -> bool:
+    if isinstance(one, tuple) and isinstance(other, tuple):
+        return one == other
     kinds = {_json_type(one), _json_type(other)}
-    if Any in kinds:
+    if isinstance(one, tuple) or isinstance(other, tuple):
+        return Any in kinds or len(kinds) == 1
+    if Any in kinds or one.hint == other.hint:
         return True
     if len(kinds) == 2:
-        is_constant = isinstance(one, tuple) or isinstance(other, tuple)
-        has_text = any(issubclass(kind, _TEXTS) or hasattr(kind, "unicode_string") for kind in kinds)
-        return str in kinds and has_text and not is_constant
-    if kinds != {dict} or (fields_of(one) is None and fields_of(other) is None):
+        return str in kinds and any(
+            issubclass(kind, _TEXTS) or hasattr(kind, "unicode_string") for kind in kinds
+        )
+    if kinds != {dict} or (one.sent is None and other.sent is None):
         # Lists and maps can be empty, so their items do not tell them apart.
         return True
     has_keys = _allows_keys(one, other) and _allows_keys(other, one)
     return has_keys and all(overlap(first, second, above) for first, second in _parts(one, other))
 
 
-def _json_type(hint: Any) -> Any:
-    kind = type(hint[0]) if isinstance(hint, tuple) else _class(hint)
-    if kind in LISTS or members.is_named_tuple(kind) or name_of(kind) == "numpy.ndarray":
+def _json_type(form: _Form) -> Any:
+    kind = type(form[0]) if isinstance(form, tuple) else _class(form)
+    if isinstance(form, Type) and (form.kind in ("list", "tuple", "array") or form.is_named_tuple):
         return list
-    if kind in MAPS or fields_of(hint) is not None:
+    if isinstance(form, Type) and (form.kind == "map" or form.sent is not None):
         return dict
     if issubclass(kind, (int, float, timedelta)):
         return float
-    return str if issubclass(kind, (str, PurePath)) else kind
+    return str if issubclass(kind, (str, PurePath)) else list if kind is tuple else kind
 
 
-def _allows_keys(one: Any, other: Any) -> bool:
+def _allows_keys(one: Type, other: Type) -> bool:
     """Whether `one` can have all keys that `other` always has."""
-    allowed, needed, kind = fields_of(one), set(fields_of(other) or ()), split(other)[0]
-    if members.is_typed_dict(kind):
-        needed = {key.name for key in members.of_class(kind, {}) if key.default is members.NO_DEFAULT}
-    return allowed is None or _records.is_open(one) or needed <= allowed.keys() | _records.computed(one)
+    needed = set(other.sent or ())
+    if other.is_typed_dict:
+        needed = {field.name for field in other.fields if field.default is NO_DEFAULT}
+    return one.sent is None or one.is_open or needed <= one.sent.keys() | one.computed

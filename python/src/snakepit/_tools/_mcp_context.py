@@ -6,24 +6,16 @@ There the server fills it in. Here a tool gets a stand-in, with which it can log
 from __future__ import annotations
 
 import logging
-import typing
 from typing import Any, Final
-
-from snakepit._tools._conversion import UNIONS
 
 logger: Final = logging.getLogger("snakepit.tool")
 
 
-def is_context(hint: Any) -> bool:
-    """Whether an annotation names such a context, also in a union."""
-    origin = typing.get_origin(hint) or hint
-    if origin is typing.Annotated:
-        return is_context(typing.get_args(hint)[0])
-    if origin in UNIONS:
-        return any(map(is_context, typing.get_args(hint)))
-    bases = origin.__mro__ if isinstance(origin, type) else ()
+def is_context(kind: type) -> bool:
+    """Whether a class is such a context."""
     return any(
-        base.__name__ == "Context" and base.__module__.startswith(("fastmcp.", "mcp.")) for base in bases
+        base.__name__ == "Context" and base.__module__.startswith(("fastmcp.", "mcp."))
+        for base in kind.__mro__
     )
 
 

@@ -10,9 +10,8 @@ import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
-from snakepit._tools import _mcp_context
 from snakepit._values._misfit import MisfitError
 
 logger: Final = logging.getLogger("snakepit.worker")
@@ -39,21 +38,12 @@ class FieldReader:
         return self.field.get_default(call_default_factory=True)
 
 
-def field_with_default(parameter: inspect.Parameter, hint: Any) -> Any:
-    """The `Field` that states whether the parameter is required; None if Python's default does."""
-    if _is_field(parameter.default):
-        return parameter.default
-    if parameter.default is not None and _mcp_context.is_context(hint):
-        return _mcp_context.ContextField()
-    if parameter.default is not inspect.Parameter.empty:
-        return None
-    fields = filter(_is_field, getattr(hint, "__metadata__", ()))
+def field_with_default(default: Any, hint: Any) -> Any:
+    """The `Field` that states whether a parameter is required; None if Python's default does."""
+    if default is not inspect.Parameter.empty:
+        return default if is_field(default) else None
+    fields = filter(is_field, getattr(hint, "__metadata__", ()))
     return next((field for field in fields if not field.is_required()), None)
-
-
-def annotated(parameter: inspect.Parameter, hint: Any) -> Any:
-    """The annotation, with the `Field` that is the parameter's default."""
-    return Annotated[hint, parameter.default] if _is_field(parameter.default) else hint
 
 
 def description_of(hint: Any) -> str:
@@ -88,16 +78,17 @@ def _adapter(hint: Any) -> Any:
 
 
 def _patterns(item: Any) -> list[Any]:
-    limits = item.metadata if _is_field(item) else [item]
+    limits = item.metadata if is_field(item) else [item]
     return [limit.pattern for limit in limits if getattr(limit, "pattern", None) is not None]
 
 
-def _is_field(item: object) -> bool:
+def is_field(item: object) -> bool:
+    """Whether an object is the result of `Field`."""
     fields = sys.modules.get("pydantic.fields")
     return fields is not None and isinstance(item, fields.FieldInfo)
 
 
 def _checks(item: Any) -> bool:
-    if _is_field(item):
+    if is_field(item):
         return bool(item.metadata or item.discriminator)
     return type(item).__module__.partition(".")[0] in _CHECKING

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-import typing
 from array import array
-from collections.abc import Callable, Iterator
 from types import FunctionType
 from typing import Any, Final
 
-from snakepit._tools._conversion import UNIONS
+from snakepit._tools._types import Signature, Type
 from snakepit._values._forms import MisfitError, has_form
 from snakepit._values._library_forms import misfit
 
@@ -19,42 +17,35 @@ _JSON: Final = (bool, int, float, str, bytes, bytearray, memoryview, list, tuple
 _RESOLVED: Final = ("__await__", "__next__", "__anext__")
 
 
-def misfit_of(function: Callable[..., Any]) -> MisfitError | None:
+def misfit_of(signature: Signature, *, typed: bool = False) -> MisfitError | None:
     """The error that each result of a tool would cause; None if some results can be sent."""
-    if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
+    if type(signature.function) is not FunctionType or hasattr(signature.function, "__wrapped__"):
         return None  # A decorator may convert the result.
     try:
-        return _misfit(typing.get_type_hints(function).get("return"), ())
+        return _misfit(signature.result, (), typed)
     except Exception:
-        return None  # For example, an annotation has an unknown name. The tool can still run.
+        return None  # Classes can run any code. The tool can still run.
 
 
-def _misfit(hint: Any, outer: tuple[type, ...]) -> MisfitError | None:
-    """The error for an annotation inside these classes."""
-    kind, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
-    if kind in UNIONS:
-        errors = [_misfit(member, outer) for member in inner]
+def _misfit(parsed: Type, outer: tuple[Type, ...], typed: bool) -> MisfitError | None:
+    """The error for a type inside these classes."""
+    plain = parsed.plain
+    if plain.kind == "union":
+        errors = [_misfit(member, outer, typed) for member in plain.args]
         return errors[0] if all(errors) else None
-    if not isinstance(kind, type) or kind in outer:
+    if plain in outer or (typed and plain.is_pydantic):
         return None
-    for name, field in _fields(kind):
-        if error := _misfit(field, (*outer, kind)):
-            error.add_step(name)
+    has_fields = dataclasses.is_dataclass(plain.origin) or (
+        plain.kind == "model" and not _has_own_serializer(plain.origin)
+    )
+    for field in plain.fields if has_fields else ():
+        # In a model, metadata can convert the field.
+        may_be_sent = plain.kind == "model" and (field.info.metadata or field.info.default is None)
+        is_certain = field.is_sent and field.default is not None and not may_be_sent
+        if is_certain and (error := _misfit(field.type, (*outer, plain), typed)):
+            error.add_step(field.name)
             return error
-    return misfit(kind) if _has_no_form(kind) else None
-
-
-def _fields(kind: Any) -> Iterator[tuple[str, Any]]:
-    """The fields that each instance of a dataclass or pydantic model has in its form, and their types."""
-    if dataclasses.is_dataclass(kind):
-        hints = typing.get_type_hints(kind)
-        required = (field.name for field in dataclasses.fields(kind) if field.default is not None)
-        yield from ((name, hints[name]) for name in required)
-    elif hasattr(kind, "model_fields") and not _has_own_serializer(kind):
-        for name, field in kind.model_fields.items():
-            # Metadata can convert the field.
-            if not field.exclude and not field.metadata and field.default is not None:
-                yield name, field.annotation
+    return misfit(plain.origin) if plain.kind == "class" and _has_no_form(plain.origin) else None
 
 
 def _has_own_serializer(model: Any) -> bool:

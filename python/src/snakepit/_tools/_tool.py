@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import json
 import re
 import sys
 import types
 import typing
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar, overload
-from uuid import UUID
 
 from snakepit._stored_paths import keep_stored_path
 from snakepit._tools._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
@@ -275,50 +269,12 @@ def _session_types() -> tuple[type, ...]:
     return (snakepit.Session, *for_asyncio, snakepit.Transaction, snakepit.AsyncTransaction)
 
 
-def list_parameters(function: Callable[..., Any]) -> frozenset[str]:
-    """The names of the parameters that are annotated as lists, tuples or sequences."""
-    return frozenset(name for name, hint in hints_of(function).items() if type_name(hint) == "list")
-
-
-_TYPE_NAMES: Final[dict[object, str]] = {
-    float: "float",
-    int: "integer",
-    str: "string",
-    bool: "boolean",
-    bytes: "bytes",
-    type(None): "null",
-    dict: "map",
-    Mapping: "map",
-    list: "list",
-    tuple: "list",
-    Sequence: "list",
-    set: "list",
-    frozenset: "list",
-    deque: "list",
-    timedelta: "float",
-    **dict.fromkeys((date, datetime, time, Decimal, UUID, Path), "string"),
-}
-
-
-def type_name(hint: object) -> str:
-    """The type name of an annotation; `any` if it allows several types."""
-    origin = typing.get_origin(hint) or hint
-    if origin is typing.Annotated:
-        return type_name(typing.get_args(hint)[0])
-    if origin in (typing.Union, types.UnionType):
-        members = [kind for kind in typing.get_args(hint) if kind is not type(None)]
-        return type_name(members[0]) if len(members) == 1 else "any"
-    if dataclasses.is_dataclass(origin) or hasattr(origin, "model_validate"):
-        return "map"
-    return _TYPE_NAMES.get(origin, "any") if isinstance(origin, typing.Hashable) else "any"
-
-
 def hints_of(function: Callable[..., Any], *, extras: bool = False) -> dict[str, Any]:
     """The annotations of a function or class, resolved as far as possible. `extras` keeps `Annotated`."""
     described = annotated(function)
     try:
         return typing.get_type_hints(described, include_extras=extras)
-    except (NameError, TypeError, AttributeError):
+    except (NameError, TypeError, AttributeError, SyntaxError):
         # Some names are imported for type checkers only. Those of sessions are known; other names stay text.
         hints = getattr(described, "__annotations__", {})
         names = {**_session_names(hints), **getattr(sys.modules.get(described.__module__), "__dict__", {})}
@@ -327,7 +283,7 @@ def hints_of(function: Callable[..., Any], *, extras: bool = False) -> dict[str,
             holder = types.SimpleNamespace(__annotations__={name: hint})
             try:
                 resolved |= typing.get_type_hints(holder, names, include_extras=extras)
-            except (NameError, TypeError, AttributeError):
+            except (NameError, TypeError, AttributeError, SyntaxError):
                 resolved[name] = hint
         return resolved
 

@@ -2,59 +2,93 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import json
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
 from typing import Any, Final
+from uuid import UUID
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._tools import _docstrings, _mcp_context, _pydantic_fields
+from snakepit._tools import _docstrings
 from snakepit._tools._callables import BOUND, doc_of, is_decorated, is_stream, parameters_of
 from snakepit._tools._durable import DurableMetadata
-from snakepit._tools._schemas import members
-from snakepit._tools._schemas.builder import schema_of_arguments
-from snakepit._tools._tool import (
-    ToolMetadata,
-    accepts_no_session,
-    hints_of,
-    is_atomic,
-    session_parameter,
-    type_name,
-)
+from snakepit._tools._results import Results
+from snakepit._tools._schemas.builder import schema_of_arguments, schema_of_result
+from snakepit._tools._tool import ToolMetadata, accepts_no_session, is_atomic, session_parameter
+from snakepit._tools._types import NO_DEFAULT, Field, Signature, Type, is_context
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 
 _NOT_ARGUMENTS: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+_TYPE_NAMES: Final[dict[object, str]] = {
+    float: "float",
+    int: "integer",
+    str: "string",
+    bool: "boolean",
+    bytes: "bytes",
+    type(None): "null",
+    timedelta: "float",
+    **dict.fromkeys((dict, Mapping), "map"),
+    **dict.fromkeys((list, tuple, Sequence, set, frozenset, deque), "list"),
+    **dict.fromkeys((date, datetime, time, Decimal, UUID, Path), "string"),
+}
 
 
-def tool_spec(function: Callable[..., Any], marked: ToolMetadata) -> pb.ToolSpec:
+def tool_spec(signature: Signature, marked: ToolMetadata, results: Results) -> pb.ToolSpec:
     """The description of a tool for the node."""
+    function = signature.function
     description, texts = _docstrings.parse(marked.description)
     texts = _docstrings.parse(doc_of(function)).parameters | texts
-    hints, session_name = hints_of(function, extras=True), session_parameter(function)
-    parameters = [
-        (parameter, members.of_parameter(parameter, hints.get(name, Any), texts.get(name, "")))
-        for name, parameter in parameters_of(function).items()
-        if name not in (session_name, *BOUND) and not _mcp_context.is_context(hints.get(name))
-    ]
-    named = [(parameter, member) for parameter, member in parameters if parameter.kind not in _NOT_ARGUMENTS]
-    others = next(
-        (member for parameter, member in parameters if parameter.kind is parameter.VAR_KEYWORD), None
+    session_name, named, others = session_parameter(function), [], None
+    for name, parameter in signature.parameters.items():
+        field = signature.fields[name]
+        field = dataclasses.replace(field, description=field.description or texts.get(name, ""))
+        if name in (session_name, *BOUND) or is_context(field.type):
+            continue
+        if parameter.kind not in _NOT_ARGUMENTS:
+            named.append(field)
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            others = field
+    # Without typed results, a decorator can return anything.
+    is_known = results.typed or not is_decorated(function)
+    output = (
+        schema_of_result(results.item if results.is_stream else results.result, typed=results.typed)
+        if is_known
+        else {}
     )
-    schema = schema_of_arguments([member for _, member in named], others)
     return pb.ToolSpec(
         name=marked.name,
         description=description,
-        parameters=[_parameter_spec(parameter, member) for parameter, member in named],
+        parameters=[_parameter_spec(field) for field in named],
         metadata=_metadata(function, marked, has_parameter=session_name is not None),
         supports_streaming=marked.supports_streaming,
         required_variables=marked.required_variables,
-        input_schema_json=json.dumps(schema, ensure_ascii=False, separators=(",", ":")),
+        input_schema_json=_json(schema_of_arguments(named, others, typed=results.typed)),
+        output_schema_json=_json(output) if output else "",
         session=_session_use(function, marked, session_name),
         atomic=is_atomic(function),
         durable=_durable(marked) if isinstance(marked, DurableMetadata) else None,
         exact_arguments=not is_decorated(function),
     )
+
+
+def type_name(parsed: Type) -> str:
+    """The name of a type in the description of a parameter; `any` if it allows several types."""
+    if parsed.kind in ("annotated", "union"):
+        members = [member for member in parsed.args if member.hint is not type(None)]
+        return type_name(members[0]) if len(members) == 1 else "any"
+    if dataclasses.is_dataclass(parsed.origin) or hasattr(parsed.origin, "model_validate"):
+        return "map"
+    return _TYPE_NAMES.get(parsed.origin, "any") if isinstance(parsed.origin, type) else "any"
+
+
+def _json(schema: dict[str, Any]) -> str:
+    return json.dumps(schema, ensure_ascii=False, separators=(",", ":"))
 
 
 def _durable(marked: DurableMetadata) -> pb.Durable:
@@ -95,15 +129,14 @@ def _reads_own_session(function: Callable[..., Any]) -> bool:
     return code is not None and code.co_varnames[:1] == ("self",) and "session" in code.co_names
 
 
-def _parameter_spec(parameter: inspect.Parameter, member: members.Member) -> pb.ParameterSpec:
-    required = member.default is members.NO_DEFAULT
+def _parameter_spec(field: Field) -> pb.ParameterSpec:
+    required = field.default is NO_DEFAULT
     spec = pb.ParameterSpec(
-        name=member.name, type=type_name(member.hint), description=member.description, required=required
+        name=field.name, type=type_name(field.type), description=field.description, required=required
     )
     if not required:
-        field = _pydantic_fields.field_with_default(parameter, member.hint)
         try:
-            default = field.get_default(call_default_factory=True) if field else parameter.default
+            default = field.info.get_default(call_default_factory=True) if field.info else field.default
             value, payload = _encoding.encode(default)
             if payload is None:
                 spec.default_value.CopyFrom(value)

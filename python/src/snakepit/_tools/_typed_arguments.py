@@ -8,105 +8,109 @@ because metadata counts when a node compares two submits.
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import json
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Set, ValuesView
+from collections.abc import Iterator, Mapping, Set, ValuesView
+from datetime import date
 from typing import Any, Final
+from uuid import UUID
 
-from snakepit._tools import _ambiguity, _annotations, _pydantic_fields, _records, _strict_readers
-from snakepit._tools._callables import parameters_of
-from snakepit._tools._conversion import Reader
-from snakepit._tools._tool import hints_of
+from google.protobuf.any_pb2 import Any as WireAny
+
+from snakepit._tools import _ambiguity, _readers
+from snakepit._tools._conversion import Reader, unchanged
+from snakepit._tools._types import Signature, Type, is_model, parse
 from snakepit._values import _argument_types, _forms, _tool_values
 from snakepit._values._misfit import MisfitError, name_of
+
+Encoded = tuple[WireAny, bytes | None]
 
 # The key of the notes. Older workers take it for the types of an argument that no tool can have.
 KEY: Final = f"{_argument_types.PREFIX}*"
 
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
-_JSON: Final = (*_SCALARS, list, dict, Any, object)
+# Equal values of these types have equal JSON.
+_LEAVES: Final = _SCALARS | {date, UUID}
 _REFUSED: Final = object()
 
 
 class Parameters:
-    """The annotations of a tool. They are read at first use, because most calls do not need them."""
+    """The readers of typed calls. They are made at first use, because most calls do not need them."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
+    def __init__(self, signature: Signature) -> None:
+        self._signature = signature
         self._strict: dict[str, Reader] = {}
 
     @functools.cached_property
-    def _hints(self) -> dict[str, Any]:
-        """The annotations that have other types than those of JSON."""
-        hints = hints_of(self._function, extras=True)
-        return {
-            name: _pydantic_fields.annotated(parameter, hints[name])
-            for name, parameter in parameters_of(self._function).items()
-            if not _is_json(hints.get(name, Any))
-        }
+    def _types(self) -> dict[str, Type]:
+        """The parameters that have other types than those of JSON."""
+        types = {name: self._signature.fields[name].type for name in self._signature.parameters}
+        return {name: parsed for name, parsed in types.items() if not all(map(_is_json, parsed.within()))}
 
     @functools.cached_property
-    def _lenient(self) -> dict[str, Reader]:
-        return _annotations.parameter_readers(self._function)
+    def _basic(self) -> dict[str, Reader]:
+        # The worker can be older than the client. Also, equal submits need equal notes in each release.
+        return _readers.parameter_readers(self._signature, basic=True)
 
     def _read_strictly(self, name: str, value: Any) -> Any:
         if name not in self._strict:
-            self._strict[name] = _strict_readers.reader_of(self._hints[name], limits=True)
+            self._strict[name] = _readers.strict_reader(self._types[name], limits=True)
         return self._strict[name](value)
 
-    def note(self, name: str, value: Any) -> dict[str, Any]:
+    def may_need_note(self, name: str, value: Any) -> bool:
+        """Whether a call by name could lose something of an argument."""
+        return type(value) not in _SCALARS and name in self._types and not _argument_types.describe(value)
+
+    def note(self, name: str, value: Any, encoded: Encoded) -> dict[str, Any]:
         """What the worker must know about an argument. Raises MisfitError if it cannot arrive as it is."""
-        if type(value) in _SCALARS or name not in self._hints or _argument_types.describe(value):
-            return {}
-        sent, payload = _tool_values.encode(value, name=f"argument {name}")
+        sent, payload = encoded
         if payload is not None:
             return {}
         note: dict[str, Any] = {}
         arrived: Any = _REFUSED
         with contextlib.suppress(MisfitError):
-            arrived = self._lenient.get(name, lambda plain: plain)(_tool_values.decode(sent))
+            arrived = self._basic.get(name, unchanged)(_tool_values.decode(sent))
         if _differ(value, arrived):
             by_name, arrived = arrived, self._read_strictly(name, _tool_values.decode(sent))
-            _refuse_other_classes(self._hints[name], value, arrived)
+            _refuse_other_classes(self._types[name], value, arrived)
             if _differ(by_name, arrived):
                 note["strict"] = True
         # Unset fields are sent too, because a default can be random, or changed in place.
-        for path, given, got in _pairs(value, arrived):
-            if _records.is_model(type(given)) and _records.is_model(type(got)):
-                for field in sorted(got.model_fields_set - given.model_fields_set):
+        for path, given, got in _pairs(value, arrived, scalars=False):
+            if is_model(type(given)) and is_model(type(got)):
+                for field in sorted(got.__pydantic_fields_set__ - given.__pydantic_fields_set__):
                     note.setdefault("unset", {}).setdefault(field, []).append(path)
         return note
 
-    def readers(self, notes: str) -> dict[str, Reader]:
+    def readers(self, notes: str, lenient: Mapping[str, Reader]) -> dict[str, Reader]:
         """The worker's readers of the arguments that have notes."""
-        found = json.loads(notes).items()
         return {
-            name: functools.partial(self._read, name, note) for name, note in found if name in self._hints
+            name: functools.partial(self._read, name, note, lenient.get(name, unchanged))
+            for name, note in json.loads(notes).items()
+            if name in self._types
         }
 
-    def _read(self, name: str, note: dict[str, Any], value: Any) -> Any:
-        if note.get("strict"):
-            value = self._read_strictly(name, value)
-        elif name in self._lenient:
-            value = self._lenient[name](value)
-        models = {path: part for path, part, _ in _pairs(value, value) if _records.is_model(type(part))}
+    def _read(self, name: str, note: dict[str, Any], lenient: Reader, value: Any) -> Any:
+        value = self._read_strictly(name, value) if note.get("strict") else lenient(value)
+        pairs = _pairs(value, value, scalars=False) if "unset" in note else ()
+        models = {path: part for path, part, _ in pairs if is_model(type(part))}
         for field, paths in note.get("unset", {}).items():
             for path in models.keys() & paths:
                 models[path].model_fields_set.discard(field)
         return value
 
 
-def _is_json(hint: Any) -> bool:
-    parts = (_records.split(choice) for found in _records.within(hint) for choice in found)
-    return all(kind in _JSON and (kind is not dict or inner[:1] in ((), (str,))) for kind, inner in parts)
+def _is_json(parsed: Type) -> bool:
+    if parsed.kind == "map":
+        return parsed.origin is dict and (not parsed.inner or parsed.args[0].hint is str)
+    return parsed.kind in ("any", "annotated", "alias", "union") or parsed.origin in (*_SCALARS, list)
 
 
-def _refuse_other_classes(hint: Any, value: Any, arrived: Any) -> None:
+def _refuse_other_classes(parsed: Type, value: Any, arrived: Any) -> None:
     changed = [(given, got) for _, given, got in _pairs(value, arrived) if _class(given) is not _class(got)]
     if changed:
-        _ambiguity.refuse(hint)
+        _ambiguity.refuse(parsed)
     for given, got in changed:
         # Other changes are what the annotation asks for, as with a tuple for a `Sequence`.
         if _fields(given) is not None and _fields(got) is not None:
@@ -122,13 +126,21 @@ def _class(value: Any) -> Any:
 
 def _differ(value: Any, other: Any) -> bool:
     # `==` ignores some classes and fields, and fails for arrays.
-    for _, first, second in _pairs(value, other):
-        if _class(first) is not _class(second):
-            return True
-        parts = _parts(first)
-        if parts.keys() != _parts(second).keys() or not (parts or _is_same_leaf(first, second)):
-            return True
-    return False
+    if type(value) is type(other):
+        if type(value) in _LEAVES and value == other:
+            return False
+        if type(value) is list:
+            return len(value) != len(other) or any(map(_differ, value, other))
+    elif _class(value) is not _class(other):
+        return True
+    parts, others = _parts(value), _parts(other)
+    if parts.keys() != others.keys():
+        return True
+    return (
+        any(map(_differ, parts.values(), map(others.get, parts)))
+        if parts
+        else not _is_same_leaf(value, other)
+    )
 
 
 def _is_same_leaf(value: Any, other: Any) -> bool:
@@ -140,37 +152,51 @@ def _is_same_leaf(value: Any, other: Any) -> bool:
     return True
 
 
-def _pairs(value: Any, other: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
+def _pairs(value: Any, other: Any, path: str = "", *, scalars: bool = True) -> Iterator[tuple[str, Any, Any]]:
     """The places that both values have, and what each has there."""
     yield path, value, other
-    others = _parts(other)
-    for key, part in _parts(value).items():
+    parts = {key: part for key, part in _parts(value).items() if scalars or not _is_flat(part)}
+    others = _parts(other) if parts else {}
+    for key, part in parts.items():
         if key in others:
-            yield from _pairs(part, others[key], f"{path}/{key}")
+            yield from _pairs(part, others[key], f"{path}/{key}", scalars=scalars)
+
+
+def _is_flat(value: Any) -> bool:
+    return type(value) in _LEAVES or (type(value) is list and _LEAVES.issuperset(map(type, value)))
 
 
 def _parts(value: Any) -> dict[Any, Any]:
-    if type(value) in _SCALARS:
+    if type(value) in _LEAVES:
         return {}
+    if type(value) is list:
+        return dict(enumerate(value))
+    if (fields := _fields(value)) is not None:
+        return fields
     if isinstance(value, Mapping):
         # Keys are parts too, because JSON turns them into text.
         return dict(enumerate(value.items()))
-    if isinstance(value, (list, tuple, deque, Set, ValuesView)):
-        return dict(enumerate(_forms.form(value)))
-    return _fields(value) or {}
+    return (
+        dict(enumerate(_forms.form(value)))
+        if isinstance(value, (list, tuple, deque, Set, ValuesView))
+        else {}
+    )
 
 
 def _fields(value: Any) -> dict[str, Any] | None:
-    kind = type(value)
-    if _records.is_model(kind):
-        sent = {name: getattr(value, name, None) for name in _records.fields_of(kind) or ()}
-        return {**sent, **(value.model_extra or {})}
-    if dataclasses.is_dataclass(kind):
-        names = [field.name for field in dataclasses.fields(kind)]
-    elif hasattr(kind, "__attrs_attrs__"):
-        names = [field.name for field in kind.__attrs_attrs__]
-    elif hasattr(kind, "__struct_fields__"):
-        names = kind.__struct_fields__
-    else:
+    kind: Any = type(value)
+    found = _attributes(kind)
+    if found is None:
         return None
-    return {name: getattr(value, name, None) for name in names}
+    names, is_open = found
+    fields = {name: getattr(value, name, None) for name in names}
+    return fields | (value.model_extra or {}) if is_open else fields
+
+
+@functools.lru_cache(maxsize=1024)
+def _attributes(kind: Any) -> tuple[list[str], bool] | None:
+    """The fields that the instances of a class send, and whether they can have more; None if it has none."""
+    parsed = parse(kind)
+    if parsed.sent is None or parsed.is_named_tuple:
+        return None
+    return [field.attribute for field in parsed.fields if field.is_sent and field.attribute], parsed.is_open

@@ -5,24 +5,24 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import typing
-from collections import abc
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
-from snakepit._tools import _ambiguity, _records, _strict_readers, _typed_arguments
-from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of, parameters_of
+from snakepit._tools import _ambiguity, _results, _typed_arguments
+from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
-from snakepit._tools._tool import hints_of, metadata_of, session_parameter
-from snakepit._values._chunks import StreamChunk
+from snakepit._tools._readers import strict_reader
+from snakepit._tools._sameness import is_sent_as
+from snakepit._tools._tool import metadata_of, session_parameter
+from snakepit._tools._types import Signature, Type
+from snakepit._values import _tool_values
 from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid, WrongResult
 
 Options = TypeVar("Options")
 
-_STREAMS: Final = (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator)
 _BY_NAME: Final = "or call the tool by its name"
 
 
@@ -39,9 +39,10 @@ class Bound:
 
 
 class NotedArguments(dict[str, Any]):
-    """Arguments, and the metadata that the worker needs to convert them."""
+    """Arguments, the metadata that the worker needs to convert them, and those that are already encoded."""
 
     metadata: dict[str, str]
+    encoded: dict[str, _typed_arguments.Encoded]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,72 +141,74 @@ def _arguments(
 
 def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> dict[str, Any]:
     notes = {}
+    encoded: dict[str, _typed_arguments.Encoded] = {}
     for name, value in arguments.items():
         try:
-            if note := shape.parameters.note(name, value):
-                notes[name] = note
+            if shape.parameters.may_need_note(name, value):
+                encoded[name] = _tool_values.encode(value, name=f"argument {name}")
+                if note := shape.parameters.note(name, value, encoded[name]):
+                    notes[name] = note
         except MisfitError as error:
             reason = error.as_invalid(f"argument {name}")
             hint = f"change the argument or its annotation, {_BY_NAME}"
             raise Invalid(f"{tool} was not called: {reason}", hint=hint) from None
-    if not notes:
+    if not encoded:
         return arguments
     noted = NotedArguments(arguments)
+    noted.encoded = encoded
     # Equal submits need the same text, in whatever order their arguments are given.
-    noted.metadata = {_typed_arguments.KEY: json.dumps(notes, sort_keys=True, separators=(",", ":"))}
+    text = json.dumps(notes, sort_keys=True, separators=(",", ":"))
+    noted.metadata = {_typed_arguments.KEY: text} if notes else {}
     return noted
 
 
 def _shape(function: Callable[..., Any], stream: bool) -> _Shape:
-    supplied = (*BOUND, session_parameter(function))
-    parameters = [p for p in parameters_of(function).values() if p.name not in supplied]
+    signature, supplied = Signature(function), (*BOUND, session_parameter(function))
+    parameters = [p for p in signature.parameters.values() if p.name not in supplied]
     return _Shape(
         places=tuple(p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD),
         names=frozenset(p.name for p in parameters),
         takes_others=is_decorated(function) or any(p.kind is p.VAR_KEYWORD for p in parameters),
-        parameters=_typed_arguments.Parameters(function),
-        reader=_result_reader(function, stream),
+        parameters=_typed_arguments.Parameters(signature),
+        reader=_result_reader(signature, stream),
     )
 
 
 _cached_shape: Final = functools.lru_cache(maxsize=1024)(_shape)
 
 
-def _result_reader(function: Callable[..., Any], stream: bool) -> Reader:
+def _result_reader(signature: Signature, stream: bool) -> Reader:
     """The reader of what the caller gets. Its type must agree with scripts/lib/signatures.py."""
-    hint = function if isinstance(function, type) else hints_of(function).get("return", Any)
-    if typing.get_origin(hint) in (abc.Awaitable, abc.Coroutine):
-        hint = (Any, *typing.get_args(hint))[-1]
-    kind, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
-    if kind in (abc.Iterable, abc.AsyncIterable) and is_stream(function):
+    result = _results.awaited(signature.result)
+    plain = result.plain
+    if plain.origin in _results.ITERABLES and is_stream(signature.function):
         # For type checkers, this could also be a list, which is one value.
         raise MisfitError("is an Iterable, but a generator must have the type Iterator or AsyncIterator")
-    if kind not in _STREAMS:
-        return _reader(hint)
-    # The caller gets only the data of a `StreamChunk`.
-    item = Any if not inner or inner[0] is StreamChunk else inner[0]
-    if stream or len(inner) < 3 or inner[2] in (None, type(None)):
-        return _reader(item)
-    return _returned_reader(item, inner[2])
+    if plain.origin not in _results.STREAMS:
+        return _reader(result)
+    if stream or len(plain.args) < 3 or plain.args[2].hint is type(None):
+        return _reader(_results.item_of(plain))
+    return _returned_reader(_results.item_of(plain), plain.args[2])
 
 
-def _reader(hint: Any) -> Reader:
-    _ambiguity.refuse(hint)
-    return _strict_readers.reader_of(hint)
+def _reader(parsed: Type) -> Reader:
+    _ambiguity.refuse(parsed)
+    return strict_reader(parsed)
 
 
-def _returned_reader(item: Any, returned: Any) -> Reader:
+def _returned_reader(item: Type, returned: Type) -> Reader:
     """If a generator returns None, the result of its job is its last item, which stands for None here."""
-    read_returned, choices = _reader(returned), _records.choices(returned)
-    if type(None) not in choices:
+    read_returned = _reader(returned)
+    values = [choice for choice in returned.choices if choice.hint is not type(None)]
+    if len(values) == len(returned.choices):
         return read_returned
-    if any(choice is not type(None) and _ambiguity.overlap(item, choice) for choice in choices):
+    if any(_ambiguity.overlap(item, choice) for choice in values):
         raise MisfitError("can be None, and then the job has its last item, which looks like a result")
-    read_item = _strict_readers.reader_of(item)
+    read_item = strict_reader(item)
 
     def read(value: Any) -> Any:
         with contextlib.suppress(MisfitError):
-            if _strict_readers.is_sent_as(read_item(value), value):
+            if is_sent_as(read_item(value), value):
                 return None
         return read_returned(value)
 

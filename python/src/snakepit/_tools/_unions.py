@@ -1,4 +1,4 @@
-"""Selects the member of a union that fits an argument best."""
+"""Selects the member of a union that fits a value best."""
 
 from __future__ import annotations
 
@@ -6,27 +6,61 @@ import dataclasses
 import sys
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import date, datetime
 from typing import Any
 
-from snakepit._tools._conversion import Reader, checked, validator
+from snakepit._tools._conversion import Reader, unchanged
+from snakepit._tools._sameness import is_sent_as
 from snakepit._tools._scalars import READERS, LenientReader, ScalarReader
+from snakepit._tools._types import Type, parse
 from snakepit._values._misfit import MisfitError
 
-_Members = list[tuple[Any, Reader | None]]
+_Members = list[tuple[Type, Reader | None]]
+# Makes a reader from a union and its `TypeAdapter` of pydantic.
+_Validated = Callable[[Type, Any], Reader]
 
 
-def reader_of(members: tuple[Any, ...], member_reader: Callable[[Any], Reader | None]) -> Reader | None:
-    """The function that converts a value to one of these types; None if every value stays unchanged.
+def strict_reader(members: _Members) -> Reader:
+    """The reader that returns the member which loses nothing of a value."""
+    # The reader of `datetime` also accepts the text of a date.
+    if any(one.plain.hint is datetime for one, _ in members):
+        members = sorted(members, key=lambda member: member[0].plain.hint is not date)
+    described = [(one.plain.hint, one.plain.sent, reader or unchanged) for one, reader in members]
 
-    `member_reader` returns the reader of one member.
-    """
-    readers: _Members = [(member, member_reader(member)) for member in members]
+    def read(value: Any) -> Any:
+        # An exact member comes first, because another one may accept the value and lose a part of it.
+        keys = value.keys() if isinstance(value, dict) else False
+        ordered = sorted(
+            described, key=lambda one: one[0] is not type(value) and (one[1] is None or one[1].keys() != keys)
+        )
+        misfits, fitting = [], []
+        for hint, _, reader in ordered:
+            try:
+                if hint is type(value):
+                    return reader(value)
+                fitting.append(reader(value))
+            except MisfitError as error:
+                misfits.append(error)
+        if not fitting:
+            raise max(misfits, key=lambda error: len(error.steps))
+        # Models also accept the JSON of other classes, for example "1" for a number.
+        return fitting[0] if len(fitting) == 1 else max(fitting, key=lambda one: is_sent_as(one, value))
+
+    return read
+
+
+def lenient_reader(members: _Members, validated: _Validated) -> Reader | None:
+    """The reader for a call by name; None if every value stays unchanged."""
     # Values of these members arrive with their types, because JSON has them.
-    kept = [pair for pair in readers if pair[1] is None or isinstance(pair[1], LenientReader)]
-    if all(reader is None for _, reader in readers) or any(_classes(hint) is None for hint, _ in kept):
+    kept = [pair for pair in members if pair[1] is None or isinstance(pair[1], LenientReader)]
+    if all(reader is None for _, reader in members) or any(_classes(member) is None for member, _ in kept):
         return None
-    converting = [pair for pair in readers if pair not in kept]
-    return UnionReader(kept, _with_best_model(converting)) if converting else LenientUnionReader(kept, [])
+    converting = [pair for pair in members if pair not in kept]
+    return (
+        UnionReader(kept, _with_best_model(converting, validated))
+        if converting
+        else LenientUnionReader(kept, [])
+    )
 
 
 class UnionReader:
@@ -37,13 +71,15 @@ class UnionReader:
         self._converting = converting
         readers = [reader for _, reader in kept]
         self._numbers = [reader for reader in READERS.values() if reader in readers]
-        self._literals = _literal_types(hint for hint, _ in kept)
+        self._literals = tuple(
+            {type(value) for member, _ in kept if member.kind == "literal" for value in member.inner}
+        )
         # Values of exactly these types stay unchanged.
         self._unchanged = {
             kind
-            for hint, reader in kept
-            if not _is_literal(hint)
-            for kind in _classes(hint) or ()
+            for member, reader in kept
+            if member.kind != "literal"
+            for kind in _classes(member) or ()
             if reader is None or (isinstance(reader, ScalarReader) and kind not in reader.sources)
         }
 
@@ -51,7 +87,7 @@ class UnionReader:
         """Convert a value. Raises MisfitError."""
         if type(value) in self._unchanged:
             return value
-        fitting = [reader for hint, reader in self._kept if _fits(value, hint)]
+        fitting = [reader for member, reader in self._kept if _fits(value, member)]
         if None in fitting:
             return value
         first: MisfitError | None = None
@@ -78,59 +114,42 @@ class LenientUnionReader(UnionReader, LenientReader):
     """A union whose members all have a type of JSON."""
 
 
-def _with_best_model(members: _Members) -> list[Reader]:
+def _with_best_model(members: _Members, validated: _Validated) -> list[Reader]:
     """The readers of all members. pydantic selects among its models.
 
     The first model that accepts a value may ignore fields that another one has.
     """
     readers = [reader for _, reader in members if reader is not None]
-    candidates = [hint for hint, _ in members if _has_model(hint) or dataclasses.is_dataclass(hint)]
+    candidates = [one for one, _ in members if _has_model(one) or dataclasses.is_dataclass(one.hint)]
     if len(candidates) < 2 or not any(map(_has_model, candidates)):
         return readers
-    union: Any = typing.Union[tuple(candidates)]  # noqa: UP007
+    union: Any = typing.Union[tuple(one.hint for one in candidates)]  # noqa: UP007
     try:
         adapter = sys.modules["pydantic"].TypeAdapter(union)
     except Exception:
         # One of the members has a field of a type that pydantic does not know.
         return readers
-    others = [reader for hint, reader in members if reader is not None and hint not in candidates]
-    return [checked(union, validator(adapter.validate_python)), *others]
+    others = [reader for member, reader in members if reader is not None and member not in candidates]
+    return [validated(parse(union), adapter), *others]
 
 
-def _has_model(hint: Any) -> bool:
-    """Whether an annotation is or contains a model or dataclass of pydantic."""
-    if isinstance(hint, type) and hasattr(hint, "__pydantic_validator__"):
-        return True
-    return any(map(_has_model, typing.get_args(hint)))
+def _has_model(parsed: Type) -> bool:
+    """Whether a type is a model or dataclass of pydantic, or has one in its brackets."""
+    return parsed.is_pydantic or any(map(_has_model, parsed.args or map(parse, parsed.inner)))
 
 
-def _fits(value: Any, hint: Any) -> bool:
+def _fits(value: Any, member: Type) -> bool:
     """Whether the value has the type. For a `Literal`, it must also be one of its values."""
-    if not isinstance(value, _classes(hint) or ()):
-        return False
-    return not _is_literal(hint) or value in typing.get_args(hint)
+    return isinstance(value, _classes(member) or ()) and (member.kind != "literal" or value in member.inner)
 
 
-def _is_literal(hint: Any) -> bool:
-    return typing.get_origin(hint) is typing.Literal
-
-
-def _literal_types(hints: Iterable[Any]) -> tuple[type, ...]:
-    literals = (typing.get_args(hint) for hint in hints if _is_literal(hint))
-    return tuple({type(value) for values in literals for value in values})
-
-
-def _classes(hint: Any) -> tuple[type, ...] | None:
-    """The classes that JSON values of an annotation can have; None if it allows any class."""
-    origin = typing.get_origin(hint) or hint
-    if origin is typing.Annotated:
-        return _classes(typing.get_args(hint)[0])
-    if _is_literal(hint):
-        return _literal_types((hint,))
-    if origin is float:
+def _classes(parsed: Type) -> tuple[type, ...] | None:
+    """The classes that JSON values of a type can have; None if it allows any class."""
+    if parsed.kind == "annotated":
+        return _classes(parsed.args[0])
+    if parsed.kind == "literal":
+        return tuple({type(value) for value in parsed.inner})
+    if parsed.origin is float:
         return (float, int)
-    if typing.is_typeddict(origin) or origin is Mapping:
-        return (dict,)
-    if origin is Sequence:
-        return (list,)
-    return (origin,) if origin in (str, int, bool, bytes, type(None), dict, list) else None
+    is_container = typing.is_typeddict(parsed.origin) or parsed.origin in (Mapping, Sequence, dict, list)
+    return (parsed.cls,) if is_container or parsed.origin in (str, int, bool, bytes, type(None)) else None

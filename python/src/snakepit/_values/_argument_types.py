@@ -6,16 +6,25 @@ gets the same value again. Other receivers ignore the metadata.
 
 from __future__ import annotations
 
+import dataclasses
+import json
 import sys
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from snakepit._values import _encoding
+from snakepit._values import _arrays, _encoding
 from snakepit.errors import Invalid
 
 # The key in the metadata of a call is this text and the name of the argument.
 PREFIX: Final = "types:"
+# The same for the result of `dtypes_in`. Earlier workers would misread it under the other key.
+DTYPES_PREFIX: Final = "dtypes:"
+# Stands for all keys or indexes.
+EACH: Final = "*"
+
+_DTYPES_BYTES_MAX: Final = 64 << 10
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class TypedMap(dict[str, Any]):
@@ -68,6 +77,42 @@ def describe(value: object) -> str:
     except Invalid:
         # A name or category has no form. The table arrives without types.
         return ""
+
+
+def dtypes_in(value: object) -> str:
+    """The dtypes of the arrays that become lists in the form of a value, as JSON; empty if there are none.
+
+    A container is a map from the keys or indexes of its parts to their descriptions.
+    """
+    # A whole array of numpy is raw, or `describe` has its dtype.
+    if "numpy" not in sys.modules or type(value).__module__ == "numpy":
+        return ""
+    found = _dtypes(value)
+    text = json.dumps(found, separators=(",", ":")) if found else ""
+    return text if len(text) <= _DTYPES_BYTES_MAX else ""
+
+
+def _dtypes(value: Any) -> Any:
+    keys: Collection[Any]
+    items: Collection[Any]
+    if isinstance(value, dict):
+        keys, items = value.keys(), value.values()
+    elif isinstance(value, (list, tuple)):
+        keys, items = range(len(value)), value
+    elif type(value).__name__ in ("ndarray", "Tensor"):
+        dtype = str(getattr(value, "dtype", "")).removeprefix("torch.")
+        return dtype if dtype in _arrays.DTYPES else _numpy_type(value)
+    elif dataclasses.is_dataclass(type(value)):
+        return _dtypes({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
+    else:
+        return None
+    if _SCALARS.issuperset(map(type, items)):
+        return None
+    pairs = zip(keys, items, strict=True)
+    found = {str(key): part for key, item in pairs if type(item) not in _SCALARS and (part := _dtypes(item))}
+    first = next(iter(found.values()), None)
+    is_uniform = len(found) == len(items) and all(part == first for part in found.values())
+    return {EACH: first} if is_uniform else found
 
 
 def _zone(value: datetime) -> str:

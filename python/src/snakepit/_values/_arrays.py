@@ -71,6 +71,17 @@ def raw(value: object) -> Raw | None:
     return Raw(value.dtype.name, value.shape, little.tobytes())
 
 
+def from_tensor(value: Any) -> Any:
+    """A tensor of torch as an array of numpy, if numpy has its dtype. Other values stay unchanged."""
+    tensor: Any = getattr(sys.modules.get("torch"), "Tensor", ())
+    if not isinstance(value, tensor) or _numpy() is None:
+        return value
+    try:
+        return value.detach().cpu().numpy()
+    except (TypeError, RuntimeError):
+        return value
+
+
 def describe(description: dict[str, Any], payload_bytes: int) -> Description:
     """Read an array's JSON description. Raises Invalid if it contradicts itself or the payload's size."""
     dtype, shape = description.get("dtype"), description.get("shape")

@@ -23,7 +23,7 @@ class StreamChunk:
     is_final: bool = False
 
 
-def encode_chunk(yielded: object) -> tuple[bytes, bool, dict[str, str]]:
+def encode_chunk(yielded: object, *, arrays: bool = False) -> tuple[bytes, bool, dict[str, str]]:
     """The bytes, the mark of the last chunk and the metadata of a yielded value.
 
     Any object with `data` and `is_final` counts as a chunk, for example Snakepit's own class. Raises Invalid
@@ -33,7 +33,11 @@ def encode_chunk(yielded: object) -> tuple[bytes, bool, dict[str, str]]:
     if isinstance(data, (bytes, bytearray)):
         return bytes(data), is_final, {CONTENT_TYPE: OCTETS}
     try:
-        return _encoding.encode_json(data, name="chunk"), is_final, {}
+        return (
+            _encoding.encode_json(data, name="chunk", hook=_encoding.mark_array if arrays else None),
+            is_final,
+            {},
+        )
     except Invalid:
         if _unserializable.DETAIL not in os.environ:
             raise

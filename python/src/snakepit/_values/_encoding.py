@@ -6,9 +6,10 @@ a separate field). The types choice, module, embedding and tensor are written on
 
 JSON has no NaN, infinities or bytes. A top-level float is then the JSON string ``"NaN"``, ``"Infinity"`` or
 ``"-Infinity"``, as in Snakepit. Inside a map or list, where a string would be ambiguous, it is
-``{"__snakepit_float__": "NaN"}``, and bytes are ``{"__snakepit_bytes__": "<base64>"}``. If a key of the user
-equals one of these two keys or begins with ``__snakepit_=``, an ``=`` is inserted after ``__snakepit_``, and
-removed when the value is read. ``{"__snakepit_content__": [blocks]}`` is read as a `Content`.
+``{"__snakepit_float__": "NaN"}``, and bytes are ``{"__snakepit_bytes__": "<base64>"}``. On request, an array
+is ``{"__snakepit_array__": {"dtype": ..., "shape": [...], "data": "<base64>"}}``. If a key of the user equals
+one of these keys or begins with ``__snakepit_=``, an ``=`` is inserted after ``__snakepit_``, and removed
+when the value is read. ``{"__snakepit_content__": [blocks]}`` is read as a `Content`.
 
 Integers can have up to INTEGER_DIGITS_MAX digits. Tuples become lists. Map keys become strings, as in JSON;
 two keys with the same string are an error. Other objects are converted by `_forms`. numpy's arrays and
@@ -20,9 +21,10 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any as Value
 from typing import Final
 
@@ -36,6 +38,9 @@ from snakepit._values import _arrays, _content
 from snakepit._values._forms import MisfitError, form, name_of
 from snakepit.errors import Invalid
 
+# Gets each nested object of a type that JSON lacks. Returns its JSON, or None for its usual form.
+Hook = Callable[[Value], Value] | None
+
 URL_PREFIX: Final = "type.googleapis.com/snakepit."
 DEPTH_MAX: Final = 100
 # Python's own limit for converting text to integers, because the conversion takes quadratic time.
@@ -43,6 +48,7 @@ INTEGER_DIGITS_MAX: Final = 4300
 
 _FLOAT_TAG: Final = "__snakepit_float__"
 _BYTES_TAG: Final = "__snakepit_bytes__"
+_ARRAY_TAG: Final = "__snakepit_array__"
 _PREFIX: Final = "__snakepit_"
 _ESCAPED_PREFIX: Final = "__snakepit_="
 _SPECIAL: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -78,7 +84,9 @@ _dump = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", "
 # --- encoding ---------------------------------------------------------------------------------------------
 
 
-def encode(value: object, type_name: str = "", *, name: str = "value") -> tuple[Any, bytes | None]:
+def encode(
+    value: object, type_name: str = "", *, name: str = "value", hook: Hook = None
+) -> tuple[Any, bytes | None]:
     """Encode a value as an Any, and a payload if the value is bytes.
 
     `type_name` replaces the name of the inferred type, but not the JSON. Raises Invalid (a ValueError) if the
@@ -88,19 +96,19 @@ def encode(value: object, type_name: str = "", *, name: str = "value") -> tuple[
         return _NULL if not type_name else _any(type_name, "null"), None
     try:
         if type(value) not in _JSON_TYPES:
-            value = _simplified(value)
+            value = simplified(value)
             if isinstance(value, (bytes, bytearray, memoryview)):
                 return Any(type_url=URL_PREFIX + (type_name or "bytes")), bytes(value)
-        inferred, text = _encode_top_level(value)
+        inferred, text = _encode_top_level(value, hook)
     except MisfitError as error:
         raise error.as_invalid(name) from error.__cause__
     return _any(type_name or inferred, text), None
 
 
-def encode_json(value: object, *, name: str = "value") -> bytes:
+def encode_json(value: object, *, name: str = "value", hook: Hook = None) -> bytes:
     """Encode a value as JSON only, for chunks of streams. Raises Invalid like `encode`."""
     try:
-        return _utf8(_json(value))
+        return _utf8(_json(value, hook))
     except MisfitError as error:
         raise error.as_invalid(name) from error.__cause__
 
@@ -111,7 +119,7 @@ def encode_item(item: object) -> Any:
     return encoded if payload is None else Any(type_url=URL_PREFIX + "map", value=encode_json(payload))
 
 
-def _encode_top_level(value: object) -> tuple[str, str]:
+def _encode_top_level(value: object, hook: Hook = None) -> tuple[str, str]:
     if value is None:
         return "null", "null"
     if isinstance(value, bool):
@@ -124,7 +132,7 @@ def _encode_top_level(value: object) -> tuple[str, str]:
         if math.isfinite(value):
             return "float", float.__repr__(value)
         return "float", f'"{_special_name(value)}"'
-    return "map" if isinstance(value, dict) else "list", _json(value)
+    return "map" if isinstance(value, dict) else "list", _json(value, hook)
 
 
 def _any(type_name: str, text: str) -> Any:
@@ -138,15 +146,15 @@ def _utf8(text: str) -> bytes:
         raise Invalid("a string contains half of a surrogate pair, which UTF-8 cannot encode") from None
 
 
-def _json(value: object) -> str:
-    plain = _plain(value, DEPTH_MAX)
+def _json(value: object, hook: Hook) -> str:
+    plain = _plain(value, DEPTH_MAX, hook)
     try:
         return _dump(plain)
     except ValueError as error:
         raise Invalid(f"an integer has more than {INTEGER_DIGITS_MAX} digits") from error
 
 
-def _simplified(value: object) -> object:
+def simplified(value: object) -> object:
     """Convert an object until it has a type that JSON has, or bytes."""
     for _ in range(DEPTH_MAX):
         if value is None or isinstance(value, _WIRE_TYPES):
@@ -155,7 +163,7 @@ def _simplified(value: object) -> object:
     raise _too_deep()
 
 
-def _plain(value: object, depth: int) -> Value:
+def _plain(value: object, depth: int, hook: Hook) -> Value:
     """Convert a value to JSON's types, at most `depth` levels deep."""
     if value is None or isinstance(value, (str, bool, int)):
         return value
@@ -164,31 +172,40 @@ def _plain(value: object, depth: int) -> Value:
     if depth == 0:
         raise _too_deep()
     if isinstance(value, (list, tuple)):
-        return _plain_list(value, depth - 1)
+        return _plain_list(value, depth - 1, hook)
     if isinstance(value, dict):
-        return _plain_map(value, depth - 1)
+        return _plain_map(value, depth - 1, hook)
     if isinstance(value, (bytes, bytearray, memoryview)):
         return {_BYTES_TAG: base64.b64encode(value).decode()}
-    return _plain(form(value), depth - 1)
+    marked = None if hook is None else hook(value)
+    return _plain(form(value), depth - 1, hook) if marked is None else marked
 
 
-def _plain_list(items: Sequence[Value], depth: int) -> list[Value]:
+def mark_array(value: object) -> Value:
+    """The hook with which nested arrays get their marker instead of becoming lists."""
+    raw = _arrays.raw(_arrays.from_tensor(value))
+    if raw is None:
+        return None
+    return {_ARRAY_TAG: {"dtype": raw.dtype, "shape": raw.shape, "data": base64.b64encode(raw.data).decode()}}
+
+
+def _plain_list(items: Sequence[Value], depth: int, hook: Hook) -> list[Value]:
     plain: list[Value] = []
     try:
         for item in items:
-            plain.append(item if type(item) in _UNCHANGED else _plain(item, depth))  # noqa: PERF401
+            plain.append(item if type(item) in _UNCHANGED else _plain(item, depth, hook))  # noqa: PERF401
     except MisfitError as error:
         error.add_step(len(plain))
         raise
     return plain
 
 
-def _plain_map(items: dict[Value, Value], depth: int) -> dict[str, Value]:
+def _plain_map(items: dict[Value, Value], depth: int, hook: Hook) -> dict[str, Value]:
     plain: dict[str, Value] = {}
     for key, item in items.items():
         text = key if isinstance(key, str) else _key(key)
         try:
-            plain[_escaped(text)] = item if type(item) in _UNCHANGED else _plain(item, depth)
+            plain[_escaped(text)] = item if type(item) in _UNCHANGED else _plain(item, depth, hook)
         except MisfitError as error:
             error.add_step(text)
             raise
@@ -198,14 +215,16 @@ def _plain_map(items: dict[Value, Value], depth: int) -> dict[str, Value]:
 
 
 def _key(key: object) -> str:
-    simple = _simplified(key)
+    simple = simplified(key)
     if simple is None or isinstance(simple, (str, bool, int, float)):
         return simple if isinstance(simple, str) else _encode_top_level(simple)[1].strip('"')
     raise MisfitError(f"has a key of type {name_of(type(key))}", "use strings or numbers")
 
 
 def _escaped(key: str) -> str:
-    if key.startswith(_PREFIX) and (key in (_FLOAT_TAG, _BYTES_TAG) or key.startswith(_ESCAPED_PREFIX)):
+    if key.startswith(_PREFIX) and (
+        key in (_FLOAT_TAG, _BYTES_TAG, _ARRAY_TAG) or key.startswith(_ESCAPED_PREFIX)
+    ):
         return _ESCAPED_PREFIX + key[len(_PREFIX) :]
     return key
 
@@ -422,6 +441,10 @@ def _untagged(decoded: dict[str, Value]) -> Value:
                 return base64.b64decode(content, validate=True)
             except binascii.Error:
                 return decoded
+        if key == _ARRAY_TAG and isinstance(content, dict) and content.keys() == {"dtype", "shape", "data"}:
+            with contextlib.suppress(ValueError, TypeError):
+                payload = base64.b64decode(content["data"], validate=True)
+                return _arrays.read(_arrays.describe({**content, "type": "list"}, len(payload)), payload)
         if key == _content.TAG and isinstance(content, list) and all(map(_content.is_block, content)):
             return _content.Content(*content)
     if any(key.startswith(_ESCAPED_PREFIX) for key in decoded):

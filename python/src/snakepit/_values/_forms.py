@@ -1,13 +1,14 @@
 """Converts objects of Python types that JSON does not have to simpler values, their forms.
 
 Used for arguments, results and chunks of tools, and for variables. docs/reference/values.md has the table for
-users. `_library_forms` knows types outside the standard library. `_annotations` converts in the other
+users. `_library_forms` knows types outside the standard library. `_readers` converts in the other
 direction, if a tool's parameter is annotated with the type.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import functools
 import os
 from collections.abc import Mapping, Sequence, Set, ValuesView
 from datetime import timedelta
@@ -33,6 +34,9 @@ def form(value: Any) -> Any:
     """
     if isinstance(value, Enum):
         return value.value
+    kind: Any = type(value)
+    if _is_plain_model(kind):
+        return _library_forms.form(value)
     if isinstance(value, _TEXTS):
         return str(value)
     if isinstance(value, os.PathLike):
@@ -54,6 +58,12 @@ def has_form(kind: type) -> bool:
     """Whether instances of a class have a form, apart from their content."""
     known = (*_TEXTS, *_OTHERS)
     return issubclass(kind, known) or dataclasses.is_dataclass(kind) or _library_forms.has_form(kind)
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_plain_model(kind: type) -> bool:
+    """Lists of models are common, and the checks for abstract classes are slow."""
+    return hasattr(kind, "__pydantic_root_model__") and not issubclass(kind, _OTHERS)
 
 
 def _sorted(items: set[Any] | frozenset[Any]) -> list[Any]:

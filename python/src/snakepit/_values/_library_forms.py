@@ -9,7 +9,7 @@ import operator
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from snakepit._values import _dates, _tables
+from snakepit._values import _dates, _models, _tables
 from snakepit._values._misfit import MisfitError, name_of
 
 # In this order: pydantic's models and URLs; a class's own method; pandas; arrays and tensors; polars; dates
@@ -23,6 +23,8 @@ _CONVERTERS: Final = ("to_pylist", "collect", "toarray", "json")
 def form(value: Any) -> Any:
     """Convert an object to a value of a simpler type. Raises MisfitError if this is not possible."""
     kind = type(value)
+    if hasattr(kind, "__pydantic_root_model__"):
+        return _call(value, "model_dump", _models.python_form)
     if kind.__module__ == "numpy" and hasattr(value, "dtype"):
         value = _dates.listable(value)
     if _tables.is_scalar(kind):
@@ -41,10 +43,15 @@ def form(value: Any) -> Any:
     return fields
 
 
+def has_method(kind: type) -> bool:
+    """Whether a class decides its form itself."""
+    return any(hasattr(kind, name) for name in _METHODS)
+
+
 def has_form(kind: type) -> bool:
     """Whether instances of a class have a form, apart from their content."""
-    names = (*_METHODS, "__attrs_attrs__", "__struct_encode_fields__", "toDict")
-    return any(hasattr(kind, name) for name in names) or _tables.is_scalar(kind)
+    names = ("__attrs_attrs__", "__struct_encode_fields__", "toDict")
+    return has_method(kind) or any(hasattr(kind, name) for name in names) or _tables.is_scalar(kind)
 
 
 def misfit(kind: type) -> MisfitError:

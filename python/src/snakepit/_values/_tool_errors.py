@@ -11,6 +11,8 @@ from snakepit._values._redaction import redact
 from snakepit.errors import ToolError
 
 HINT_CHARS_MAX: Final = 16 * 1024
+# The details of an error in the arguments, after which the tool did not start.
+REJECTED_ARGUMENTS: Final = {"stage": "arguments"}
 
 
 def explain(message: Message, error: BaseException) -> None:
@@ -24,10 +26,10 @@ def explain(message: Message, error: BaseException) -> None:
     message.details.update(problem.details)
 
 
-def read(message: Message) -> ToolError:
+def read(message: Message, *, is_only_attempt: bool = False) -> ToolError:
     """The exception for a message of any release."""
     is_kind = message.kind in _library_errors.KINDS
-    return ToolError(
+    error = ToolError(
         message.type,
         message.message,
         message.traceback,
@@ -35,3 +37,5 @@ def read(message: Message) -> ToolError:
         hint=message.hint or ("" if is_kind else message.kind),
         details=message.details,
     )
+    error.maybe_done = not (is_only_attempt and REJECTED_ARGUMENTS.items() <= error.details.items())
+    return error

@@ -1,6 +1,7 @@
 """Encodes and decodes arguments and results of tools. A single array travels as raw bytes, as type `list`.
 
-Receivers that do not accept raw arrays get lists of lists instead. Arrays inside lists and maps become lists.
+Receivers that do not accept raw arrays get lists of lists instead. Arrays inside lists and maps become lists,
+unless the caller has asked for `arrays`.
 """
 
 from __future__ import annotations
@@ -19,20 +20,20 @@ from snakepit.errors import Invalid
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes, dict, list, tuple))
 
 
-def encode(value: object, *, name: str = "value") -> tuple[Any, bytes | None]:
+def encode(value: object, *, name: str = "value", hook: _encoding.Hook = None) -> tuple[Any, bytes | None]:
     """Encode a value as an Any and an optional payload.
 
     Raises Invalid if the value contains an object that cannot be converted. The message calls the value
     `name`.
     """
     raw = None if type(value) in _PLAIN else raw_array(value)
-    return _encoding.encode(value, name=name) if raw is None else raw
+    return _encoding.encode(value, name=name, hook=hook) if raw is None else raw
 
 
-def encode_result(value: object) -> tuple[Any, bytes | None]:
+def encode_result(value: object, *, arrays: bool = False) -> tuple[Any, bytes | None]:
     """Encode a result. Raises Invalid like `encode`, unless the pool wants markers for such objects."""
     try:
-        return encode(value, name="result")
+        return encode(value, name="result", hook=_encoding.mark_array if arrays else None)
     except Invalid:
         if _unserializable.DETAIL not in os.environ:
             raise

@@ -1,1 +1,1 @@
-"""JSON Schemas of the arguments of tools. They describe what `_annotations` accepts."""
+"""JSON Schemas of tools. They describe what `_readers` accepts, and what `_results` sends."""

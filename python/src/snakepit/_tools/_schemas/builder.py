@@ -1,14 +1,11 @@
-"""Makes the schema of a tool's arguments from their annotations."""
+"""Makes the schemas of a tool's arguments and of its result from their annotations."""
 
 from __future__ import annotations
 
-import collections
 import dataclasses
 import json
 import re
-import typing
-from collections import abc
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -18,10 +15,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from snakepit._tools import _docstrings, _pydantic_fields
-from snakepit._tools._conversion import UNIONS
-from snakepit._tools._schemas import keywords, libraries, members
+from snakepit._tools._schemas import keywords, libraries
 from snakepit._tools._schemas.keywords import Schema
-from snakepit._tools._schemas.members import NO_DEFAULT, Member
+from snakepit._tools._types import COMPUTED, NO_DEFAULT, Field, Type
+from snakepit._values import _models
+from snakepit._values._library_forms import has_method
 
 # Inserted definitions can multiply. A parameter that needs more of them allows any value.
 _DEFINITIONS_MAX: Final = 500
@@ -57,137 +55,160 @@ _TABLES: Final[dict[str, Schema]] = {
     "polars.DataFrame": _FRAME,
     "polars.Series": _ARRAY,
 }
-_SETS: Final = (set, frozenset, abc.Set, abc.MutableSet)
-_LISTS: Final = (list, collections.deque, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
-_MAPS: Final = (dict, abc.Mapping, abc.MutableMapping, collections.OrderedDict, collections.defaultdict)
-# They say nothing about the values of their type.
-_QUALIFIERS: Final = ("Required", "NotRequired", "ReadOnly", "Final")
 
 
-def schema_of_arguments(parameters: Iterable[Member], others: Member | None) -> Schema:
+class _UnknownError(Exception):
+    """Callers may get other JSON than the schema would describe."""
+
+
+def schema_of_arguments(parameters: list[Field], others: Field | None, *, typed: bool = False) -> Schema:
     """The schema of an object with these parameters. `others` is the parameter `**kwargs`.
 
     Raises nothing: a parameter whose type cannot be described allows any value.
     """
-    builder = _Builder()
+    builder = _Builder(typed=typed)
     schema = _object(parameters, builder.parameter)
     schema["additionalProperties"] = others is not None and (builder.parameter(others) or True)
-    return {**schema, "$defs": builder.definitions} if builder.definitions else schema
+    return builder.with_definitions(schema)
 
 
-def _object(parts: Iterable[Member], describe: Callable[[Member], Schema]) -> Schema:
-    parts = list(parts)
-    return {
-        "type": "object",
-        "properties": {member.name: describe(member) for member in parts},
-        "required": [member.name for member in parts if member.default is NO_DEFAULT],
-    }
+def schema_of_result(parsed: Type, *, typed: bool) -> Schema:
+    """The schema of a result in a pool with or without typed results; empty if it is not known."""
+    builder = _Builder(typed=typed, is_result=True)
+    return builder.with_definitions(builder.parameter(Field("", parsed, parsed)))
 
 
 class _Builder:
     """Describes the types of one tool. Only recursive types get `definitions`, as few clients follow them."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, typed: bool, is_result: bool = False) -> None:
+        self._typed, self._is_result = typed, is_result
         self.definitions: dict[str, Schema] = {}
         # The types that are being described, and the names of those that contain themselves.
         self._open: set[object] = set()
         self._names: dict[object, str] = {}
         self._inserted = 0
 
-    def parameter(self, member: Member) -> Schema:
+    def with_definitions(self, schema: Schema) -> Schema:
+        """The schema with all that it refers to."""
+        return {**schema, "$defs": self.definitions} if self.definitions else schema
+
+    def parameter(self, field: Field) -> Schema:
         """The schema of a parameter of the tool."""
         before = dict(self.definitions), dict(self._names)
         self._open, self._inserted = set(), 0
         try:
-            schema = self._member(member)
+            schema = self._field(field)
             # The schema of a library can contain anything, such as an example with NaN.
             json.dumps([schema, self.definitions], allow_nan=False, ensure_ascii=False).encode()
         except Exception:
             # Annotations can run any code, and the tool works without a schema.
             self.definitions, self._names = before
-            return keywords.with_description({}, member.description)
+            return keywords.with_description({}, field.description)
         return schema
 
-    def _member(self, member: Member) -> Schema:
-        schema = self._hint(member.hint)
-        if member.default is None:
+    def _field(self, field: Field) -> Schema:
+        # Arguments with type variables are not converted, so they are not checked either.
+        schema = self._type(field.type if self._is_result else field.declared)
+        if field.default is None:
             # As in `limit: int = None`.
             schema = _any_of([schema, _NULL])
-        schema = keywords.with_description(schema, member.description)
-        if member.is_ignored:
+        schema = keywords.with_description(schema, field.description)
+        if field.is_ignored:
             return {**schema, "readOnly": True}
-        has_value = member.default is not NO_DEFAULT and member.default is not members.COMPUTED
-        return keywords.with_default(schema, member.default) if has_value else schema
+        has_value = field.default is not NO_DEFAULT and field.default is not COMPUTED
+        return keywords.with_default(schema, field.default) if has_value else schema
 
-    def _hint(self, hint: Any) -> Schema:
-        origin, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
-        if origin is typing.Annotated:
-            schema = self._library(hint) or keywords.with_limits(self._hint(inner[0]), inner[1:])
-            return keywords.with_description(schema, _pydantic_fields.description_of(hint))
-        if origin in UNIONS:
-            return _any_of([self._hint(member) for member in inner])
-        if origin is typing.Literal:
-            return keywords.enumeration(inner)
-        if isinstance(origin, type):
-            return self._container(origin, inner) or self._class(origin)
-        if inner and getattr(origin, "_name", "") in _QUALIFIERS:
-            return self._hint(inner[0])
-        if isinstance(hint, dataclasses.InitVar):
-            return self._hint(hint.type)
-        if type(origin).__name__ == "TypeAliasType":
-            return self._named(origin, origin.__name__, lambda: self._hint(origin.__value__))
-        # A NewType or a TypeVar stands for another type.
-        other = getattr(hint, "__supertype__", None) or getattr(hint, "__bound__", None)
-        return _NULL if hint is None else {} if other is None else self._hint(other)
+    def _type(self, parsed: Type) -> Schema:
+        match parsed.kind:
+            case "any" | "unknown":
+                return self._type(parsed.args[0]) if parsed.args else {}
+            case "annotated":
+                # Nothing checks the limits of a result.
+                limits = () if self._is_result else parsed.inner[1:]
+                own = self._library(parsed.hint) if limits else None
+                schema = own or keywords.with_limits(self._type(parsed.args[0]), limits)
+                return keywords.with_description(schema, _pydantic_fields.description_of(parsed.hint))
+            case "alias" if parsed.args:
+                return self._type(parsed.target())
+            case "alias":
+                target = parsed.target(declared=not self._is_result)
+                return self._named(self._key(parsed), parsed.origin.__name__, lambda: self._type(target))
+            case "union":
+                return _any_of([self._type(member) for member in parsed.args])
+            case "literal":
+                return keywords.enumeration(parsed.inner)
+            case "tuple":
+                return _tuple([self._type(item) for item in parsed.args], len(parsed.args))
+            case "list":
+                is_unique = parsed.cls in (set, frozenset) and not self._is_result
+                return {"type": "array", "items": self._type(parsed.args[0])} | (
+                    {"uniqueItems": True} if is_unique else {}
+                )
+            case "map":
+                return self._map(*parsed.args)
+            case "record" | "model" | "struct":
+                return self._with_fields(parsed)
+        return self._class(parsed)
 
-    def _container(self, kind: type, inner: tuple[Any, ...]) -> Schema | None:
-        if kind is tuple and inner and ... not in inner:
-            items = [self._hint(item) for item in inner]
-            return {**_ARRAY, "prefixItems": items, "minItems": len(items), "maxItems": len(items)}
-        if kind is tuple or kind in _LISTS or kind in _SETS:
-            unique = {"uniqueItems": True} if kind in _SETS else {}
-            return {"type": "array", "items": self._hint(inner[0]) if inner else {}, **unique}
-        if kind is collections.Counter:
-            return self._map(inner[0] if inner else Any, int)
-        return self._map(*(inner or (Any, Any))) if kind in _MAPS else None
+    def _key(self, parsed: Type) -> Any:
+        """Only in results, the variants of a generic type have different schemas."""
+        return parsed if self._is_result else parsed.origin
 
-    def _map(self, key: Any, item: Any) -> Schema:
-        schema: Schema = {"type": "object", "additionalProperties": self._hint(item) or True}
+    def _map(self, key: Type, item: Type) -> Schema:
+        schema: Schema = {"type": "object", "additionalProperties": self._type(item) or True}
         # The keys of JSON are text.
-        names = self._hint(key)
+        names = {} if self._is_result else self._type(key)
         if names.get("type") == "integer":
             schema["propertyNames"] = {"pattern": "^-?[0-9]+$"}
         elif names.get("type") == "string" and len(names) > 1 and "contentEncoding" not in names:
             schema["propertyNames"] = names
         return schema
 
-    def _class(self, kind: type) -> Schema:
+    def _class(self, parsed: Type) -> Schema:
+        kind = parsed.origin
         if issubclass(kind, Enum) and not issubclass(kind, Flag):
             values = keywords.enumeration(list(kind))
             return values and {**values, "title": kind.__name__}
-        if members.has_fields(kind):
-            return self._named(kind, kind.__name__, lambda: self._fields(kind))
-        if (schema := self._library(kind)) is not None:
+        if self._is_result and issubclass(kind, Decimal):
+            return {"type": "string"}
+        # As a result, another class has its own form, whatever it tells pydantic.
+        is_described = not self._is_result or parsed.name.startswith("pydantic")
+        if is_described and (schema := self._library(kind)) is not None:
             return schema
-        table = _TABLES.get(f"{kind.__module__.partition('.')[0]}.{kind.__name__}", {})
+        table = _TABLES.get(parsed.name, {})
         return next((schema for base, schema in _SCALARS.items() if issubclass(kind, base)), table)
 
-    def _fields(self, kind: type) -> Schema:
+    def _with_fields(self, parsed: Type) -> Schema:
+        kind, is_untyped_result = parsed.origin, self._is_result and not self._typed
+        if is_untyped_result and not _has_usual_form(parsed):
+            raise _UnknownError
+        is_own = not is_untyped_result if parsed.kind == "struct" else self._typed and parsed.is_pydantic
+        if parsed.kind == "model" or is_own:
+            return self._library(kind) or {}
+        return self._named(self._key(parsed), kind.__name__, lambda: self._fields(parsed))
+
+    def _fields(self, parsed: Type) -> Schema:
+        kind = parsed.origin
         # Python writes the signature into the docstring of a class that has none.
         text = vars(kind).get("__doc__") or ""
-        docstring = _docstrings.parse("" if text.startswith(f"{kind.__name__}(") else text)
-        schema = _object(members.of_class(kind, docstring.parameters), self._member)
-        schema["title"] = kind.__name__
-        if not members.is_typed_dict(kind):
+        description, texts = _docstrings.parse("" if text.startswith(f"{kind.__name__}(") else text)
+        fields = [
+            dataclasses.replace(field, description=field.description or texts.get(field.name, ""))
+            for field in parsed.fields
+            if field.is_sent or not self._is_result
+        ]
+        schema = {**_object(fields, self._field), "title": kind.__name__}
+        if not parsed.is_typed_dict and not self._is_result:
             schema["additionalProperties"] = False
-        if members.is_named_tuple(kind):
-            items = list(schema["properties"].values())
-            lengths = {"minItems": len(schema["required"]), "maxItems": len(items)}
-            schema = {"anyOf": [schema, {**_ARRAY, "prefixItems": items, **lengths}]}
-        return keywords.with_description(schema, docstring.description)
+        if parsed.is_named_tuple:
+            items = _tuple(list(schema["properties"].values()), len(schema["required"]))
+            schema = items if self._is_result else {"anyOf": [schema, items]}
+        return keywords.with_description(schema, description)
 
     def _library(self, hint: Any) -> Schema | None:
-        schema = libraries.schema_of(hint)
+        options = {"mode": "serialization", "by_alias": self._typed} if self._is_result else {}
+        schema = libraries.schema_of(hint, **options)
         if schema is None:
             return None
 
@@ -218,6 +239,26 @@ class _Builder:
         if key in self._names:
             self.definitions[self._names[key]] = schema
         return schema
+
+
+def _object(fields: list[Field], describe: Callable[[Field], Schema]) -> Schema:
+    return {
+        "type": "object",
+        "properties": {field.name: describe(field) for field in fields},
+        "required": [field.name for field in fields if field.default is NO_DEFAULT],
+    }
+
+
+def _tuple(items: list[Schema], required: int) -> Schema:
+    return {**_ARRAY, "prefixItems": items, "minItems": required, "maxItems": len(items)}
+
+
+def _has_usual_form(parsed: Type) -> bool:
+    """Whether `_forms` gives an instance the JSON that the fields of its class describe."""
+    if parsed.kind != "model":
+        return dataclasses.is_dataclass(parsed.origin) or not has_method(parsed.origin)
+    is_overridden = not parsed.origin.model_dump.__module__.startswith("pydantic")
+    return not is_overridden and "own_json" not in _models.traits(parsed.origin)
 
 
 def _any_of(schemas: list[Schema]) -> Schema:

@@ -24,8 +24,11 @@ _DROPPED: Final = ("title", "discriminator", "$defs", "$ref")
 _CLASS: Final = "x-snakepit-class"
 
 
-def schema_of(hint: Any) -> Schema | None:
-    """The schema that a library makes for a type, with references; None if no library validates the type."""
+def schema_of(hint: Any, **options: Any) -> Schema | None:
+    """The schema that a library makes for a type, with references; None if no library validates the type.
+
+    The options are those of pydantic's `json_schema`.
+    """
     if isinstance(getattr(hint, "__struct_encode_fields__", None), tuple):
         schema = dict(sys.modules["msgspec"].json.schema(hint, schema_hook=lambda _: {}))
         for name, definition in schema.get("$defs", {}).items():
@@ -33,11 +36,13 @@ def schema_of(hint: Any) -> Schema | None:
         return schema
     # The objects inside `Annotated` can change which input is valid, as in `Base64Bytes`.
     parts = getattr(hint, "__metadata__", (hint,))
-    hooks = ("__get_pydantic_core_schema__", "__get_pydantic_json_schema__")
+    hooks = ("__pydantic_validator__", "__get_pydantic_core_schema__", "__get_pydantic_json_schema__")
     if "pydantic" not in sys.modules or not any(hasattr(part, hook) for part in parts for hook in hooks):
         return None
     try:
-        return dict(sys.modules["pydantic"].TypeAdapter(hint).json_schema(schema_generator=_generator()))
+        return dict(
+            sys.modules["pydantic"].TypeAdapter(hint).json_schema(schema_generator=_generator(), **options)
+        )
     except Exception:
         # pydantic does not know the type, so it does not validate the argument either.
         return None

@@ -1,44 +1,120 @@
-"""Creates arrays and tables for parameters that are annotated with them. `_tables` describes the forms."""
+"""Creates arrays and tables for values that are annotated with them. `_tables` describes the forms."""
 
 from __future__ import annotations
 
+import functools
 import re
 import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from snakepit._tools._conversion import Reader, checked
+from snakepit._tools._conversion import Reader, checked, map_parts
+from snakepit._tools._types import Type, parse
+from snakepit._values._argument_types import EACH, TypedList
+from snakepit._values._arrays import DTYPES
 from snakepit._values._tables import TIGHT
 
 _WHOLE: Final = re.compile(r"0|-?[1-9]\d*", re.ASCII)
 
 
-def reader_of(kind: type) -> Reader | None:
-    """The function that creates an array of numpy or a table of pandas or polars; None for other types."""
+def maker_of(parsed: Type) -> Reader | None:
+    """The function that creates an array, a tensor, or a table of pandas or polars; None for other types."""
     makers: dict[str, Callable[[Any], Any]] = {
         "numpy.ndarray": _array,
+        "torch.Tensor": _tensor,
         "pandas.DataFrame": _frame,
         "pandas.Series": _series,
         "pandas.Index": _index,
-        "polars.DataFrame": kind,
-        "polars.Series": kind,
+        "polars.DataFrame": parsed.origin,
+        "polars.Series": parsed.origin,
     }
-    make = makers.get(f"{kind.__module__.partition('.')[0]}.{kind.__name__}")
-    return None if make is None else checked(kind, make)
+    return checked(parsed.origin, makers[parsed.name]) if parsed.name in makers else None
+
+
+def dtype_of(parsed: Type) -> Any:
+    """The dtype that the annotation of an array names; None if it allows several."""
+    numpy = sys.modules.get("numpy")
+    dtype = (*parse(parsed.inner[-1]).inner, None)[0] if parsed.inner else None
+    return dtype if numpy is not None and dtype in numpy.sctypeDict.values() else None
+
+
+def cast(array: Any, dtype: Any) -> Any:
+    """An array with this dtype. Floats are rounded, but other changes of a value raise ValueError."""
+    numpy = sys.modules["numpy"]
+    if dtype is numpy.timedelta64 and array.dtype.kind != "m":
+        return _durations(array)
+    with numpy.errstate(all="ignore"):
+        typed = array.astype(dtype, copy=False)
+    if typed is not array and typed.dtype.kind in "biu" and not numpy.array_equal(typed, array):
+        raise ValueError("a value would change")
+    return typed
+
+
+def at_arrays(
+    parsed: Type, value: Any, convert: Callable[[Type, list[Any], Any], Any], dtypes: Any = None
+) -> Any:
+    """A value of JSON in which the lists that stand for arrays are converted.
+
+    `convert` also gets their types, and what `_argument_types.dtypes_in` has said about them.
+    """
+    if "array" not in parsed.kinds or not isinstance(value, (list, dict)):
+        return value
+    known = dtypes if isinstance(dtypes, dict) else {}
+
+    def convert_part(outer: Type, key: int | str, item: Any) -> Any:
+        return at_arrays(outer.at(key), item, convert, known.get(str(key), known.get(EACH)))
+
+    for choice in parsed.choices:
+        if choice.kind == "array" and isinstance(value, list):
+            is_list = any(
+                other.kind in ("list", "any") and "array" not in other.kinds for other in parsed.choices
+            )
+            return value if is_list else convert(choice, value, dtypes)
+        if choice.root is not None:
+            return at_arrays(choice.root, value, convert, dtypes)
+        value = map_parts(value, functools.partial(convert_part, choice))
+    return value
+
+
+def with_dtypes(parsed: Type, value: Any, dtypes: Any) -> Any:
+    """A value of JSON in which the lists that stand for arrays have the dtypes of their sender."""
+
+    def mark(_: Type, items: list[Any], dtype: Any) -> Any:
+        typed = TypedList(items)
+        typed.types = dtype
+        return typed if isinstance(dtype, str) else items
+
+    return at_arrays(parsed, value, mark, dtypes)
 
 
 def _array(value: Any) -> Any:
-    numpy = sys.modules["numpy"]
     if isinstance(value, str):
         raise TypeError("it is text")
     if not isinstance(value, list):
         # As in Python, functions of numpy accept other values in place of arrays.
         return value
     dtype = getattr(value, "types", "")
-    if not dtype.startswith("timedelta64"):
-        return numpy.array(value, dtype or None)
+    if dtype.startswith("timedelta64"):
+        return _durations(value).astype(dtype)
+    return sys.modules["numpy"].array(value, dtype or None)
+
+
+def _durations(seconds: Any) -> Any:
+    numpy = sys.modules["numpy"]
     with numpy.errstate(invalid="ignore"):  # NaN becomes a missing duration.
-        return (numpy.array(value, float) * 1e9).round().astype("m8[ns]").astype(dtype)
+        return (numpy.array(seconds, float) * 1e9).round().astype("m8[ns]")
+
+
+def _tensor(value: Any) -> Any:
+    torch = sys.modules["torch"]
+    if type(value).__name__ != "ndarray" and not isinstance(value, list):
+        return value
+    name = getattr(value, "types", "")
+    try:
+        # This copies the array, which is read-only.
+        return torch.tensor(value, dtype=getattr(torch, name, None) if name in DTYPES else None)
+    except (TypeError, ValueError):
+        return value  # For example, a tool can pad rows of different lengths itself.
 
 
 def _index(value: Any) -> Any:

@@ -1,0 +1,137 @@
+"""Lets pydantic serialize its models. pydantic is not imported here, because a model exists only if it is."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Literal
+
+# What a model has at any depth:
+# - `strict`, `closed`: it refuses values of other types, or unknown keys.
+# - `code`: validators, which can change their input.
+# - `binary`: a field that can have bytes or an array.
+# - `encoded`: a field such as `Base64Bytes`.
+# - `own_json`: its JSON differs from what `python_form` becomes, apart from aliases.
+Trait = Literal["strict", "closed", "code", "binary", "encoded", "own_json"]
+
+_SEQUENCES: Final = (list, tuple, set, frozenset, deque)
+_SCALARS: Final = frozenset((type(None), bool, int, float, str))
+_JSON_SETTINGS: Final = ("ser_json_bytes", "ser_json_temporal", "serialize_by_alias")
+
+
+@functools.lru_cache(maxsize=4096)
+def traits(owner: Any) -> frozenset[Trait]:
+    """What the core schema of a class or `TypeAdapter` says."""
+    schema = getattr(owner, "__pydantic_core_schema__", None) or getattr(owner, "core_schema", {})
+    found: set[Trait] = set()
+    waiting: list[Any] = [dict(schema)]
+    seen: set[int] = set()
+    while waiting:
+        node = waiting.pop()
+        if id(node) in seen or not isinstance(node, (dict, list, tuple)):
+            continue
+        seen.add(id(node))
+        if isinstance(node, dict) and isinstance(node.get("type"), str):
+            found.update(_own_traits(node))
+            waiting += [part for key, part in node.items() if key not in ("default", "metadata")]
+        else:
+            waiting += node.values() if isinstance(node, dict) else node
+    return frozenset(found)
+
+
+def _own_traits(node: dict[str, Any]) -> Iterator[Trait]:
+    kind, config, function = node["type"], node.get("config") or {}, node.get("function")
+    extra = node.get("extra_behavior") or config.get("extra_fields_behavior")
+    is_foreign = not (getattr(function, "__module__", None) or "").startswith("pydantic")
+    is_for_json = callable(function) and is_foreign and node.get("when_used", "").startswith("json")
+    has: dict[Trait, Any] = {
+        "strict": node.get("strict") or config.get("strict"),
+        "closed": extra == "forbid",
+        "code": kind.startswith("function") or node.get("custom_init") or node.get("post_init"),
+        "binary": kind in ("bytes", "any", "is-instance", "function-plain") or extra == "allow",
+        "encoded": is_encoder(getattr(function, "__self__", None)),
+        "own_json": is_for_json or kind == "timedelta" or any(map(config.get, _JSON_SETTINGS)),
+    }
+    return (trait for trait, is_so in has.items() if is_so)
+
+
+def is_encoder(item: object) -> bool:
+    """Whether an object inside `Annotated` is that of `Base64Bytes` or a similar type."""
+    module = sys.modules.get("pydantic.types")
+    return module is not None and isinstance(item, module.EncodedBytes)
+
+
+def python_form(model: Any) -> Any:
+    """The result of `model_dump`, with text for fields such as `Base64Bytes`, which it has encoded."""
+    dumped, kind = model.model_dump(), model.__class__
+    return _with_leaves(dumped, model, lambda leaf: leaf) if "encoded" in traits(kind) else dumped
+
+
+def json_form(kind: Any, model: Any, fallback: Callable[[Any], Any]) -> Any:
+    """The JSON of an instance as its base class `kind` describes it, but with bytes and arrays as they are.
+
+    `fallback` converts the objects that pydantic does not know.
+    """
+    # pydantic's warnings quote values.
+    dump = functools.partial(kind.__pydantic_serializer__.to_python, model, by_alias=True, warnings=False)
+    fields = _attributes(model) if "binary" in traits(kind) else {}
+    binary = {name for name, item in fields.items() if next(_binaries(item), None) is not None}
+    if not binary:
+        return dump(mode="json", fallback=fallback)
+    convert = functools.partial(sys.modules["pydantic_core"].to_jsonable_python, fallback=fallback)
+    dumped = _with_leaves(dump(), model, convert)
+    if getattr(kind, "__pydantic_root_model__", False) or kind.__pydantic_decorators__.model_serializers:
+        return dumped
+    # The other fields can have serializers that apply only to JSON.
+    return dumped | dump(
+        mode="json", fallback=fallback, exclude=binary | set(kind.__pydantic_decorators__.computed_fields)
+    )
+
+
+def _attributes(value: Any) -> dict[str, Any]:
+    """The fields of a model or dataclass, unless it has its own encoding for bytes."""
+    kind = type(value)
+    if hasattr(kind, "__pydantic_root_model__"):
+        has_encoding = kind.model_config.get("ser_json_bytes", "utf8") != "utf8"
+        return {} if has_encoding else {**vars(value), **(value.__pydantic_extra__ or {})}
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return {field.name: getattr(value, field.name, None) for field in fields}
+
+
+def _is_binary(value: object) -> bool:
+    return isinstance(value, (bytes, bytearray)) or type(value).__name__ in ("ndarray", "Tensor")
+
+
+def _binaries(value: Any) -> Iterator[Any]:
+    """The bytes and arrays in a value."""
+    if _is_binary(value):
+        yield value
+    elif type(value) not in _SCALARS:
+        is_map = isinstance(value, dict)
+        items = value if isinstance(value, _SEQUENCES) else (value if is_map else _attributes(value)).values()
+        for item in items:
+            if type(item) not in _SCALARS:
+                yield from _binaries(item)
+
+
+def _with_leaves(dumped: Any, model: Any, convert: Callable[[Any], Any]) -> Any:
+    """A dump with converted leaves. Bytes that the model does not hold are text from a serializer."""
+    held = set(map(id, _binaries(model)))
+
+    def visit(value: Any) -> Any:
+        if type(value) in _SCALARS:
+            return value
+        if isinstance(value, dict):
+            return {key: visit(item) for key, item in value.items()}
+        if isinstance(value, (list, tuple, deque)):
+            return list(map(visit, value))
+        if isinstance(value, (set, frozenset)) and any(map(_is_binary, value)):
+            return set(map(visit, value))
+        if isinstance(value, bytes) and id(value) not in held and value.isascii():
+            return value.decode()
+        return value if _is_binary(value) else convert(value)
+
+    return visit(dumped)

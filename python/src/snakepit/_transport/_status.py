@@ -187,7 +187,9 @@ def from_status(
     if name == "not_found" or (code is grpc.StatusCode.NOT_FOUND and name not in _NAMED):
         return _not_found(text, trailers.get(MISSING, ""))
     if name == "tool":
-        return errors.ToolError(*_wording.exception_of_tool(text))
+        raised = errors.ToolError(*_wording.exception_of_tool(text))
+        raised.maybe_done = maybe_done is not False
+        return raised
     if size := _wording.too_large(text):
         return _too_large(*size)
     if code is grpc.StatusCode.UNAVAILABLE and (problem := _wording.certificate_problem(text)):

@@ -12,24 +12,24 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._client._transaction import TRANSACTIONS
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
-from snakepit._tools._annotations import parameter_readers
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._durable import DurableMetadata
 from snakepit._tools._false_options import warnings_for
+from snakepit._tools._readers import parameter_readers
+from snakepit._tools._results import Results
 from snakepit._tools._returns import misfit_of
 from snakepit._tools._tool import (
     ToolMetadata,
     accepts_no_session,
-    hints_of,
     is_atomic,
-    list_parameters,
     metadata_of,
     session_parameter,
     session_type,
 )
-from snakepit._tools._tool_spec import tool_spec
+from snakepit._tools._tool_spec import tool_spec, type_name
 from snakepit._tools._typed_arguments import Parameters
+from snakepit._tools._types import Signature
 from snakepit._values import _unserializable
 from snakepit.errors import Invalid
 
@@ -67,6 +67,8 @@ class Entry:
     is_serial: bool = False
     # Has the readers for typed calls.
     parameters: Parameters | None = None
+    signature: Signature | None = None
+    results: Results | None = None
 
     @property
     def is_atomic(self) -> bool:
@@ -87,7 +89,9 @@ def name_of_source(source: type | ModuleType) -> str:
     return f"{source.__module__}.{source.__qualname__}" if isinstance(source, type) else source.__name__
 
 
-def find_tools(source: type | ModuleType) -> tuple[dict[str, Entry], list[ToolSpec]]:
+def find_tools(
+    source: type | ModuleType, *, typed_results: bool = False
+) -> tuple[dict[str, Entry], list[ToolSpec]]:
     """The tools of a class or module, by name, and their descriptions for the node.
 
     Raises Invalid if two tools have the same name, or if the parameters of a tool are not known.
@@ -95,8 +99,10 @@ def find_tools(source: type | ModuleType) -> tuple[dict[str, Entry], list[ToolSp
     entries: dict[str, Entry] = {}
     specs: list[ToolSpec] = []
     for name, marked in _marked_functions(source).items():
-        entries[name] = _entry(marked)
-        specs.append(tool_spec(marked.function, replace(marked.metadata, name=name)))
+        signature = Signature(marked.function)
+        results = Results(name, signature, typed=typed_results)
+        entries[name] = _entry(marked, signature, results)
+        specs.append(tool_spec(signature, replace(marked.metadata, name=name), results))
     dispatcher = getattr(source, EXECUTE_TOOL, None)
     if isinstance(source, type) and callable(dispatcher) and metadata_of(dispatcher) is None:
         entries[EXECUTE_TOOL] = _dispatcher(dispatcher)
@@ -164,12 +170,12 @@ def _is_same(function: Any, other: Any) -> bool:
     return function is other or (isinstance(function, MethodType) and function == other)
 
 
-def _check_transaction(marked: _Marked) -> None:
+def _check_transaction(marked: _Marked, signature: Signature) -> None:
     """Raise Invalid if a tool cannot get the transaction that it has as a parameter."""
     function, name = marked.function, marked.attribute
     own = session_parameter(function)
-    for parameter, hint in hints_of(function).items():
-        if parameter not in (own, "return") and hint in TRANSACTIONS:
+    for parameter, field in signature.fields.items():
+        if parameter != own and field.type.plain.hint in TRANSACTIONS:
             raise Invalid(
                 f"the tool {name} has a transaction as its parameter {parameter}, which no caller can pass",
                 hint="name the parameter `session`",
@@ -182,17 +188,17 @@ def _check_transaction(marked: _Marked) -> None:
         )
 
 
-def _warn_of_result(marked: _Marked) -> None:
+def _warn_of_result(marked: _Marked, signature: Signature, results: Results) -> None:
     """Warn if a tool's annotation says that its result cannot be sent. The annotation may be wrong."""
-    misfit = misfit_of(marked.function)
+    misfit = misfit_of(signature, typed=results.typed)
     if misfit is not None and _unserializable.DETAIL not in os.environ:
         problem = misfit.as_invalid("its result")
         logger.warning("the tool %s may fail: by its annotation, %s", marked.attribute, problem)
 
 
-def _entry(marked: _Marked) -> Entry:
-    _check_transaction(marked)
-    _warn_of_result(marked)
+def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
+    _check_transaction(marked, signature)
+    _warn_of_result(marked, signature, results)
     function, metadata = marked.function, marked.metadata
     if not isinstance(metadata, DurableMetadata):
         # This is no `warnings.warn`, which ends programs that treat warnings as errors.
@@ -206,13 +212,17 @@ def _entry(marked: _Marked) -> Entry:
         supports_streaming=metadata.supports_streaming,
         session_parameter=session_parameter(function),
         session_type=session_type(function),
-        list_arguments=list_parameters(function),
-        readers=parameter_readers(function),
+        list_arguments=frozenset(
+            name for name, field in signature.fields.items() if type_name(field.type) == "list"
+        ),
+        readers=parameter_readers(signature),
         places=places_of(function),
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
-        parameters=Parameters(function),
+        parameters=Parameters(signature),
+        signature=signature,
+        results=results,
     )
 
 

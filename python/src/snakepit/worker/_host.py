@@ -9,6 +9,7 @@ import inspect
 import os
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from types import ModuleType
 from typing import Any, Final
 
@@ -36,10 +37,12 @@ _STACKS_INTERVAL_S: Final = 30.0
 class Host:
     """A loaded adapter: a class or a module."""
 
-    def __init__(self, source: type | ModuleType, *, instance: Instance | None, slots: int) -> None:
+    def __init__(
+        self, source: type | ModuleType, *, instance: Instance | None, slots: int, typed_results: bool = False
+    ) -> None:
         self.source = source
         self.is_class = isinstance(source, type)
-        self.entries, self.specs = find_tools(source)
+        self.entries, self.specs = find_tools(source, typed_results=typed_results)
         self._dispatcher = self.entries.get(EXECUTE_TOOL) if self.is_class else None
         if self._dispatcher is not None and not self._dispatcher.dispatches:
             self._dispatcher = None
@@ -51,6 +54,8 @@ class Host:
         lifetime = instance or getattr(source, "instance", "request") if self.is_class else "worker"
         self.per_worker = lifetime == "worker"
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
+        if self.expects_context:
+            self._ignore_result_types(typed_results)
         if self.expects_context or (isinstance(source, type) and issubclass(source, Adapter)):
             # Each of their methods can reach the session, so a signature does not show which tools use it.
             for spec in self.specs:
@@ -62,6 +67,17 @@ class Host:
                 f"instance cannot serve {slots} calls at the same time",
                 hint="use one instance per request, or one slot",
             )
+
+    def _ignore_result_types(self, typed_results: bool) -> None:
+        """An adapter that expects a context has its own encoding of results."""
+        if typed_results:
+            raise Invalid(
+                f"{self.name} was written for Snakepit for Elixir, so its results cannot be typed",
+                hint="remove typed_results from its pool",
+            )
+        self.entries = {name: replace(entry, results=None) for name, entry in self.entries.items()}
+        for spec in self.specs:
+            spec.output_schema_json = ""
 
     @property
     def name(self) -> str:
@@ -106,12 +122,17 @@ class Host:
 
 
 def load(
-    path: str, *, instance: Instance | None = None, slots: int = 1, concurrency: Concurrency | None = None
+    path: str,
+    *,
+    instance: Instance | None = None,
+    slots: int = 1,
+    concurrency: Concurrency | None = None,
+    typed_results: bool = False,
 ) -> Host:
     """Import `pkg.mod`, `pkg.mod.Class` or `pkg.mod:Class`. Raises Invalid if it fails or has no tools."""
     if "" not in sys.path:
         sys.path.insert(0, "")
-    host = Host(_import(path), instance=instance, slots=slots)
+    host = Host(_import(path), instance=instance, slots=slots, typed_results=typed_results)
     if concurrency == "thread":
         host.require_thread_safe()
     return host

@@ -8,6 +8,7 @@ point of the group `snakepit.interface`. It is loaded only for such adapters.
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Callable, Mapping
 from importlib.metadata import entry_points
 from typing import Any, Final
@@ -15,7 +16,7 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._tools import _typed_arguments
+from snakepit._tools import _arrays, _typed_arguments
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
 from snakepit._values import _argument_types, _chunks, _encoding, _tool_values
@@ -60,13 +61,43 @@ class Interface:
         """
         arguments, readers = _decode(call, entry), entry.readers
         if _typed_arguments.KEY in call.metadata and entry.parameters is not None:
-            readers = {**readers, **entry.parameters.readers(call.metadata[_typed_arguments.KEY])}
+            readers = {**readers, **entry.parameters.readers(call.metadata[_typed_arguments.KEY], readers)}
         if not readers:
             return arguments
+        for key in call.metadata:
+            name = key.removeprefix(_argument_types.DTYPES_PREFIX)
+            if name != key and name in readers and name in arguments and entry.signature is not None:
+                parsed, dtypes = entry.signature.fields[name].type, json.loads(call.metadata[key])
+                arguments[name] = _arrays.with_dtypes(parsed, arguments[name], dtypes)
         typed = _argument_types.attach(arguments, call.metadata, readers)
         arguments = convert(arguments, readers)
         _argument_types.detach(arguments, typed)
         return arguments
+
+    def encoder(
+        self, invocation: Invocation, *, item: bool = False
+    ) -> Callable[[Any], tuple[WireAny, bytes | None]]:
+        """The function that encodes the result of a call, or an item of a job. It raises Invalid."""
+        results, call = invocation.entry.results, invocation.call
+        if results is None or results.is_idle:
+            return self.encode
+
+        def encode(value: Any) -> tuple[WireAny, bytes | None]:
+            # A stream need not return anything.
+            if value is not None or item or not (call.stream or results.is_stream):
+                value = results.apply(value, item=item)
+            return _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
+
+        return encode
+
+    def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
+        """Like `encode_chunk`, for a value that this call has yielded."""
+        results = invocation.entry.results
+        if results is None or results.is_idle:
+            return self.encode_chunk(yielded)
+        data, is_final = _chunks.parts(yielded)
+        chunk = _chunks.StreamChunk(results.apply(data, item=True), is_final)
+        return _chunks.encode_chunk(chunk, arrays=results.typed and invocation.call.nested_arrays)
 
     def encode(self, value: Any) -> tuple[WireAny, bytes | None]:
         """Encode a result. Raises Invalid if it contains an object that cannot be converted."""

@@ -57,6 +57,7 @@ class Invocation:
         "executor",
         "has_timed_out",
         "output",
+        "rejected_arguments",
         "requested_stop",
         "sent",
         "sequence",
@@ -89,6 +90,8 @@ class Invocation:
         # Its exception, until that is logged.
         self.error: BaseException | None = None
         self.has_timed_out = False
+        # Whether its error is in the arguments, so that the tool did not start.
+        self.rejected_arguments = False
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.callbacks: Callbacks

@@ -12,10 +12,11 @@ from typing import Any, Final, TypeVar
 
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
-from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
+from snakepit._proto.worker_v1_pb2 import Chunk, Result
 from snakepit._running import current
 from snakepit._tools._callables import take_places
 from snakepit._transport import _trace_context
+from snakepit._values import _tool_errors
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker import _atomic, _children, _failure_log, _jobs, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
@@ -166,7 +167,9 @@ class Runner:
         """Send a generator's items as the node has room. The result is the generator's return value."""
         if invocation.job is not None:
             try:
-                return _jobs.Items(invocation, self._outbox, self._interface.encode).run(items)
+                return _jobs.Items(
+                    invocation, self._outbox, self._interface.encoder(invocation, item=True)
+                ).run(items)
             finally:
                 _close(items)
         if not invocation.call.stream:
@@ -181,7 +184,7 @@ class Runner:
                     item = next(items)
                 except StopIteration as end:
                     return end.value
-                chunk = self._chunk(invocation.call, number, item)
+                chunk = self._chunk(invocation, number, item)
                 if not credits.take():
                     break
                 self._outbox.post(chunk)
@@ -260,7 +263,9 @@ class Runner:
     async def _stream_async(self, invocation: Invocation, items: AsyncIterator[Any]) -> Any:
         if invocation.job is not None:
             try:
-                return await _jobs.Items(invocation, self._outbox, self._interface.encode).run_async(items)
+                return await _jobs.Items(
+                    invocation, self._outbox, self._interface.encoder(invocation, item=True)
+                ).run_async(items)
             finally:
                 await _aclose(items)
         if not invocation.call.stream:
@@ -274,7 +279,7 @@ class Runner:
                     # now, and not during the generator's cleanup.
                     await asyncio.sleep(0)
                     raise asyncio.CancelledError
-                chunk = self._chunk(invocation.call, number, item)
+                chunk = self._chunk(invocation, number, item)
                 # If a sync function returned an async generator, it waits for credits on a thread.
                 if isinstance(invocation.credits, AsyncCredits):
                     await invocation.credits.take()
@@ -307,7 +312,9 @@ class Runner:
         _trace_context.make_current(invocation.call)
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
-        encode: Callable[[Any], Any] = tuple if type(value) is _jobs.Encoded else self._interface.encode
+        encode: Callable[[Any], Any] = (
+            tuple if type(value) is _jobs.Encoded else self._interface.encoder(invocation)
+        )
         try:
             result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
             if invocation.draft is not None:
@@ -347,6 +354,7 @@ class Runner:
             arguments = self._interface.arguments(call, entry)
         except Invalid as error:
             _jobs.mark_final(error)
+            invocation.rejected_arguments = True
             raise
         if entry.dispatches:
             return instance.execute_tool(tool_name=call.tool, arguments=arguments, context=context)
@@ -362,10 +370,13 @@ class Runner:
             # Without a frame of the tool, an argument is missing or unknown.
             if error.__traceback__ is not None and error.__traceback__.tb_next is None:
                 _jobs.mark_final(error)
+                # A function in C has no frame either.
+                invocation.rejected_arguments = inspect.isfunction(getattr(function, "__func__", function))
             raise
 
-    def _chunk(self, call: Call, number: int, item: object) -> Chunk:
-        data, is_final, metadata = self._interface.encode_chunk(item)
+    def _chunk(self, invocation: Invocation, number: int, item: object) -> Chunk:
+        call = invocation.call
+        data, is_final, metadata = self._interface.chunk(invocation, item)
         if len(data) > self._bytes_max // 2:
             raise Exhausted(_outcome.too_large_message("a chunk", len(data), self._bytes_max // 2))
         return Chunk(
@@ -380,6 +391,8 @@ class Runner:
 def _exception_result(invocation: Invocation, error: BaseException, start_ns: int) -> Result:
     invocation.error = error
     result = _outcome.exception_result(invocation.sequence, error, start_ns)
+    if invocation.rejected_arguments:
+        result.error.details.update(_tool_errors.REJECTED_ARGUMENTS)
     if invocation.job is not None:
         _jobs.add_wishes(result.error, error, invocation)
     return result

@@ -14,6 +14,7 @@ SNAKEPIT_WORKER_CONCURRENCY   how calls run in parallel: `process` (one slot), `
                               adapter must not have `__thread_safe__ = False`, and one for Snakepit must
                               have True) or `asyncio` (async tools together, sync ones in turn on one thread);
                               by default threads, without a check of the adapter
+SNAKEPIT_WORKER_TYPED_RESULTS `1`: results are checked and serialized by their annotations
 SNAKEPIT_WORKER_RECONNECT_MS  how long to try to reconnect after the stream broke; 5000, 0 for never
 SNAKEPIT_MESSAGE_BYTES_MAX    maximum size of a message on the socket; 64 MiB
 SNAKEPIT_NODE_PID             the node's process id; the worker ends if it is not its parent
@@ -58,6 +59,7 @@ _WORKER_VARIABLES: Final = (
     "SNAKEPIT_WORKER_CREDITS",
     "SNAKEPIT_WORKER_INSTANCE",
     "SNAKEPIT_WORKER_CONCURRENCY",
+    "SNAKEPIT_WORKER_TYPED_RESULTS",
     "SNAKEPIT_WORKER_RECONNECT_MS",
     "SNAKEPIT_MESSAGE_BYTES_MAX",
     "SNAKEPIT_NODE_PID",
@@ -93,6 +95,7 @@ class Settings:
     # Whether the thread of a single slot may read calls itself; see `_inline_reader`.
     inline_calls: bool
     log_level: str
+    typed_results: bool = False
 
     @property
     def target(self) -> str:
@@ -130,6 +133,7 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
         thread_sensitive=environment.get("SNAKEPIT_THREAD_SENSITIVE", "").lower() in ("1", "true", "yes"),
         inline_calls=environment.get("SNAKEPIT_INLINE_CALLS", "1") != "0",
         log_level=level,
+        typed_results=environment.get("SNAKEPIT_WORKER_TYPED_RESULTS") == "1",
     )
 
 

@@ -43,6 +43,7 @@ def run(settings: Settings) -> int:
         instance=settings.instance,
         slots=settings.slots,
         concurrency=settings.concurrency,
+        typed_results=settings.typed_results,
     )
     main = MainThread(runs_loop=settings.concurrency == "asyncio" or (settings.slots == 1 and host.is_async))
     _children.watch()

@@ -277,19 +277,28 @@ def _request(
     request = pb.ExecuteToolRequest(session_id=session_id, tool_name=tool)
     if options is not DEFAULT_OPTIONS:
         request.metadata.update(options.as_metadata())
+    # Any client can ask for the response to a key.
+    request.nested_arrays = options is DEFAULT_OPTIONS or "idempotency_key" not in request.metadata
     add_arguments(request, arguments)
     return request
 
 
 def add_arguments(request: pb.ExecuteToolRequest | Submit, arguments: Mapping[str, Any]) -> None:
     """Encode the arguments of a call or a job."""
+    known = arguments.encoded if isinstance(arguments, _typed_calls.NotedArguments) else {}
     for name, value in arguments.items():
-        encoded, payload = _tool_values.encode(value, name=f"argument {name}")
+        objects: list[object] = []
+        encoded, payload = known.get(name) or _tool_values.encode(
+            value, name=f"argument {name}", hook=objects.append
+        )
         request.parameters[name].CopyFrom(encoded)
         if payload is not None:
             request.binary_parameters[name] = payload
         if type(value) not in _SELF_DESCRIBING and (types := _argument_types.describe(value)):
             request.metadata[f"{_argument_types.PREFIX}{name}"] = types
+        may_have_arrays = objects or name in known or type(value) not in _SELF_DESCRIBING
+        if may_have_arrays and (dtypes := _argument_types.dtypes_in(value)):
+            request.metadata[f"{_argument_types.DTYPES_PREFIX}{name}"] = dtypes
     if isinstance(arguments, _typed_calls.NotedArguments):
         request.metadata.update(arguments.metadata)
     if isinstance(arguments, Arguments):
@@ -304,11 +313,13 @@ def _require_type(name: str, value: object, kind: type, hint: str) -> None:
         raise Invalid(f"{name} is a {type(value).__name__}; {hint}", hint=hint)
 
 
-def error_of(response: pb.ExecuteToolResponse) -> ToolError:
+def error_of(response: pb.ExecuteToolResponse, *, is_only_attempt: bool = False) -> ToolError:
     """The exception of a call that has not succeeded."""
     has_details = response.HasField("error")
     error = (
-        _tool_errors.read(response.error) if has_details else ToolError("ToolError", response.error_message)
+        _tool_errors.read(response.error, is_only_attempt=is_only_attempt)
+        if has_details
+        else ToolError("ToolError", response.error_message)
     )
     if JOB_ID in response.metadata:
         error.job_id = response.metadata[JOB_ID]
@@ -317,7 +328,8 @@ def error_of(response: pb.ExecuteToolResponse) -> ToolError:
 
 def _result(response: pb.ExecuteToolResponse) -> CallResult:
     if not response.success:
-        raise error_of(response)
+        # A job exists even if it fails.
+        raise error_of(response, is_only_attempt=response.attempts <= 1 and JOB_ID not in response.metadata)
     return CallResult(
         value=_tool_values.decode(response.result, response.binary_result or None),
         node_id=response.node_id,

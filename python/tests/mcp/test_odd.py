@@ -15,8 +15,8 @@ import pydantic
 import pytest
 
 from snakepit import LocalCluster, errors, serve, tool
-from snakepit._tools._annotations import reader_of
 from tests.support import mcp_node
+from tests.support.arguments import reader_of
 from tests.support.mcp_node import LEGACY, Mcp
 from tests.support.real_nodes import local_cluster
 from tests.support.waiting import FOREVER_S, wait_until

@@ -9,8 +9,8 @@ import attrs
 import msgspec
 import pytest
 
-from snakepit._tools._annotations import reader_of
 from snakepit._values._forms import MisfitError, form
+from tests.support.arguments import reader_of
 
 DAY = dt.date(2024, 2, 29)
 

@@ -19,11 +19,11 @@ from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 import snakepit
 from snakepit import tool
-from snakepit._tools._annotations import parameter_readers
 from snakepit._tools._tool import session_parameter, session_type
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker import _interface
+from tests.support.arguments import parameter_readers
 from tests.support.fake_node import Link
 
 ID = UUID(int=7)

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any, TypedDict
 
 import numpy as np
 import pytest
 from numpy.typing import NDArray
+from typing_extensions import TypeAliasType
 
+from snakepit import testing
 from snakepit.errors import Invalid
 from tests.support.arguments import received
+from tests.support.models import Page, Sample, returning
 
 DATES = np.array(["2026-02-28T01:02:03.123456789", "NaT"], "M8[ns]")
 
@@ -44,3 +51,69 @@ def test_lists_become_arrays() -> None:
     for wrong in ("a", [[1], [1, 2]]):
         with pytest.raises(Invalid, match="argument given is not a valid ndarray: "):
             received(np.ndarray, wrong)
+
+
+Vector = NDArray[np.float32]
+IMAGE = np.ones((2, 2), np.uint8)
+
+
+class Batch(TypedDict):
+    vectors: list[Vector]
+
+
+@dataclass
+class Scan:
+    image: np.ndarray
+    extra: Any = None
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "pick"),
+    [
+        (Vector, [1.5], lambda x: x),
+        (Vector, np.ones(2), lambda x: x),
+        (Vector | None, [1], lambda x: x),
+        (TypeAliasType("Embedding", Vector), [1], lambda x: x),
+        (dict[str, list[Vector]], {"a": [[1]]}, lambda x: x["a"][0]),
+        (Iterable[Vector], [[1]], lambda x: x[0]),
+        (Batch, {"vectors": [[1]]}, lambda x: x["vectors"][0]),
+        (Page[Vector], {"items": [[1]]}, lambda x: x.items[0]),
+        (Sample, {"sampleId": 1, "vector": [1]}, lambda x: x.vector),
+    ],
+)
+def test_an_array_gets_the_dtype_of_its_annotation(hint: Any, value: Any, pick: Any) -> None:
+    assert pick(received(hint, value)).dtype == np.float32
+
+
+def test_an_array_keeps_values_that_the_dtype_cannot_hold() -> None:
+    assert received(NDArray[np.uint8], [1.5, 300]).tolist() == [1.5, 300]
+
+
+def test_nested_arrays_keep_the_dtypes_of_their_sender() -> None:
+    arrays = [IMAGE, DATES, IMAGE.astype(np.float16)]
+    assert repr(received(list[np.ndarray], arrays)) == repr(arrays)
+    (scan,) = received(dict[str, Scan], {"a": Scan(IMAGE, IMAGE)}).values()
+    assert (scan.image.dtype, type(scan.extra)) == (np.uint8, list)
+
+
+def test_tensors(monkeypatch: pytest.MonkeyPatch) -> None:
+    # torch is too large for the tests.
+    class Tensor:
+        __module__ = "torch"
+
+        def __init__(self, data: Any, dtype: Any = None) -> None:
+            self.data = np.array(data, dtype)
+            self.dtype = f"torch.{self.data.dtype}"
+
+        def tolist(self) -> Any:
+            return self.data.tolist()
+
+        def detach(self) -> Any:
+            return SimpleNamespace(cpu=lambda: SimpleNamespace(numpy=lambda: self.data))
+
+    monkeypatch.setitem(sys.modules, "torch", SimpleNamespace(Tensor=Tensor, tensor=Tensor, uint8=np.uint8))
+    for value in (IMAGE, Tensor(IMAGE)):
+        assert received(Tensor, value).dtype == received(list[Tensor], [value])[0].dtype == "torch.uint8"
+    for typed, expected in ((False, IMAGE.tolist()), (True, IMAGE)):
+        with testing.connect([returning(Tensor, Tensor(IMAGE))], typed_results=typed) as client:
+            assert repr(client.call("get").value) == repr(expected)

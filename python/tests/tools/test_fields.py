@@ -9,12 +9,11 @@ import pytest
 from pydantic import Field, PositiveInt
 
 from snakepit import tool
-from snakepit._tools._annotations import parameter_readers
-from snakepit._tools._tool import metadata_of
-from snakepit._tools._tool_spec import tool_spec
+from snakepit._offers.source import create_host
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._interface import convert
+from tests.support.arguments import parameter_readers
 
 
 @tool
@@ -55,9 +54,7 @@ def test_limits() -> None:
 
 
 def test_description_of_the_tool() -> None:
-    metadata = metadata_of(find)
-    assert metadata is not None
-    specs = {spec.name: spec for spec in tool_spec(find, metadata).parameters}
+    specs = {spec.name: spec for spec in create_host([find], slots=1).specs[0].parameters}
     assert [(name, spec.required, spec.description) for name, spec in specs.items()] == [
         ("text", True, "What to look for"),
         ("limit", False, "How many"),

@@ -14,6 +14,7 @@ from pydantic import BaseModel, Field, HttpUrl, PastDate, SecretStr, field_seria
 
 from snakepit import testing, tool
 from snakepit._tools._returns import misfit_of
+from snakepit._tools._types import Signature
 from tests.support.fake_node import Link
 
 
@@ -78,7 +79,7 @@ def returning(hint: Any) -> Callable[..., Any]:
     ],
 )
 def test_annotation_tells(hint: Any, message: str) -> None:
-    misfit = misfit_of(returning(hint))
+    misfit = misfit_of(Signature(returning(hint)))
     assert misfit is not None
     assert str(misfit.as_invalid("result")).startswith(message)
 
@@ -91,14 +92,14 @@ def test_annotation_tells(hint: Any, message: str) -> None:
     ],
 )  # fmt: skip
 def test_results_that_may_be_sent(hint: Any) -> None:
-    assert misfit_of(returning(hint)) is None
+    assert misfit_of(Signature(returning(hint))) is None
 
 
 def test_decorators_may_convert_results() -> None:
     @functools.wraps(returning(Report))
     def convert() -> Any: ...
 
-    assert misfit_of(convert) is None
+    assert misfit_of(Signature(convert)) is None
 
 
 def test_tool_runs_before_its_result_is_refused(link: Link) -> None:

@@ -29,8 +29,8 @@ from pydantic import Field
 
 from snakepit import Adapter, AsyncSession, Session, ToolInfo, Transaction, testing, tool
 from snakepit._offers.source import create_host
-from snakepit._tools._annotations import parameter_readers
 from snakepit_bridge import base_adapter
+from tests.support.arguments import parameter_readers
 
 INTEGER, NUMBER, TEXT, NULL = ({"type": name} for name in ("integer", "number", "string", "null"))
 BYTES = {**TEXT, "contentEncoding": "base64"}

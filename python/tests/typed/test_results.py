@@ -21,7 +21,8 @@ from numpy.typing import NDArray
 from typing_extensions import TypeAliasType
 
 from snakepit import Content
-from snakepit._tools._strict_readers import reader_of
+from snakepit._tools._readers import strict_reader
+from snakepit._tools._types import parse
 from snakepit._values import _tool_values
 from snakepit._values._misfit import MisfitError
 from tests.typed.tools import Order, Point
@@ -132,7 +133,7 @@ def _sent(value: Any) -> Any:
     ],
 )
 def test_a_value_comes_back(hint: Any, value: Any) -> None:
-    assert repr(reader_of(hint)(_sent(value))) == repr(value)
+    assert repr(strict_reader(parse(hint))(_sent(value))) == repr(value)
 
 
 @pytest.mark.parametrize(
@@ -161,7 +162,7 @@ def test_a_value_comes_back(hint: Any, value: Any) -> None:
     ids=lambda value: str(value)[:30],
 )
 def test_a_misfit_is_refused(hint: Any, value: Any) -> None:
-    reader = reader_of(hint)
+    reader = strict_reader(parse(hint))
     with pytest.raises(MisfitError):
         reader(_sent(value))
 
@@ -169,4 +170,4 @@ def test_a_misfit_is_refused(hint: Any, value: Any) -> None:
 @pytest.mark.parametrize("hint", [complex, T, Tree[complex], Seeded, Callable[[], int], list["Point"]])
 def test_a_type_has_no_reader(hint: Any) -> None:
     with pytest.raises(MisfitError):
-        reader_of(hint)
+        strict_reader(parse(hint))

@@ -25,6 +25,7 @@ Err: Any = create_model("Err", msg=(str, ...))
 Code: Any = create_model("Code", msg=(int, ...))
 Maybe: Any = create_model("Maybe", msg=(str | None, ...))
 Reply: Any = create_model("Reply", body=(Ok | Err, ...))
+Found: Any = create_model("Found", id=(UUID | str, ...))
 Yes: Any = create_model("Yes", __base__=Ok, kind=(Literal["yes"], "yes"))
 No: Any = create_model("No", __base__=Ok, kind=(Literal["no"], "no"))
 
@@ -127,6 +128,7 @@ def _echo(parameter: Any, result: Any, seen: list[Any]) -> Any:
         (Square, Square(side=2)),
         (RootModel[list[Square]], RootModel[list[Square]]([Square(side=2)])),
         (Plan, Plan(parts={"a": [Square(side=2), STRICT]}, data={"side": 1, "area": 2})),
+        (Found, Found(id="a")),
         (Yes | No, No(msg="a")),
         (Code | Ok, Ok(msg="1")),
         (list[Ok] | list[Yes], [Yes(msg="a")]),

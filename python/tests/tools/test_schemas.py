@@ -117,7 +117,7 @@ def taking(hint: Any) -> Any:
 
 
 _POINT = {"x": INTEGER, "y": {**INTEGER, "default": 0}}
-_COLOR = {**TEXT, "enum": ["red", "blue"]}
+_COLOR = {**TEXT, "enum": ["red", "blue"], "title": "Color"}
 _ORDER = {
     "item": {**TEXT, "description": "What to buy"},
     "secret": {**INTEGER, "default": 0},
@@ -182,35 +182,39 @@ CASES: list[tuple[Any, dict[str, Any], Any]] = [
     (np.ndarray, array({}), [[1, 2]]),
     (np.typing.NDArray[np.float64], array({}), [1.0]),
     (pd.Series, {"anyOf": [array({}), {"type": "object"}]}, {"a": 1}),
-    (Order, record(_ORDER, "item", additionalProperties=False), {"item": "tea", "secret": 1, "total": 2}),
+    (
+        Order,
+        record(_ORDER, "item", additionalProperties=False, title="Order"),
+        {"item": "tea", "secret": 1, "total": 2},
+    ),
     (
         Account,
-        record({"_key": TEXT, "notes": array(TEXT)}, "_key", additionalProperties=False),
+        record({"_key": TEXT, "notes": array(TEXT)}, "_key", additionalProperties=False, title="Account"),
         {"_key": "k"},
     ),
-    (Filter, record({"title": TEXT, "limit": INTEGER}, "title"), {"title": "a"}),
+    (Filter, record({"title": TEXT, "limit": INTEGER}, "title", title="Filter"), {"title": "a"}),
     (
         Point,
         {
             "anyOf": [
-                record(_POINT, "x", additionalProperties=False),
+                record(_POINT, "x", additionalProperties=False, title="Point"),
                 array({}, prefixItems=list(_POINT.values()), minItems=1, maxItems=2),
             ]
         },
         [1],
     ),
-    (Upload, record(_UPLOAD, "Title"), {"Title": "a", "color": "blue"}),
+    (Upload, record(_UPLOAD, "Title", title="Upload"), {"Title": "a", "color": "blue"}),
     (
         Annotated[Cat | Dog, Field(discriminator="kind")],
         {
             "anyOf": [
-                record({"kind": {**TEXT, "const": "cat"}, "weight": NUMBER}, "kind"),
-                record({"kind": {**TEXT, "const": "dog"}}, "kind"),
+                record({"kind": {**TEXT, "const": "cat"}, "weight": NUMBER}, "kind", title="Cat"),
+                record({"kind": {**TEXT, "const": "dog"}}, "kind", title="Dog"),
             ]
         },
         {"kind": "dog"},
     ),
-    (Event, record({"userId": {**INTEGER, "minimum": 1}}, "userId"), {"userId": 1}),
+    (Event, record({"userId": {**INTEGER, "minimum": 1}}, "userId", title="Event"), {"userId": 1}),
     (Annotated[int, "How many"], {**INTEGER, "description": "How many"}, 1),
     (Annotated[int, Field(ge=1, description="Few")], {**INTEGER, "minimum": 1, "description": "Few"}, 1),
     (Annotated[int | None, Field(lt=5)], {"anyOf": [{**INTEGER, "exclusiveMaximum": 5}, NULL]}, 4),

@@ -163,7 +163,8 @@ class _Builder:
 
     def _class(self, kind: type) -> Schema:
         if issubclass(kind, Enum) and not issubclass(kind, Flag):
-            return keywords.enumeration(list(kind))
+            values = keywords.enumeration(list(kind))
+            return values and {**values, "title": kind.__name__}
         if members.has_fields(kind):
             return self._named(kind, kind.__name__, lambda: self._fields(kind))
         if (schema := self._library(kind)) is not None:
@@ -176,6 +177,7 @@ class _Builder:
         text = vars(kind).get("__doc__") or ""
         docstring = _docstrings.parse("" if text.startswith(f"{kind.__name__}(") else text)
         schema = _object(members.of_class(kind, docstring.parameters), self._member)
+        schema["title"] = kind.__name__
         if not members.is_typed_dict(kind):
             schema["additionalProperties"] = False
         if members.is_named_tuple(kind):
@@ -220,10 +222,10 @@ class _Builder:
 
 def _any_of(schemas: list[Schema]) -> Schema:
     """The schema of a union, without nested unions and repeated members."""
-    if any(schema.keys() <= {"description"} for schema in schemas):
+    if any(schema.keys() <= {"description", "title"} for schema in schemas):
         return {}
     flat: list[Schema] = []
     for schema in schemas:
-        is_union = "anyOf" in schema and schema.keys() <= {"anyOf", "description"}
+        is_union = "anyOf" in schema and schema.keys() <= {"anyOf", "description", "title"}
         flat += [member for member in (schema["anyOf"] if is_union else [schema]) if member not in flat]
     return flat[0] if len(flat) == 1 else {"anyOf": flat}

@@ -18,14 +18,19 @@ from snakepit._tools._schemas.keywords import Schema, as_base64, with_default
 _ONE: Final = ("items", "additionalProperties", "propertyNames", "contains", "not", "contentSchema")
 _LISTS: Final = ("anyOf", "oneOf", "allOf", "prefixItems")
 _MAPS: Final = ("properties", "patternProperties")
-# Titles only repeat names. A discriminator refers to definitions that are gone once they are inserted.
+# Only classes keep a title. A discriminator refers to definitions that are gone once they are inserted.
 _DROPPED: Final = ("title", "discriminator", "$defs", "$ref")
+# The keyword that tells the name of a class from other titles.
+_CLASS: Final = "x-snakepit-class"
 
 
 def schema_of(hint: Any) -> Schema | None:
     """The schema that a library makes for a type, with references; None if no library validates the type."""
     if isinstance(getattr(hint, "__struct_encode_fields__", None), tuple):
-        return dict(sys.modules["msgspec"].json.schema(hint, schema_hook=lambda _: {}))
+        schema = dict(sys.modules["msgspec"].json.schema(hint, schema_hook=lambda _: {}))
+        for name, definition in schema.get("$defs", {}).items():
+            definition[_CLASS] = definition.get("title", name)
+        return schema
     # The objects inside `Annotated` can change which input is valid, as in `Base64Bytes`.
     parts = getattr(hint, "__metadata__", (hint,))
     hooks = ("__get_pydantic_core_schema__", "__get_pydantic_json_schema__")
@@ -50,6 +55,8 @@ def rewrite(schema: Any, resolve: Callable[[str], Schema]) -> Any:
             result[keyword] = [rewrite(member, resolve) for member in value]
         elif keyword in _MAPS:
             result[keyword] = {name: rewrite(member, resolve) for name, member in value.items()}
+        elif keyword == _CLASS:
+            result["title"] = value
         elif keyword == "default":
             result = with_default(result, value)
         # JSON cannot express an infinite limit.
@@ -64,8 +71,21 @@ def rewrite(schema: Any, resolve: Callable[[str], Schema]) -> Any:
 @functools.cache
 def _generator() -> type:
     """A generator of pydantic that allows any value for a field that it cannot describe, without warnings."""
+    base = importlib.import_module("pydantic.json_schema").GenerateJsonSchema
+
+    def naming(method: str) -> Callable[[Any, Any], Schema]:
+        def describe(generator: Any, core: Any) -> Schema:
+            name = {_CLASS: core["cls"].__name__} if "cls" in core else {}
+            return {**getattr(base, method)(generator, core), **name}
+
+        return describe
+
     members: dict[str, Any] = {
+        **{
+            name: naming(name)
+            for name in ("model_schema", "dataclass_schema", "typed_dict_schema", "enum_schema")
+        },
         "handle_invalid_for_json_schema": lambda *_: {},
         "emit_warning": lambda *_: None,
     }
-    return type("Generator", (importlib.import_module("pydantic.json_schema").GenerateJsonSchema,), members)
+    return type("Generator", (base,), members)

@@ -6,6 +6,7 @@ Other releases must read them too, and programs list these paths as those that m
 
 from __future__ import annotations
 
+import dataclasses
 import importlib
 import re
 import sys
@@ -42,6 +43,25 @@ def keep_stored_path(name: str) -> None:
             value.__module__ = _STORED[name]
             if line is not None:
                 type.__setattr__(value, "__firstlineno__", line)
+            if dataclasses.is_dataclass(value):
+                type.__setattr__(value, "__setstate__", _set_state)
+
+
+def _set_state(self: Any, state: Any) -> None:
+    """Restore a pickled dataclass. The fields that its release did not have get their defaults."""
+    fields = dataclasses.fields(self)
+    if isinstance(state, list):
+        # A frozen class with slots stores only the values, so new fields must come last.
+        state = dict(zip((field.name for field in fields), state, strict=False))
+    elif isinstance(state, tuple):
+        state = {**(state[0] or {}), **state[1]}
+    for field in fields:
+        if field.name not in state and field.default is not dataclasses.MISSING:
+            object.__setattr__(self, field.name, field.default)
+        elif field.name not in state and field.default_factory is not dataclasses.MISSING:
+            object.__setattr__(self, field.name, field.default_factory())
+    for name, value in state.items():
+        object.__setattr__(self, name, value)
 
 
 def find_spec(path: str) -> ModuleSpec | None:

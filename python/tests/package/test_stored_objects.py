@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 import json
 import pickle
 import subprocess
@@ -31,6 +32,13 @@ def stored(file: Path, form: str) -> dict[str, bytes]:
     return {name: base64.b64decode(data) for name, data in json.loads(file.read_text())[form].items()}
 
 
+def content(value: object) -> object:
+    """The class of an object, and all of its fields."""
+    if dataclasses.is_dataclass(value):
+        return type(value), {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return type(value), repr(value), repr(sorted(getattr(value, "__dict__", {}).items()))
+
+
 @RELEASES
 def test_pickles_load_in_a_new_process(file: Path) -> None:
     subprocess.run([sys.executable, "-W", "error", "-c", LOAD, file], check=True)
@@ -41,7 +49,7 @@ def test_pickles_give_the_classes_of_today(file: Path) -> None:
     today = stored_objects.objects()
     for name, data in stored(file, "pickle").items():
         loaded = pickle.loads(data)
-        assert loaded is today[name] if "." in name else type(loaded) is type(today[name]), name
+        assert loaded is today[name] if "." in name else content(loaded) == content(today[name]), name
 
 
 def test_objects_are_pickled_as_before() -> None:
@@ -56,7 +64,12 @@ def test_checkpoints_load_if_only_our_classes_are_allowed(file: Path) -> None:
     today = stored_objects.records()
     serializer = JsonPlusSerializer(allowed_msgpack_modules=[type(value) for value in today.values()])
     for name, data in stored(file, "msgpack").items():
-        assert type(serializer.loads_typed(("msgpack", data))) is type(today[name]), name
+        # This format has no tuples.
+        loaded, expected = (
+            serializer.loads_typed(typed)
+            for typed in [("msgpack", data), serializer.dumps_typed(today[name])]
+        )
+        assert (type(loaded), content(loaded)) == (type(today[name]), content(expected)), name
 
 
 def test_annotations_of_stored_classes_can_be_resolved() -> None:

@@ -35,6 +35,8 @@ fn main() {
         .extern_path(".snakepit.events.v1", "::snakepit_machine::stored")
         .btree_map(".")
         .bytes(".")
+        // Only the last chunk of a stream has it.
+        .boxed(".snakepit.bridge.ToolChunk.result")
         // Session exports contain these messages as JSON.
         .type_attribute("bridge.SessionConfig", SERDE)
         .type_attribute("bridge.Dependency", SERDE)

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde_json::{Value as Json, json};
 use snakepit_machine::json;
 
-use crate::bridge::{ParameterSpec, SessionUse, ToolSpec};
+use crate::bridge::{ExecuteToolResponse, ParameterSpec, SessionUse, ToolChunk, ToolSpec};
 use crate::values::any_to_json;
 
 /// The name of the tool that stands for all tools of an adapter that dispatches its calls.
@@ -28,7 +28,18 @@ const MCP_NAME_BYTES_MAX: usize = 64;
 impl ToolSpec {
     /// Whether the tool returns a stream, and never a single value.
     pub fn only_streams(&self) -> bool {
-        self.supports_streaming && self.metadata.contains_key(RETURNS_STREAM)
+        self.supports_streaming && self.yields()
+    }
+
+    /// Whether the tool's function is a generator, or returns an iterator.
+    pub fn yields(&self) -> bool {
+        self.metadata.contains_key(RETURNS_STREAM)
+    }
+
+    /// The JSON Schema of the result, or of each item if the tool yields; null if it is not known.
+    pub fn output_schema(&self) -> Json {
+        let schema = json::read(&self.output_schema_json).ok();
+        schema.filter(Json::is_object).unwrap_or_default()
     }
 
     /// Whether the tool gets the session of its caller; never `Unspecified`.
@@ -73,6 +84,17 @@ impl ToolSpec {
             Some("its parameter session_id must be a string, because it also names the session")
         } else {
             None
+        }
+    }
+}
+
+impl ToolChunk {
+    /// The end of a stream, with what its generator has returned.
+    pub fn of_result(result: ExecuteToolResponse) -> Self {
+        Self {
+            is_final: true,
+            result: Some(Box::new(result)),
+            ..Self::default()
         }
     }
 }

@@ -360,6 +360,7 @@ impl Node {
             atomic: spec.atomic,
             durable: spec.durable,
             exact_arguments: spec.exact_arguments,
+            output_schema_json: String::new(),
         };
         let tools = self.router.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()

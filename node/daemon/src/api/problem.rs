@@ -52,6 +52,7 @@ pub(super) struct Fields {
 
 /// An exception raised by a tool.
 #[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ToolException")]
 struct Exception {
     /// The exception's class name.
     r#type: String,

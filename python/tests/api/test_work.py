@@ -48,3 +48,9 @@ def test_a_job_is_cancelled_retried_and_followed(api, nodes, session, tmp_path):
         until.touch()
         *_, last, end = events
     assert (call["session"], last.data["state"], end.event) == (session.query["session"], "succeeded", "end")
+
+
+def test_a_body_of_null_means_no_arguments(api):
+    """Generated Java clients send it."""
+    assert api("POST call/echo", "null")["result"] is None
+    assert "tree" in api.problem(400, "POST call/weigh", "null")["detail"]

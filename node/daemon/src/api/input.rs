@@ -97,7 +97,9 @@ pub(super) struct Object(pub(super) Bytes);
 
 impl Input for Object {
     fn read(body: Bytes) -> Result<Self> {
-        Ok(Self(match object(&body)?.as_str() {
+        // Generated Java clients send null for a body that is left out.
+        let given = if *body == *b"null" { &[][..] } else { &body };
+        Ok(Self(match object(given)?.as_str() {
             "{}" => Bytes::from_static(b"{}"),
             text => body.slice_ref(text.as_bytes()),
         }))

@@ -1,5 +1,6 @@
 //! Server-sent events. A stream ends with the event `end` or `problem`. Without one of them, its connection has broken.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub(super) enum Event<T> {
     Message(Option<String>, T),
     /// All changes after this id will follow.
     Ready(String),
+    /// The end of a stream that has a result.
+    End(super::value::Value),
 }
 
 pub(super) struct Events<T> {
@@ -61,10 +64,14 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
                 status = &mut end => Some(Err(Problem::from(status))),
                 next = events.next() => next,
             };
-            let state = matches!(next, Some(Ok(_))).then_some((events, end));
+            let goes_on = matches!(next, Some(Ok(Event::Message(..) | Event::Ready(_))));
+            let state = goes_on.then_some((events, end));
             let event = match next {
                 Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
                 Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
+                Some(Ok(Event::End(result))) => {
+                    encode(Some("end"), None, &BTreeMap::from([("result", result)]))
+                }
                 Some(Err(problem)) => {
                     let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];
                     let problem = problem.with_hint_for(
@@ -87,10 +94,9 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
             "Server-sent events. Each message's data is a {}. The last event is `end`, or `problem` with a Problem.",
             T::schema_name()
         );
+        // Generated clients parse the whole body by this schema.
         let text = json!({"type": "string"});
-        let event =
-            json!({"type": "object", "properties": {"event": text, "id": text, "data": text}});
-        let content = json!({"schema": event, "x-message": generator.subschema_for::<T>()});
+        let content = json!({"schema": text, "x-message": generator.subschema_for::<T>()});
         json!({"200": {"description": description, "content": {"text/event-stream": content}}})
     }
 }

@@ -129,7 +129,7 @@ pub(super) async fn stream(
     arguments: Object,
 ) -> Result<Events<Value>> {
     let last = caller.last_event_id(None)?;
-    let request = match last.as_deref().map(parse_id).transpose()? {
+    let mut request = match last.as_deref().map(parse_id).transpose()? {
         None => query.request(&mut caller, arguments).await?,
         // The log has the arguments.
         Some((resume_from, resume_call_id)) => {
@@ -143,6 +143,7 @@ pub(super) async fn stream(
             query.with_options(&mut caller, request)
         }
     };
+    request.with_result = true;
     let chunks = caller.client.call(
         caller.user.as_ref(),
         caller.method,
@@ -154,6 +155,10 @@ pub(super) async fn stream(
         .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
     let events = chunks.filter_map(|chunk| {
         ready(match chunk {
+            Ok(ToolChunk {
+                result: Some(returned),
+                ..
+            }) => Some(CallResult::try_from(*returned).map(|call| Event::End(call.result))),
             Ok(chunk) => event(&chunk),
             Err(status) => Some(Err(status.into())),
         })

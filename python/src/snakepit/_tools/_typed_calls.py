@@ -106,6 +106,21 @@ def prepare(
     return TypedCall(name, arguments, options, shape.reader)
 
 
+def convert_returned(function: Callable[..., Any], value: Any) -> Any:
+    """Convert what the generator of a stream has returned, or raise WrongResult."""
+    while isinstance(function, Bound):
+        function = function.function
+    inner = typing.get_args(hints_of(function).get("return"))
+    if len(inner) < 3 or not is_stream(function):
+        return value
+    return _convert(_name(function), functools.partial(_read_as, inner[2]), value)
+
+
+def _read_as(hint: Any, value: Any) -> Any:
+    """An ambiguous type fails here too, and not before the call, because most callers want only the items."""
+    return _reader(hint)(value)
+
+
 def positional_error(name: str) -> TypeError:
     """The error for arguments by position in a call by name."""
     return TypeError(f"the arguments of {name!r} must be keywords, because the tool is called by name")

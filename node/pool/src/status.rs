@@ -403,6 +403,7 @@ fn worker_status(worker: &Worker, now: Instant) -> cluster::Worker {
         running: count(worker.running()),
         rss_bytes: worker.rss_bytes,
         python_version: worker.hello.python_version.clone(),
+        sdk_version: worker.hello.sdk_version.clone(),
         gil: worker.hello.gil,
         principal: worker.principal.clone(),
         ..cluster::Worker::default()

@@ -78,6 +78,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
                 checks.warn("tools", overlap, REMEDY);
             }
             super::tools::check(&mut checks, &client).await;
+            super::packages::check(&mut checks, &client).await;
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }

@@ -5,6 +5,7 @@ mod disk;
 mod failures;
 mod jobs;
 mod machine;
+mod packages;
 mod ports;
 mod tools;
 

@@ -229,6 +229,7 @@ fn validate(hello: &Hello) -> Result<(), Status> {
 fn needed_part(hello: Hello) -> Hello {
     Hello {
         python_version: shorten(&hello.python_version),
+        sdk_version: shorten(&hello.sdk_version),
         worker_id: hello.worker_id,
         offer: hello.offer,
         tools: hello.tools,

@@ -83,6 +83,16 @@ pub enum CallError {
         /// How long the call waited.
         waited: Duration,
     },
+    /// No worker was free in time, and a stream that its reader has closed still holds one. The call will not run.
+    #[error(
+        "no worker of pool {pool} was free in time, because a closed stream has not reached its next yield; hint: the call did not run, retry; to stop such streams sooner, lower cancel_yield_ms, or cancel_grace_ms if the pool sets it"
+    )]
+    BehindClosedStream {
+        /// The pool.
+        pool: String,
+        /// Whether the call's own deadline has passed.
+        deadline_passed: bool,
+    },
     /// The pool has no worker.
     #[error("pool {pool} has no worker: {reason}")]
     NoWorkers {
@@ -220,11 +230,16 @@ impl CallError {
             Self::StillStarting {
                 deadline_passed: true,
                 ..
+            }
+            | Self::BehindClosedStream {
+                deadline_passed: true,
+                ..
             } => CallErrorKind::Deadline,
             Self::TooLarge { .. } => CallErrorKind::Invalid,
             Self::QueueFull { .. }
             | Self::QueueTimeout { .. }
             | Self::StillStarting { .. }
+            | Self::BehindClosedStream { .. }
             | Self::BoundWorkerBusy { .. } => CallErrorKind::Exhausted,
             Self::NoneFree { .. } => CallErrorKind::Busy,
             Self::DeadlineExceeded { .. } => CallErrorKind::Deadline,
@@ -242,6 +257,10 @@ impl CallError {
             Self::QueueFull { .. } => Some("queue_max"),
             Self::QueueTimeout { .. }
             | Self::StillStarting {
+                deadline_passed: false,
+                ..
+            }
+            | Self::BehindClosedStream {
                 deadline_passed: false,
                 ..
             } => Some("queue_timeout_ms"),

@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 import snakepit
-from snakepit import CallOptions, Client, LocalCluster, WorkerInfo, testing
+from snakepit import CallOptions, Client, LocalCluster, WorkerInfo, errors, testing
 from snakepit._client._ops import pools
 from snakepit._proto import worker_v1_pb2 as wire
 from snakepit._proto.cluster_v1_pb2 import ListPoolsRequest, ListPoolsResponse, ListWorkersResponse
@@ -97,6 +97,15 @@ def test_cancelled_generator_computes_no_further_value(gate: Gate, name: str) ->
         gate.open()
         assert link.error(stream).type == "Cancelled"
     assert Path(f"{gate.path}.closed").read_text() == "1"
+
+
+def test_a_call_behind_a_closed_stream_learns_the_setting(client: Client, gate: Gate) -> None:
+    with pool(client, "held", cancel_yield_ms=FOREVER_MS, queue_timeout_ms=50) as options:
+        leave_stream(client, "tokens", gate, options)
+        with pytest.raises(errors.Exhausted, match="closed stream") as raised:
+            client.call("pid", options=CallOptions(pool="held", wait=False))
+        gate.open()
+    assert "cancel_yield_ms" in raised.value.hint
 
 
 def test_other_slots_serve_meanwhile(client: Client, gate: Gate) -> None:

@@ -104,7 +104,23 @@ impl State {
     /// Answer a call that did not run.
     pub(crate) fn refuse(&mut self, ticket: Ticket, error: CallError) {
         self.release_trial(&ticket);
+        let deadline_passed = error == CallError::DeadlineExceeded { maybe: false };
+        let has_waited = deadline_passed || matches!(error, CallError::QueueTimeout { .. });
+        let error = match has_waited && !ticket.is_job() && self.runs_closed_stream() {
+            true => CallError::BehindClosedStream {
+                pool: self.settings.name.clone(),
+                deadline_passed,
+            },
+            false => error,
+        };
         self.effects.answers.push((ticket.reply, Err(error)));
+    }
+
+    /// Whether a worker still runs a cancelled stream, which the node will end after its grace period.
+    fn runs_closed_stream(&self) -> bool {
+        let own = self.workers.iter().filter(|worker| !worker.is_external());
+        own.flat_map(|worker| worker.running.values())
+            .any(|held| held.cancelled && held.ticket.call.request.stream)
     }
 
     /// Check the timeouts of a call, first at [`Ticket::first_timer`].

@@ -132,6 +132,19 @@ def test_tool_gets_the_options_that_it_declares(any_client: Any) -> None:
     assert any_client.call_with("index", {"text": "a"}, **named).value == ["a", None, 7, "", ""]
 
 
+def test_the_node_warns_once_about_an_option_that_is_an_argument(node: LocalCluster, client: Client) -> None:
+    def warned() -> list[str]:
+        lines = Path(node.dir, "node-1/log").read_text().splitlines()
+        return [line for line in lines if "both as an option" in line]
+
+    client.call("anything", timeout_s=50)
+    for _ in range(2):
+        client.call("index", text="a", timeout_s=50)
+    list(client.stream("index_parts", metadata={"lang": "en"}))
+    wait_until(lambda: any("index_parts" in line for line in warned()))
+    assert len(warned()) == 2
+
+
 def test_repeated_key_with_options_that_are_arguments(client: Client) -> None:
     named: dict[str, Any] = {"text": "a", "metadata": {"page": 1}, "idempotency_key": "options"}
     first = client.call("index", timeout_s=50, **named)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
 from google.adk.events import Event
 from langgraph.checkpoint.conformance.test_utils import generate_checkpoint, generate_config
 
@@ -19,14 +20,16 @@ IDS: dict[str, Any] = {"app_name": "shop", "user_id": "ann", "session_id": "s"}
 
 
 @in_loop
-async def test_ttl_applies_with_the_next_write(cluster: LocalCluster) -> None:
+async def test_ttl_applies_with_the_next_write(
+    cluster: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
     prefix = new_prefix()
     async with cluster.connect_async() as client:
         session = await SnakepitSessionService(client, prefix=prefix).create_session(
             **IDS, state={"user:a": 1}
         )
         # A writer without a time to live changes none.
-        for ttl_s in (None, 600, None):
+        for ttl_s in (None, 600, 600, None):
             await SnakepitSession("chat", client, prefix=prefix, ttl_s=ttl_s).add_items([{"role": "user"}])
             service = SnakepitSessionService(client, prefix=prefix, ttl_s=ttl_s)
             await service.append_event(session, Event(author="user"))
@@ -35,6 +38,7 @@ async def test_ttl_applies_with_the_next_write(cluster: LocalCluster) -> None:
         ttls = {info.id.removeprefix(prefix): info.ttl_s async for info in client.sessions(f"{prefix}*")}
     assert ttls.pop("adk/shop/ann") > 99 * 365 * 86400
     assert ttls == {"adk/shop/ann/s": 600, "langgraph/chat": 600, "openai-agents/chat": 600}
+    assert caplog.text.count("ttl_s has shortened the TTL") == len(ttls)
 
 
 @in_loop

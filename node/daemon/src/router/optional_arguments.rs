@@ -10,6 +10,7 @@ use super::call::POOL;
 use super::placement::candidates;
 use crate::failure::Failure;
 use crate::router::Router;
+use crate::telemetry::shared_options;
 
 impl Router {
     /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest. A call whose
@@ -55,6 +56,7 @@ impl Router {
         }
         for (name, value) in optional {
             if declared.contains(&name) {
+                shared_options::report(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);
             }
         }

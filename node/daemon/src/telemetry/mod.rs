@@ -9,6 +9,7 @@ mod log;
 pub(crate) mod lost_updates;
 mod metrics;
 mod process;
+pub(crate) mod shared_options;
 pub mod trace;
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
@@ -92,7 +93,15 @@ def apply_ttl(scope: Scope, ttl_s: int | None) -> Steps[None]:
     """Give this time to live to a session that may have been created with another one."""
     if ttl_s:
         request = HeartbeatRequest(session_id=scope.id, ttl_seconds=ttl_s)
-        yield scope.call(_methods.HEARTBEAT, request, lambda response: response)
+        before_s = yield scope.call(_methods.HEARTBEAT, request, lambda done: done.previous_ttl_seconds)
+        if before_s > ttl_s:
+            logging.getLogger("snakepit").warning(
+                "ttl_s has shortened the TTL of the existing session %r from %d s to %d s; hint: to keep the "
+                "TTL of existing chats, write to them without ttl_s",
+                scope.id,
+                before_s,
+                ttl_s,
+            )
 
 
 def without_use(scope: Scope) -> Scope:

@@ -20,6 +20,7 @@ use crate::replica::history::{cached_event_at, event_at};
 use crate::router::Router;
 use crate::router::atomic::{CONFLICTS_WITH_VALUES_MAX, JobTurn};
 use crate::telemetry::correlation::{self, CorrelationId};
+use crate::telemetry::shared_options;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 /// After this many returns in a row, a job gets long pauses, because each return costs events.
@@ -163,6 +164,7 @@ impl Router {
             .iter()
             .filter_map(|name| optional.remove_entry(name))
         {
+            shared_options::report(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }
         // A wrong id in the metadata must not hold up the job for ever.

@@ -3,14 +3,14 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 use snakepit_proto::tools::ANY_TOOL;
 
 use super::caller::{IF_MATCH, IF_NONE_MATCH, KEY};
 use super::problem::{self, Problem};
 use super::route::{CALL, Route, STREAM, SUBMIT};
-use super::tool_schema;
+use super::tool_schema::{Models, Source, identifier};
 
 /// The characters that are encoded in a part of a URL.
 pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
@@ -28,14 +28,13 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
     let mut schemas = inputs.take_definitions(true);
     schemas.extend(outputs.take_definitions(true));
     let mut components = json!({
-        "schemas": schemas,
         "responses": {"Problem": {"description": "The request failed.", "content": problem}},
         "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
     });
     // Clients remove the last two names from a path.
-    for tool in tools.filter(|tool| ![ANY_TOOL, ".", ".."].contains(&tool.name.as_str())) {
-        add_tool(&tool, &mut paths, &mut components);
-    }
+    let tools = tools.filter(|tool| ![ANY_TOOL, ".", ".."].contains(&tool.name.as_str()));
+    let schemas = add_tools(&Vec::from_iter(tools), schemas, &mut paths, &mut components);
+    components["schemas"] = schemas.into();
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Snakepit", "version": env!("CARGO_PKG_VERSION")},
@@ -102,10 +101,53 @@ fn header(name: &str) -> Value {
     json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}})
 }
 
-/// Copy the general operations that a tool can have, and give them its schema.
-fn add_tool(tool: &ToolSpec, paths: &mut Value, components: &mut Value) {
-    let name = tool_schema::identifier(&tool.name);
-    let body = tool_schema::add(&name, &tool.input_schema().1, components);
+/// Add the operations of the tools. Returns our schemas together with theirs.
+fn add_tools(
+    tools: &[ToolSpec],
+    schemas: Map<String, Value>,
+    paths: &mut Value,
+    components: &mut Value,
+) -> Map<String, Value> {
+    let untyped = schemas.get("CallResult").cloned().unwrap_or_default();
+    let sources = |root: fn(&ToolSpec) -> Value, is_result| {
+        Vec::from_iter(tools.iter().map(|tool| Source {
+            tool: &tool.name,
+            root: root(tool),
+            is_result,
+        }))
+    };
+    let inputs = sources(|tool| tool.input_schema().1, false);
+    let outputs = sources(ToolSpec::output_schema, true);
+    // This order decides who gets a name that several want.
+    let mut models = Models::new(schemas);
+    let arguments = Vec::from_iter(inputs.iter().map(|source| models.add(source)));
+    let results = Vec::from_iter(outputs.iter().map(|source| models.add(source)));
+    for ((tool, arguments), result) in tools.iter().zip(arguments).zip(results) {
+        let is_required = arguments["required"].get(0).is_some();
+        let schema = models.insert(&format!("{} arguments", tool.name), arguments);
+        components["requestBodies"][identifier(&tool.name)] =
+            json!({"required": is_required, "content": {"application/json": {"schema": schema}}});
+        // Generators have no type for null alone.
+        let result = Some(result).filter(|schema| schema.is_object() && schema["type"] != "null");
+        // The result of a generator's job need not be one of its items.
+        let response = result.clone().filter(|_| !tool.yields()).map(|schema| {
+            let mut typed = untyped.clone();
+            typed["properties"]["result"] = schema;
+            models.insert(&format!("{} call result", tool.name), typed)
+        });
+        add_operations(tool, response.as_ref(), result.as_ref(), paths);
+    }
+    models.into_schemas()
+}
+
+/// Copy the general operations that a tool can have. `response` is the schema for its calls, and `item` for its streams.
+fn add_operations(
+    tool: &ToolSpec,
+    response: Option<&Value>,
+    item: Option<&Value>,
+    paths: &mut Value,
+) {
+    let name = identifier(&tool.name);
     let is_durable = tool.durable.is_some();
     let ways = [
         (CALL, "call", is_durable || !tool.only_streams()),
@@ -117,7 +159,15 @@ fn add_tool(tool: &ToolSpec, paths: &mut Value, components: &mut Value) {
         operation["operationId"] = format!("{verb}_{name}").into();
         operation["description"] = tool.description.as_str().into();
         operation["tags"] = json!(["tools"]);
-        operation["requestBody"] = body.clone();
+        operation["requestBody"] = json!({"$ref": format!("#/components/requestBodies/{name}")});
+        for (place, schema) in [
+            ("/responses/200/content/application~1json/schema", response),
+            ("/responses/200/content/text~1event-stream/x-message", item),
+        ] {
+            if let Some((untyped, schema)) = operation.pointer_mut(place).zip(schema) {
+                untyped.clone_from(schema);
+            }
+        }
         if let Some(parameters) = operation["parameters"].as_array_mut() {
             parameters.retain(|parameter| parameter["name"] != "tool");
             for session in parameters

@@ -1,4 +1,8 @@
-//! Puts the schema of a tool into the description of the API. There, its references need other targets.
+//! Puts the schemas of tools into the description of the API. Workers inline their models and mark them with a `title`.
+//! Here, each model becomes one component, so that generated clients have one class for it.
+
+use std::collections::{HashMap, HashSet};
+use std::ptr;
 
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
@@ -6,15 +10,28 @@ use serde_json::{Map, Value, json};
 /// Keywords whose keys are names of the user, and those whose content is data.
 const MAPS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
 const DATA: [&str; 4] = ["default", "const", "enum", "examples"];
-/// These would give references another meaning, or name targets that have moved.
-const REMOVED: [&str; 6] = [
+/// These would give references another meaning, or name targets that have moved. Generators prefer a title to our name.
+const REMOVED: [&str; 7] = [
     "$id",
     "$schema",
     "$defs",
     "definitions",
     "$dynamicRef",
     "discriminator",
+    "title",
 ];
+/// Next to a model, these describe the place where it is used.
+const OF_USE: [&str; 3] = ["description", "default", "readOnly"];
+/// The code that generators write for Python, Java and TypeScript uses these names itself.
+const USED_BY_GENERATORS: &str = "Any ApiClient ApiException ApiResponse Array ArrayList Arrays AuthenticatedClient \
+    BigDecimal Boolean Class Client Collections Configuration Consumer Date Double Duration Enum Exception False File \
+    Float Generator HashMap HashSet HttpClient HttpRequest HttpResponse HttpStatus InputStream Integer Json JsonNode \
+    Level List Literal LocalDate Locale Logger Long Map Mapping None Number Object Objects OffsetDateTime Optional \
+    Override Pair Record Response Self Set String System T Thread True TypeVar Union Unset Uri Uuid Void";
+/// Generators make file names of the names of components.
+const NAME_BYTES_MAX: usize = 64;
+/// With how many others of its title a model is compared.
+const VARIANTS_MAX: usize = 32;
 
 /// A name that generators can use. Different texts give different names.
 pub(super) fn identifier(text: &str) -> String {
@@ -25,98 +42,254 @@ pub(super) fn identifier(text: &str) -> String {
     }
 }
 
-/// Add the body of a tool's requests to the components, with all that it refers to. Returns the reference to the body.
-pub(super) fn add(name: &str, root: &Value, components: &mut Value) -> Value {
-    let mut mover = Mover {
-        name,
-        root,
-        targets: Vec::new(),
-    };
-    let is_required = root["required"]
-        .as_array()
-        .is_some_and(|names| !names.is_empty());
-    let content = json!({"application/json": {"schema": mover.copy(root)}});
-    components["requestBodies"][name] = json!({"required": is_required, "content": content});
-    while let Some((name, target)) = mover.targets.pop() {
-        if components["schemas"].get(&name).is_none() {
-            components["schemas"][name] = mover.copy(target);
+/// The schema of a tool's arguments or of its result.
+pub(super) struct Source<'a> {
+    pub(super) tool: &'a str,
+    pub(super) root: Value,
+    pub(super) is_result: bool,
+}
+
+/// The components of a description.
+pub(super) struct Models<'a> {
+    schemas: Map<String, Value>,
+    /// The names that are in use, as by [`folded`].
+    taken: HashSet<String>,
+    /// The different models of each title, with their names.
+    variants: HashMap<String, Vec<(&'a Source<'a>, &'a Value, String)>>,
+    /// The name of each part of a source that has got one.
+    names: HashMap<*const Value, String>,
+    /// The models that have a name, but no component yet.
+    open: Vec<(&'a Source<'a>, &'a Value, String)>,
+}
+
+impl<'a> Models<'a> {
+    /// `schemas` are our own components. They keep their names.
+    pub(super) fn new(mut schemas: Map<String, Value>) -> Self {
+        let mut taken: HashSet<_> = USED_BY_GENERATORS.split(' ').map(folded).collect();
+        for (name, schema) in &mut schemas {
+            taken.insert(folded(name));
+            taken.extend(inner_classes(name, schema).map(|(class, ..)| class));
+        }
+        Self {
+            schemas,
+            taken,
+            variants: HashMap::new(),
+            names: HashMap::new(),
+            open: Vec::new(),
         }
     }
-    json!({"$ref": format!("#/components/requestBodies/{name}")})
-}
 
-struct Mover<'a> {
-    name: &'a str,
-    root: &'a Value,
-    /// The schemas that the copies refer to, with their new names.
-    targets: Vec<(String, &'a Value)>,
-}
+    /// The schema of a source, with references to its models. The first model with a title gets it as its name.
+    pub(super) fn add(&mut self, source: &'a Source<'a>) -> Value {
+        let copy = match source.is_result {
+            true => self.copy(source, &source.root),
+            false => self.keywords(source, &source.root, |_| true),
+        };
+        while let Some((source, model, name)) = self.open.pop() {
+            let schema = self.keywords(source, model, |key| !OF_USE.contains(&key));
+            self.schemas.insert(name, schema);
+        }
+        copy
+    }
 
-impl Mover<'_> {
-    fn copy(&mut self, schema: &Value) -> Value {
-        match schema {
-            Value::Array(items) => items.iter().map(|item| self.copy(item)).collect(),
-            Value::Object(map) => {
-                let keywords = map
-                    .iter()
-                    .filter_map(|(key, value)| Some((key.clone(), self.keyword(key, value)?)));
-                keywords.collect::<Map<_, _>>().into()
+    /// Add a component with a name like this one. Returns the reference to it.
+    pub(super) fn insert(&mut self, name: &str, schema: Value) -> Value {
+        let name = self.take_name(&class_name(name), None, 0);
+        let reference = json!({"$ref": address(&name)});
+        self.schemas.insert(name, schema);
+        reference
+    }
+
+    pub(super) fn into_schemas(mut self) -> Map<String, Value> {
+        let components: HashSet<_> = self.schemas.keys().map(|name| folded(name)).collect();
+        for (name, schema) in &mut self.schemas {
+            for (class, property, inner) in inner_classes(name, schema) {
+                if components.contains(&class) {
+                    inner["title"] = class_name(&format!("{property} value")).into();
+                }
             }
-            other => other.clone(),
         }
+        self.schemas
     }
 
-    fn keyword(&mut self, key: &str, value: &Value) -> Option<Value> {
+    fn copy(&mut self, source: &'a Source<'a>, schema: &'a Value) -> Value {
+        if let Some(items) = schema.as_array() {
+            return items.iter().map(|item| self.copy(source, item)).collect();
+        }
+        let Some(title) = title_of_model(schema) else {
+            return self.keywords(source, schema, |_| true);
+        };
+        let mut copy = self.keywords(source, schema, |key| OF_USE.contains(&key));
+        copy["$ref"] = self.address_of(source, schema, title).into();
+        copy
+    }
+
+    fn keywords(
+        &mut self,
+        source: &'a Source<'a>,
+        schema: &'a Value,
+        is_wanted: fn(&str) -> bool,
+    ) -> Value {
+        let Some(keywords) = schema.as_object() else {
+            return schema.clone();
+        };
+        let wanted = keywords.iter().filter(|(key, _)| is_wanted(key));
+        wanted
+            .filter_map(|(key, value)| Some((key.clone(), self.keyword(source, key, value)?)))
+            .collect()
+    }
+
+    fn keyword(&mut self, source: &'a Source<'a>, key: &str, value: &'a Value) -> Option<Value> {
         match key {
-            "$ref" => self.reference(value.as_str()?),
+            "$ref" => {
+                let text = value.as_str()?;
+                let model = target(source, text)?;
+                let title = title_of_model(model).or(text.rsplit('/').next())?;
+                Some(self.address_of(source, model, title).into())
+            }
             _ if REMOVED.contains(&key) => None,
             _ if DATA.contains(&key) => Some(value.clone()),
             _ if MAPS.contains(&key) => {
                 let members = value.as_object()?.iter();
-                Some(
-                    members
-                        .map(|(name, schema)| (name.clone(), self.copy(schema)))
-                        .collect(),
-                )
+                let copies =
+                    members.map(|(name, schema)| (name.clone(), self.copy(source, schema)));
+                Some(copies.collect())
             }
-            _ => Some(self.copy(value)),
+            _ => Some(self.copy(source, value)),
         }
     }
 
-    /// `None` unless the target is in the schema. A generator would fail for all tools, or load a foreign address.
-    fn reference(&mut self, text: &str) -> Option<Value> {
-        let pointer = percent_decode_str(text.strip_prefix('#')?)
-            .decode_utf8()
-            .ok()?;
-        let target = self
-            .root
-            .pointer(&pointer)
-            .filter(|target| target.is_object())?;
-        let own = identifier(pointer.strip_prefix("/$defs/").unwrap_or(&pointer));
-        let name = format!("{}.{own}", self.name);
-        let reference = format!("#/components/schemas/{name}");
-        self.targets.push((name, target));
-        Some(reference.into())
+    /// The address of the component for a model. Equal models with one title share it.
+    fn address_of(&mut self, source: &'a Source<'a>, model: &'a Value, title: &str) -> String {
+        if let Some(name) = self.names.get(&ptr::from_ref(model)) {
+            return address(name);
+        }
+        let class = class_name(title);
+        let variants = self.variants.get(&class).map_or(&[][..], Vec::as_slice);
+        let (count, mut latest) = (variants.len(), variants.iter().rev().take(VARIANTS_MAX));
+        let equal = latest.find(|other| is_same((source, model), (other.0, other.1)));
+        let shared = equal.map(|other| other.2.clone());
+        let name = shared.unwrap_or_else(|| {
+            let suffix = match count {
+                0 => "Model".to_owned(),
+                _ if source.is_result => "Output".to_owned(),
+                _ => format!("Of{}", class_name(source.tool)),
+            };
+            let name = self.take_name(&class, Some(suffix), count);
+            let variant = (source, model, name.clone());
+            self.open.push(variant.clone());
+            self.variants.entry(class).or_default().push(variant);
+            name
+        });
+        let address = address(&name);
+        self.names.insert(ptr::from_ref(model), name);
+        address
     }
+
+    /// The first free name: `class` alone, with a suffix, or with a number after `count`.
+    fn take_name(&mut self, class: &str, suffix: Option<String>, count: usize) -> String {
+        let numbers = (count.max(1) + 1..).map(|number| number.to_string());
+        let suffixes = [String::new()].into_iter().chain(suffix).chain(numbers);
+        let mut names = suffixes.map(|suffix| format!("{class}{suffix}"));
+        names
+            .find(|name| self.taken.insert(folded(name)))
+            .unwrap_or_default()
+    }
+}
+
+fn address(name: &str) -> String {
+    format!("#/components/schemas/{name}")
+}
+
+/// Other workers than ours also give titles to single fields.
+fn title_of_model(schema: &Value) -> Option<&str> {
+    let is_model = schema["properties"].is_object() || schema["enum"].is_array();
+    schema["title"].as_str().filter(|_| is_model)
+}
+
+/// `None` unless the target is in the schema. A generator would fail for all tools, or load a foreign address.
+fn target<'a>(source: &'a Source<'_>, reference: &str) -> Option<&'a Value> {
+    let pointer = percent_decode_str(reference.strip_prefix('#')?).decode_utf8();
+    let target = source.root.pointer(&pointer.ok()?);
+    target.filter(|target| target.is_object())
+}
+
+/// Whether two models are equal, wherever their inlined parts end and their references begin.
+fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Value)) -> bool {
+    let own_keywords = |schema: &'a Value| {
+        let is_model = title_of_model(schema).is_some();
+        let keywords = schema.as_object().into_iter().flatten();
+        keywords.filter(move |(key, _)| {
+            !is_model || !(OF_USE.contains(&key.as_str()) || *key == "$defs")
+        })
+    };
+    let (mut open, mut seen) = (vec![(one.1, other.1)], HashSet::new());
+    while let Some((left, right)) = open.pop() {
+        if !seen.insert((ptr::from_ref(left), ptr::from_ref(right))) {
+            continue;
+        }
+        let left_target = left["$ref"].as_str().and_then(|text| target(one.0, text));
+        let right_target = right["$ref"]
+            .as_str()
+            .and_then(|text| target(other.0, text));
+        match (left, right) {
+            _ if left_target.is_some() || right_target.is_some() => {
+                open.push((left_target.unwrap_or(left), right_target.unwrap_or(right)));
+            }
+            (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+                open.extend(left.iter().zip(right));
+            }
+            (Value::Object(_), Value::Object(others))
+                if own_keywords(left).count() == own_keywords(right).count() =>
+            {
+                for (key, value) in own_keywords(left) {
+                    let Some(counterpart) = others.get(key) else {
+                        return false;
+                    };
+                    open.push((value, counterpart));
+                }
+            }
+            _ if left == right => {}
+            _ => return false,
+        }
+    }
+    true
+}
+
+/// A text in the form of a class name: `Page[Cat]` becomes `PageCat`.
+fn class_name(text: &str) -> String {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let words = words.filter(|word| !word.is_empty());
+    let mut name = String::new();
+    for word in words {
+        name += &word[..1].to_ascii_uppercase();
+        name += &word[1..];
+    }
+    if !name.starts_with(|letter: char| letter.is_ascii_alphabetic()) {
+        name.insert_str(0, "Model");
+    }
+    name.truncate(NAME_BYTES_MAX);
+    name
+}
+
+/// Generators change the case and the separators of names, so these don't tell two names apart.
+fn folded(name: &str) -> String {
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "")
+        .to_ascii_lowercase()
+}
+
+/// The properties of a component for which generators make a class, such as `JobState` for the `state` of `Job`: the
+/// folded name of the class, and the name and the schema of the property.
+fn inner_classes<'a>(
+    name: &'a str,
+    schema: &'a mut Value,
+) -> impl Iterator<Item = (String, &'a String, &'a mut Value)> {
+    let properties = schema.get_mut("properties").and_then(Value::as_object_mut);
+    let properties = properties.into_iter().flatten();
+    properties
+        .filter(|(_, inner)| inner["enum"].is_array() || inner["type"] == "object")
+        .map(move |(property, inner)| (folded(&format!("{name}{property}")), property, inner))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn references_follow_their_targets_and_foreign_ones_are_left_out() {
-        let tree = |reference| json!({"items": {"$ref": reference}});
-        let properties =
-            json!({"default": {"$ref": "#/$defs/Tree"}, "definitions": {"$ref": "other.json"}});
-        let schema = json!({"properties": properties, "$defs": {"Tree": tree("#/$defs/Tree")}});
-        let (mut components, moved) = (json!({}), "#/components/schemas/grow.Tree");
-        add("grow", &schema, &mut components);
-        assert_eq!(components["schemas"], json!({"grow.Tree": tree(moved)}));
-        let body = &components["requestBodies"]["grow"]["content"]["application/json"]["schema"];
-        assert_eq!(
-            body,
-            &json!({"properties": {"default": {"$ref": moved}, "definitions": {}}})
-        );
-    }
-}
+mod tests;

@@ -75,6 +75,7 @@ impl Client {
         let session_id = job.session.clone();
         let submit = job.into_message()?;
         let name = submit.name.clone();
+        let id = JobId::new(&name, &session_id);
         let request = CommitRequest {
             session_id,
             submits: vec![submit],
@@ -83,7 +84,9 @@ impl Client {
         match self.write(request, rpc!(Jobs::commit_jobs)).await {
             Ok(answer) => Ok(JobId::new(name, answer.value.session_id)),
             Err(ClientError::Unknown(text)) => {
-                let hint = format!("the job may exist: submit it again with the name {name}");
+                let hint = format!(
+                    "the job may exist: check with `snakepit job show {id}`, or submit it again with the name {name}"
+                );
                 let text = join_hint(without_hint(&text), &hint);
                 Err(ClientError::Unknown(text.into()))
             }

@@ -151,7 +151,7 @@ impl WebClient {
         is_safe: impl Fn(&Status) -> bool,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + self.retry_time;
-        let mut is_repeat = false;
+        let (mut is_repeat, mut of_job) = (false, None);
         loop {
             let mut extensions = Extensions::new();
             if let Some(user) = user {
@@ -176,11 +176,18 @@ impl WebClient {
                 .is_some_and(CancellationToken::is_cancelled);
             if !may_pass || stops || !is_safe(&status) || Instant::now() >= deadline {
                 return Err(match is_repeat && maybe_done(&status) != Some(true) {
-                    true => after_lost_attempt(&status),
+                    true => of_job.unwrap_or_else(|| after_lost_attempt(&status)),
                     false => status,
                 });
             }
             is_repeat |= maybe_done(&status) == Some(true);
+            // Later attempts of a submit may fail before they know the id of its job.
+            if matches!(
+                headers::text(status.metadata().as_ref(), headers::JOB),
+                Ok(Some(_))
+            ) {
+                of_job = Some(status);
+            }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }

@@ -46,7 +46,7 @@ def with_tasks(mcp: Mcp, method: str, params: Json) -> Reply:
 
 def start(mcp: Mcp, tool: str, **arguments: str) -> str:
     task = with_tasks(mcp, "tools/call", {"name": tool, "arguments": arguments}).result
-    assert (task["resultType"], task["status"], task["ttlMs"]) == ("task", "working", None)
+    assert (task["resultType"], task["status"]) == ("task", "working")
     assert datetime.fromisoformat(task["createdAt"][:19])
     return str(task["taskId"])
 
@@ -70,6 +70,16 @@ def test_each_node_reports_progress_and_result(nodes: list[Mcp], gate: Gate) -> 
     gate.open()
     for node in nodes:
         assert result_of(node, task_id)["structuredContent"] == {"result": "done"}
+
+
+def test_a_task_lives_as_long_as_its_session_keeps_its_job(nodes: list[Mcp]) -> None:
+    mcp, hour_ms = nodes[0], 3_600_000
+    for ttl_s, expected_ms in [(3600, hour_ms), (30 * 86400, 7 * 24 * hour_ms)]:
+        session = mcp.value("create_session", ttl_s=ttl_s)
+        created = with_tasks(mcp, "tools/call", {"name": "count", "arguments": session}).result
+        result_of(mcp, created["taskId"])
+        for task in (created, get(mcp, created["taskId"])):
+            assert task["ttlMs"] == pytest.approx(expected_ms, abs=hour_ms / 2)
 
 
 def test_a_failed_job_is_a_completed_task(nodes: list[Mcp]) -> None:

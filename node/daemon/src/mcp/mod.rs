@@ -26,6 +26,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_json::json;
+use tonic::{Code, Status};
 
 pub(crate) use self::addresses::add_routes;
 use self::cancellation::Cancellations;
@@ -46,6 +47,8 @@ const INSTRUCTIONS: &str = "Tools that take a session_id argument keep their sta
     once, and pass its session_id to all of them.";
 /// How long clients may keep the description of the server, in milliseconds.
 const DISCOVERY_TTL_MS: u64 = 60_000;
+/// How much a node reads from a sender whom it cannot check.
+const POLL_BYTES_MAX: usize = 16 << 10;
 /// The metadata of a tool with the JSON of its annotations.
 const ANNOTATIONS: &str = "mcp_annotations";
 
@@ -80,9 +83,8 @@ impl Endpoint {
         })
     }
 
-    /// Check who sends a request, and read its body.
-    async fn receive(&self, head: &mut Parts, body: Body) -> Result<(Visitor, Bytes), Fault> {
-        let visitor = self.gate.check(head).await?;
+    /// Read the body of a request that has passed the gate.
+    async fn receive(&self, head: &Parts, body: Body) -> Result<Bytes, Fault> {
         let content_type = head.headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok()?.split(';').next());
         if !content_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
@@ -92,10 +94,7 @@ impl Endpoint {
         }
         let limits = &self.node.replica.settings.limits;
         let body = self.gate.read_body(body, limits).await;
-        Ok((
-            visitor,
-            body.map_err(|(status, reason)| Fault::request(status, reason))?,
-        ))
+        body.map_err(|(status, reason)| Fault::request(status, reason))
     }
 
     async fn answer(
@@ -241,18 +240,42 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
         )
             .into_response();
     }
-    let received = endpoint.receive(&mut head, body).await;
-    let parsed =
-        received.and_then(|(visitor, body)| Ok((visitor, Messages::parse(&body, &head.headers)?)));
-    match parsed {
-        Ok((visitor, Messages::One(message))) => {
-            endpoint.serve_one(&head.headers, visitor, *message).await
+    let visitor = match endpoint.gate.check(&mut head).await {
+        Ok(visitor) => visitor,
+        Err(status) => {
+            return match unchecked_poll(&head.headers, body, &status).await {
+                Some(message) => json_response(StatusCode::OK, message),
+                None => Fault::from(status).response(),
+            };
         }
-        Ok((visitor, Messages::Batch(messages))) => {
+    };
+    let received = endpoint.receive(&head, body).await;
+    match received.and_then(|body| Messages::parse(&body, &head.headers)) {
+        Ok(Messages::One(message)) => endpoint.serve_one(&head.headers, visitor, *message).await,
+        Ok(Messages::Batch(messages)) => {
             endpoint.serve_batch(head.headers, visitor, messages).await
         }
         Err(fault) => fault.response(),
     }
+}
+
+/// The message for a `tasks/get` whose token cannot be checked, because this node has had no leader for long.
+async fn unchecked_poll(headers: &HeaderMap, body: Body, status: &Status) -> Option<String> {
+    if status.code() != Code::Unavailable || headers.get("Mcp-Method")? != "tasks/get" {
+        return None;
+    }
+    let body = tokio::time::timeout(JSON_WAIT_MAX, axum::body::to_bytes(body, POLL_BYTES_MAX));
+    let Messages::One(message) = Messages::parse(&body.await.ok()?.ok()?, headers).ok()? else {
+        return None;
+    };
+    // This also compares the method with the header.
+    let is_modern = message.check_revision(headers).ok()?;
+    let envelope = Envelope {
+        id: message.id?,
+        is_modern,
+    };
+    let id = message.params.task_id.filter(|_| is_modern)?;
+    Some(envelope.message(&tasks::unknown_state(&id, status)))
 }
 
 /// 128 random bits as text. Nobody can guess them.

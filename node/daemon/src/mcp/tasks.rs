@@ -6,9 +6,14 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
+use snakepit_machine::RowsExt as _;
+use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
+use snakepit_machine::wording::without_hint;
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
+use snakepit_proto::headers;
 use snakepit_proto::session::{CancelJobsRequest, CommitRequest, GetJobRequest, Job};
 use snakepit_proto::values::any_to_json;
+use snakepit_raft::wall_clock_ms;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -16,6 +21,7 @@ use super::content::Content;
 use super::message::{Params, TASKS_EXTENSION};
 use super::response::{Envelope, Fault, JSON_WAIT_MAX};
 use super::{ANNOTATIONS, random_id};
+use crate::messages::convert::expires_ms;
 use crate::replica::{VerifiedUser, response_of, submit_of};
 use crate::services::serve::Method;
 use crate::services::{Node, jobs};
@@ -81,10 +87,12 @@ impl<'a> Task<'a> {
             ..CommitRequest::default()
         };
         let response = client.request(user, (COMMIT, true), request, jobs::commit::handle);
+        let response = response.await;
+        let response = response.map_err(|status| with_job_hint(&client.node, status))?;
         Ok(Self {
             client,
             user,
-            session_id: response.await?.session_id,
+            session_id: response.session_id,
             name,
         })
     }
@@ -165,10 +173,7 @@ impl<'a> Task<'a> {
     }
 
     fn unfinished(&self, state: &str, status: &str) -> Content {
-        let next = match wait_spec(&self.client.node) {
-            Some(_) => format!("Call {WAIT_FOR_JOB} with this job_id to get its result."),
-            None => "Run `snakepit job wait` with this job_id to get its result.".into(),
-        };
+        let next = how_to_wait(&self.client.node);
         let message = format!("The tool has not finished. Do not call it again. {next}");
         let value =
             json!({"job_id": self.id(), "state": state, "status": status, "message": message});
@@ -182,22 +187,25 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The task of a job that was just submitted. It reads nothing, because after an error the client would lack the id.
+    /// The task of a job that was just submitted. It cannot fail, because after an error the client would lack the id.
     pub(super) fn created(&self) -> Json {
-        let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
-        self.describe("working", now_ms, now_ms)
+        let now_ms = wall_clock_ms();
+        let mut task = describe(&self.id(), "working", now_ms, now_ms);
+        task["ttlMs"] = self.ttl_ms(now_ms, None).into();
+        task
     }
 
-    fn describe(&self, status: &str, created_ms: u64, updated_ms: u64) -> Json {
-        let time = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default();
-        json!({
-            "taskId": self.id(),
-            "status": status,
-            "createdAt": time(created_ms).to_string(),
-            "lastUpdatedAt": time(updated_ms).to_string(),
-            "ttlMs": null,
-            "pollIntervalMs": POLL_INTERVAL_MS,
-        })
+    /// How long after its creation the job is kept at least. `None` if this node does not have its session yet.
+    fn ttl_ms(&self, created_ms: u64, ended_ms: Option<u64>) -> Option<u64> {
+        let (rows, now_ms) = (self.client.node.replica.state.rows(), wall_clock_ms());
+        let session = rows.session(&self.session_id).ok()??;
+        let session_end_ms = match ended_ms {
+            Some(_) => expires_ms(&session, &rows, now_ms).ok()?,
+            // An open job keeps its session, and its end is a use.
+            None => now_ms.saturating_add(session.ttl_ms),
+        };
+        let end_ms = session_end_ms.min(ended_ms.unwrap_or(now_ms) + ENDED_JOBS_KEPT_MS);
+        Some(end_ms.max(now_ms).saturating_sub(created_ms))
     }
 
     /// The result of `tasks/get`. A failed job is a completed task, because `failed` is only for errors of the protocol.
@@ -209,7 +217,9 @@ impl<'a> Task<'a> {
             _ => "completed",
         };
         let updated_ms = job.submitted_ms.max(job.started_ms).max(job.ended_ms);
-        let mut task = self.describe(status, job.submitted_ms, updated_ms);
+        let mut task = describe(&self.id(), status, job.submitted_ms, updated_ms);
+        let ended_ms = (!is_open(&job)).then_some(job.ended_ms);
+        task["ttlMs"] = self.ttl_ms(job.submitted_ms, ended_ms).into();
         if status != "completed" {
             task["statusMessage"] = status_message(&job).into();
             return Ok(task.to_string());
@@ -248,9 +258,9 @@ pub(super) async fn serve(
     } else {
         GET
     };
-    let user = client.admit(needed).await?.user;
     let id = params.task_id.as_deref().unwrap_or_default();
     let result = async {
+        let user = client.admit(needed).await?.user;
         let task = Task::with_id(client, user.as_ref(), id)?;
         match method {
             "tasks/get" => return task.state().await,
@@ -265,8 +275,51 @@ pub(super) async fn serve(
         Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
             Err(Fault::params(StatusCode::OK, status.message()))
         }
+        Err(status) if method == "tasks/get" && is_passing(&status) => {
+            Ok(envelope.message(&unknown_state(id, &status)))
+        }
         Err(status) => Err(status.into()),
     }
+}
+
+/// The result of a `tasks/get` that this node cannot answer now. After an error, clients give up the task while its job
+/// goes on. It says nothing about the job, so it needs no rights.
+pub(super) fn unknown_state(id: &str, status: &Status) -> Json {
+    let now_ms = wall_clock_ms();
+    let mut task = describe(id, "working", now_ms, now_ms);
+    let reason = without_hint(status.message());
+    task["statusMessage"] = format!("its state is unknown for now: {reason}").into();
+    task
+}
+
+fn describe(id: &str, status: &str, created_ms: u64, updated_ms: u64) -> Json {
+    let time = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default();
+    json!({
+        "taskId": id,
+        "status": status,
+        "createdAt": time(created_ms).to_string(),
+        "lastUpdatedAt": time(updated_ms).to_string(),
+        "ttlMs": null,
+        "pollIntervalMs": POLL_INTERVAL_MS,
+    })
+}
+
+fn how_to_wait(node: &Node) -> String {
+    match wait_spec(node) {
+        Some(_) => format!("Call {WAIT_FOR_JOB} with this job_id to get its result."),
+        None => "Run `snakepit job wait` with this job_id to get its result.".into(),
+    }
+}
+
+/// If a submit may have taken effect, tell the model how to find out. Another call would be a second job.
+fn with_job_hint(node: &Node, status: Status) -> Status {
+    let Ok(Some(id)) = headers::text(status.metadata().as_ref(), headers::JOB) else {
+        return status;
+    };
+    let (reason, next) = (without_hint(status.message()), how_to_wait(node));
+    Status::unknown(format!(
+        "{reason}; hint: The tool may be running with the job_id {id}. {next} Call the tool again only if there is no such job."
+    ))
 }
 
 fn is_open(job: &Job) -> bool {

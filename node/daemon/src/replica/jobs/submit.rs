@@ -74,6 +74,7 @@ impl Replica {
         submits: Vec<MarkedSubmit>,
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
+        let first = submit.first().map(|job| job.name.clone());
         let keeper = self.enter_jobs(context, session_id).await?;
         if session_id.is_empty() && has_jobs_mark(&self.state, &keeper)?.is_none() {
             self.create_jobs_session(context, &keeper).await?;
@@ -96,7 +97,7 @@ impl Replica {
             }
             (committed, _) => committed,
         };
-        match committed? {
+        match committed.map_err(|failure| failure.of_submit(first.as_deref(), &keeper))? {
             (index, Answer::Committed { .. }) => Ok((index, keeper)),
             _ => Err(request_id_reused()),
         }

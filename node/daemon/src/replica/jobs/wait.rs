@@ -116,6 +116,24 @@ impl Replica {
     }
 }
 
+impl Failure {
+    /// The same failure of a submit. If it may have taken effect, it names the job: the caller may not know the name, and
+    /// another submit would be a second job.
+    pub(crate) fn of_submit(self, name: Option<&str>, session_id: &str) -> Self {
+        let Some(name) = name.filter(|_| self.maybe_done()) else {
+            return self;
+        };
+        let id = format!("{name}@{session_id}");
+        let message = |message: &str| {
+            format!(
+                "{}; job {id} may exist; hint: check with `snakepit job show {id}` before you submit it again",
+                without_hint(message)
+            )
+        };
+        self.partly_done(message).of_job(&id)
+    }
+}
+
 /// What the caller of a durable tool gets for its job.
 pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
     let id = format!("{}@{}", job.name, job.session_id);

@@ -57,7 +57,10 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
         commit,
         end: None,
     };
-    let (index, answer) = replica.commit_jobs(context, body).await?;
+    let first = body.submit.first().map(|job| job.name.clone());
+    let committed = replica.commit_jobs(context, body).await;
+    let (index, answer) =
+        committed.map_err(|failure| failure.of_submit(first.as_deref(), &response.session_id))?;
     response.changed = respond(&scope, &response.session_id, answer)?.changed;
     Ok((index, response))
 }

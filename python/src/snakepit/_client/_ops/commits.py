@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from snakepit._client._conflict_pauses import pauses
 from snakepit._client._draft import Draft
-from snakepit._client._ops import lists, variables
+from snakepit._client._ops import jobs, lists, variables
 from snakepit._client._scope import Call, Scope, Steps
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._transport import _methods
-from snakepit.errors import Conflict, VariableNotFoundError
+from snakepit.errors import Conflict, SnakepitError, VariableNotFoundError
 
 # Transactions are given up after this running time in all attempts together.
 RUNNING_MAX_S: Final = 5.0
@@ -54,6 +54,11 @@ def commit(draft: Draft) -> Steps[None]:
                 yield draft.scope.call(_methods.COMMIT, request, lambda response: response)
         except Conflict:
             draft.is_outdated = True
+            raise
+        except SnakepitError as error:
+            if draft.has_jobs:
+                # If the first job exists, the whole transaction has taken effect.
+                jobs.name_unknown_job(error, jobs.Address(draft.scope, request.submits[0].name))
             raise
 
 

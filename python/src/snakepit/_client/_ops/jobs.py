@@ -121,11 +121,16 @@ def submit(scope: Scope, tool: str, arguments: Mapping[str, Any], options: JobOp
     try:
         session_id = yield (scope.call(_methods.COMMIT_JOBS, request, lambda done: done.session_id))
     except SnakepitError as error:
-        if error.maybe_done:
-            error.job_id = Address(scope, job.name).id
-            error.add_note(f"The job may exist. Its id is {error.job_id}.")
+        name_unknown_job(error, Address(scope, job.name))
         raise
     return Address(scope if scope.session_id else replace(scope, session_id=session_id), job.name)
+
+
+def name_unknown_job(error: SnakepitError, job: Address) -> None:
+    """If a submit may have taken effect despite this error, let the error name its job."""
+    if error.maybe_done:
+        error.job_id = error.job_id or job.id
+        error.add_note(f"The job may exist. Its id is {error.job_id}.")
 
 
 def status(job: Address) -> Steps[JobStatus]:

@@ -11,7 +11,8 @@ use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::tool::StreamPosition;
 use crate::{CallRequest, Client, ClientError};
 
-/// A part of the result of a streaming tool. Its data is usually JSON text.
+/// A part of the result of a streaming tool. Its data is usually JSON text. If the tool returns a value, a last chunk has
+/// only `result`.
 pub use snakepit_proto::bridge::ToolChunk as Chunk;
 
 /// Chunks in order, without duplicates. After an error, the stream ends.
@@ -22,6 +23,7 @@ struct Chunks {
     /// `None` if only the pool limits the call.
     deadline: Option<Instant>,
     has_chunk: bool,
+    has_result: bool,
     /// Error of the last stream, until the next chunk arrives.
     last_error: Option<ClientError>,
 }
@@ -38,6 +40,7 @@ impl Client {
             call,
             deadline: is_limited.then(|| Instant::now() + client.options.timeout),
             has_chunk: false,
+            has_result: false,
             last_error: None,
         };
         stream_of(&client, chunks)
@@ -78,6 +81,9 @@ impl Resumable for Chunks {
     fn receive(&mut self, chunk: Chunk) -> Result<Option<Chunk>> {
         self.has_chunk = true;
         self.last_error = None;
+        if chunk.result.is_some() && std::mem::replace(&mut self.has_result, true) {
+            return Ok(None);
+        }
         if chunk.call_id.is_empty() {
             return Ok(Some(chunk));
         }

@@ -103,6 +103,7 @@ impl CallRequest {
             binary_parameters,
             resume_call_id: resume.call_id,
             resume_from: resume.number,
+            with_result: stream,
             ..Default::default()
         }
     }

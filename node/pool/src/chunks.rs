@@ -6,7 +6,6 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 use snakepit_proto::bridge::ToolChunk;
-use snakepit_proto::worker::Chunk;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -14,13 +13,13 @@ use crate::error::CallError;
 use crate::pool::{Admitted, Pool};
 use crate::state::CallKey;
 
-/// The chunks of a call, in order. An error is the last item. Dropping the stream cancels the call.
+/// The chunks of a call, in order. An error or the return value is the last item. Dropping the stream cancels the call.
 ///
 /// The worker may send at most `chunk_credits` chunks ahead of the reader.
 pub struct CallStream {
     pool: Arc<Pool>,
     key: CallKey,
-    chunks: mpsc::Receiver<Result<Chunk, CallError>>,
+    chunks: mpsc::Receiver<Result<ToolChunk, CallError>>,
     /// Chunks read since the last grant of credits.
     ungranted: u32,
     /// Number of chunks after which new credits are granted: half of the worker's credits. None before the first chunk.
@@ -37,7 +36,7 @@ impl CallStream {
         pool: Arc<Pool>,
         admitted: Admitted,
         call_id: String,
-        chunks: mpsc::Receiver<Result<Chunk, CallError>>,
+        chunks: mpsc::Receiver<Result<ToolChunk, CallError>>,
     ) -> Self {
         let key = admitted.key;
         let call_pool = pool.clone();
@@ -68,9 +67,8 @@ impl Stream for CallStream {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let chunk = match ready!(self.chunks.poll_recv(context)) {
-            Some(Ok(chunk)) => chunk,
-            Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-            None => return Poll::Ready(None),
+            Some(Ok(chunk)) if chunk.result.is_none() => chunk,
+            last => return Poll::Ready(last),
         };
         self.ungranted += 1;
         let credits = || self.pool.state().chunk_credits(self.key);
@@ -84,13 +82,9 @@ impl Stream for CallStream {
         let number = self.next_number;
         self.next_number += 1;
         Poll::Ready(Some(Ok(ToolChunk {
-            chunk_id: chunk.chunk_id,
-            data: chunk.data,
-            is_final: chunk.is_final,
-            metadata: chunk.metadata,
             number,
             call_id: self.call_id.clone(),
-            call_reads: Default::default(),
+            ..chunk
         })))
     }
 }

@@ -208,7 +208,7 @@ impl Pools {
     /// Run a streaming tool. An error after admission, such as a queue timeout, is the last item.
     pub async fn stream(&self, call: ToolCall) -> Result<CallStream, CallError> {
         let pool = self.pool_for(&call).await?;
-        // The worker's credits limit the number of chunks. One slot more is for an error.
+        // The worker's credits limit the number of chunks. One slot more is for an error or the return value.
         let (reply, chunks) = mpsc::channel(CREDITS_MAX as usize + 1);
         let call_id = call.call_id.clone();
         let admitted = pool.admit(call, ResultSender::Stream(reply))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallRequest, Client, bytes_to_json, parse_json};
+use snakepit_client::{CallAnswer, CallRequest, Chunk, Client, bytes_to_json, parse_json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 
 use super::arguments::{Parameter, parameters};
@@ -212,8 +212,16 @@ impl<'a> Draft<'a> {
 async fn stream(client: &Client, call: CallRequest) -> (Vec<Block>, String) {
     let mut chunks = client.call_stream(call);
     let (mut lines, mut count, mut call_id, mut problem) = (Vec::new(), 0, String::new(), None);
+    let mut returned = None;
     while let Some(chunk) = chunks.next().await {
         match chunk {
+            Ok(Chunk {
+                result: Some(result),
+                ..
+            }) => match CallAnswer::try_from(*result) {
+                Ok(answer) => returned = Some(call::outcome(&answer.outcome)),
+                Err(error) => problem = Some(Block::problem(&error)),
+            },
             Ok(chunk) if chunk.data.is_empty() => {}
             Ok(chunk) => {
                 let value = parse_json(&chunk.data).unwrap_or_else(|| bytes_to_json(&chunk.data));
@@ -236,5 +244,6 @@ async fn stream(client: &Client, call: CallRequest) -> (Vec<Block>, String) {
         plural(count as u64, "chunk")
     )));
     let blocks = [summary, Block::Code(lines.join("\n"))];
-    (blocks.into_iter().chain(problem).collect(), call_id)
+    let blocks = blocks.into_iter().chain(returned.into_iter().flatten());
+    (blocks.chain(problem).collect(), call_id)
 }

@@ -192,7 +192,8 @@ impl Call {
         }
     }
 
-    async fn stream(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
+    async fn stream(&self, mut request: ExecuteToolRequest) -> Result<Content, Status> {
+        request.with_result = true;
         let (user, handle) = (self.user.as_ref(), execute_streaming_tool::handle);
         let mut stream = self.client.call(user, STREAM, request, handle).await?;
         let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
@@ -201,7 +202,7 @@ impl Call {
                 Ok(None) => return Ok(chunks.into_content()),
                 Ok(Some(Err(status))) => return Ok(chunks.into_failure(&with_session_hint(status))),
                 Ok(Some(Ok(chunk))) => {
-                    let text = chunks.push(&chunk);
+                    let text = chunks.push(chunk);
                     if let Some(update) =
                         text.and_then(|text| self.progress(chunks.count() as f64, &text))
                     {

@@ -54,6 +54,32 @@ impl Value {
         })
     }
 
+    fn of_response(response: ExecuteToolResponse) -> Self {
+        let error = match response.error {
+            _ if response.success => {
+                match value_text(response.result.as_ref(), &response.binary_result) {
+                    Ok(text) => return Self::of(Text::trusted(&text)),
+                    Err(error) => {
+                        format!("the tool has run, but its result cannot be read: {error}")
+                    }
+                }
+            }
+            None => response.error_message,
+            Some(error) => match error.advice() {
+                "" => format!("{}: {}", error.r#type, error.message),
+                hint => format!("{}: {}; hint: {hint}", error.r#type, error.message),
+            },
+        };
+        Self::Whole(Content::error(&error))
+    }
+
+    fn into_content(self) -> Content {
+        match self {
+            Self::Whole(content) => content,
+            Self::Plain(text, attached) => Content::of_plain(text, attached),
+        }
+    }
+
     fn of_special(value: Text<'_>) -> Result<Self, String> {
         let mut content = Content::default();
         if let Some(result) = SdkResult::of(value) {
@@ -111,10 +137,7 @@ fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
 impl Content {
     /// The result with a value. `text` must be JSON.
     pub(super) fn of_json(text: &str) -> Self {
-        match Value::of(Text::trusted(text)) {
-            Value::Whole(content) => content,
-            Value::Plain(text, attached) => Self::of_plain(text, attached),
-        }
+        Value::of(Text::trusted(text)).into_content()
     }
 
     fn of_plain(text: String, mut blocks: Vec<String>) -> Self {
@@ -153,21 +176,19 @@ impl Content {
     }
 
     pub(super) fn of_response(response: ExecuteToolResponse) -> Self {
-        if !response.success {
-            return Self::error(&match &response.error {
-                None => response.error_message,
-                Some(error) => match error.advice() {
-                    "" => format!("{}: {}", error.r#type, error.message),
-                    hint => format!("{}: {}; hint: {hint}", error.r#type, error.message),
-                },
-            });
+        Value::of_response(response).into_content()
+    }
+
+    /// Add what the generator of a stream has returned, after its chunks.
+    fn add_returned(&mut self, returned: Value) {
+        if let Value::Plain(text, _) = &returned {
+            let mut structured = self.structured.take().unwrap_or(r#"{"result":[]}"#.into());
+            structured.pop();
+            self.structured = Some(format!(r#"{structured},"returned":{text}}}"#));
         }
-        match value_text(response.result.as_ref(), &response.binary_result) {
-            Ok(text) => Self::of_json(&text),
-            Err(error) => Self::error(&format!(
-                "the tool has run, but its result cannot be read: {error}"
-            )),
-        }
+        let content = returned.into_content();
+        self.blocks.extend(content.blocks);
+        self.is_error |= content.is_error;
     }
 }
 
@@ -193,12 +214,16 @@ pub(super) struct Chunks {
     kept: VecDeque<(Value, usize)>,
     bytes: usize,
     count: usize,
+    returned: Option<Value>,
 }
 
 impl Chunks {
     /// Add a chunk, and return a short text about it. Returns `None` if it only marks the end.
-    pub(super) fn push(&mut self, chunk: &ToolChunk) -> Option<String> {
-        let text = chunk_text(chunk)?;
+    pub(super) fn push(&mut self, mut chunk: ToolChunk) -> Option<String> {
+        if let Some(result) = chunk.result.take() {
+            self.returned = Some(Value::of_response(*result));
+        }
+        let text = chunk_text(&chunk)?;
         let (bytes, value) = (text.len(), Value::of(Text::trusted(&text)));
         let message = value.summary();
         self.count += 1;
@@ -250,6 +275,9 @@ impl Chunks {
         };
         content.blocks.extend(blocks);
         content.is_error = is_error;
+        if let Some(returned) = self.returned {
+            content.add_returned(returned);
+        }
         if left_out > 0 {
             let note = format!(
                 "The first {left_out} chunks were omitted because the result is too large."
@@ -314,7 +342,7 @@ mod tests {
                 data: data.to_owned().into(),
                 ..ToolChunk::default()
             };
-            chunks.push(&chunk).unwrap()
+            chunks.push(chunk).unwrap()
         });
         assert_eq!(
             messages.map(|message| message.len()),

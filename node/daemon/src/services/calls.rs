@@ -7,6 +7,7 @@ use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
 
+use super::bridge::execute_streaming_tool::without_result;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
@@ -40,7 +41,12 @@ async fn execute_stream(scope: Scope, request: RoutedCall) -> Reply<ResponseStre
     // Only a node that records the call expects chunks that are not for its caller.
     let assignment = reads.is_some().then(Arc::default);
     call.assignment.clone_from(&assignment);
-    let chunks = send_worker(assignment, scope.node.router.stream_here(call).await?);
+    let with_result = call.request.with_result;
+    let mut chunks = scope.node.router.stream_here(call).await?;
+    if !with_result {
+        chunks = without_result(chunks);
+    }
+    let chunks = send_worker(assignment, chunks);
     Ok((0, send_stream_reads(reads, chunks)))
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use snakepit_proto::bridge::{TelemetryControl, TelemetryToggle, telemetry_control};
+use snakepit_proto::bridge::{TelemetryControl, TelemetryToggle, ToolChunk, telemetry_control};
 use snakepit_proto::worker as worker_proto;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{ChunkCredits, Heartbeat, HeartbeatAck};
@@ -130,8 +130,14 @@ impl State {
             };
             running.chunk_credits = credits;
             if let ResultSender::Stream(reply) = &running.ticket.reply {
-                // The channel has room for all credits and one error.
-                drop(reply.try_send(Ok(chunk)));
+                // The channel has room for all credits and the outcome.
+                drop(reply.try_send(Ok(ToolChunk {
+                    chunk_id: chunk.chunk_id,
+                    data: chunk.data,
+                    is_final: chunk.is_final,
+                    metadata: chunk.metadata,
+                    ..ToolChunk::default()
+                })));
             }
             true
         })

@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
+use snakepit_proto::values::any_to_json;
 use snakepit_proto::worker as worker_proto;
 use tokio::sync::{mpsc, oneshot};
 
@@ -19,7 +21,7 @@ const RESENDABLE_BYTES_MAX: usize = 64 * 1024;
 /// The channel for a call's answer.
 pub(crate) enum ResultSender {
     Once(oneshot::Sender<Result<CallOutcome, CallError>>),
-    Stream(mpsc::Sender<Result<worker_proto::Chunk, CallError>>),
+    Stream(mpsc::Sender<Result<ToolChunk, CallError>>),
     /// A reservation for a job. The sender is used when it first gets a slot.
     Slot(Option<oneshot::Sender<()>>),
     /// The caller no longer waits.
@@ -32,20 +34,37 @@ impl ResultSender {
         match self {
             Self::Once(reply) => drop(reply.send(answer)),
             Self::Stream(reply) => {
-                let error = match answer {
-                    Err(error) => error,
-                    // Dropping the channel ends the stream.
-                    Ok(outcome) if outcome.result.success => return,
-                    Ok(outcome) => CallError::ToolFailed {
+                let last = match answer {
+                    Err(error) => Some(Err(error)),
+                    Ok(outcome) if outcome.result.success => returned(outcome.result).map(Ok),
+                    Ok(outcome) => Some(Err(CallError::ToolFailed {
                         error: Box::new(outcome.result.error.unwrap_or_default()),
-                    },
+                    })),
                 };
-                // The channel always has room for an error.
-                drop(reply.try_send(Err(error)));
+                // The channel always has room for one more item. Dropping it ends the stream.
+                if let Some(last) = last {
+                    drop(reply.try_send(last));
+                }
             }
             Self::Slot(_) | Self::Discard => {}
         }
     }
+}
+
+/// The chunk with what the generator of a stream has returned, unless that is null.
+fn returned(result: worker_proto::Result) -> Option<ToolChunk> {
+    let value = result.value?;
+    let is_null = value.value.len() <= "null".len()
+        && result.binary_value.is_empty()
+        && any_to_json(Some(&value), &[]).is_ok_and(|json| json.is_null());
+    (!is_null).then(|| {
+        ToolChunk::of_result(ExecuteToolResponse {
+            success: true,
+            result: Some(value),
+            binary_result: result.binary_value,
+            ..ExecuteToolResponse::default()
+        })
+    })
 }
 
 /// An admitted call, an attempt of a job, or the reservation for one.

@@ -195,7 +195,8 @@ class AsyncClient:
             typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_OPTIONS, stream=True)
             options = tools.for_user_of(_scope_of(session), typed.options)
             call = tools.stream(typed.name, typed.arguments, _id_of(session), options)
-            return AsyncToolStream(self._endpoints, tools.converting(call, typed.convert), options)
+            convert = functools.partial(_typed_calls.convert_returned, tool)
+            return AsyncToolStream(self._endpoints, tools.converting(call, typed.convert), options, convert)
         if positional:
             raise _typed_calls.positional_error(tool)
         options, arguments = tools.separate_options(options, arguments, stream=True)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from typing import Generic, Self
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Generic, Self
 
-from snakepit._client._ops.tools import CallOptions, ToolChunk
+from snakepit._client._ops.tools import CallOptions, ToolChunk, value_of
 from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
 from snakepit._client._tool_stream_state import ToolStreamState
@@ -25,7 +25,13 @@ class AsyncToolStream(Generic[T_co]):
     raises Lost. Use `chunks` to get sequence numbers as well.
     """
 
-    def __init__(self, endpoints: AsyncEndpoints, call: Call[ToolChunk | None], options: CallOptions) -> None:
+    def __init__(
+        self,
+        endpoints: AsyncEndpoints,
+        call: Call[ToolChunk | None],
+        options: CallOptions,
+        convert_result: Callable[[Any], Any] | None = None,
+    ) -> None:
         self._endpoints = endpoints
         self._state = ToolStreamState(
             call, endpoints.budget_s(call.method, options.timeout_s), nodes=endpoints.count
@@ -33,6 +39,8 @@ class AsyncToolStream(Generic[T_co]):
         self._request_id = options.request_id
         self._stream: AsyncStream[pb.ToolChunk] | None = None
         self._ended = False
+        self._convert_result = convert_result
+        self._returned: pb.ExecuteToolResponse | None = None
 
     @property
     def call_id(self) -> str:
@@ -43,6 +51,17 @@ class AsyncToolStream(Generic[T_co]):
     def number(self) -> int:
         """The zero-based sequence number of the latest value, or -1 before the first value."""
         return self._state.number
+
+    @property
+    def result(self) -> Any:
+        """What the tool's generator returned; None until you have read the stream to its end.
+
+        In a typed call, it is converted to the `R` of ``Generator[Y, None, R]``, or WrongResult is raised.
+        """
+        if self._returned is None:
+            return None
+        value = value_of(self._returned)
+        return value if self._convert_result is None else self._convert_result(value)
 
     async def chunks(self) -> AsyncIterator[ToolChunk[T_co]]:
         """Iterate over the values with their sequence numbers and metadata."""
@@ -78,6 +97,8 @@ class AsyncToolStream(Generic[T_co]):
                     if chunk is not None:
                         self._state.record(chunk)
                         return chunk
+                    if response.HasField("result"):
+                        self._returned = response.result
                 await self.aclose()
             except SnakepitError as error:
                 await asyncio.sleep(await self._reset(error))

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from snakepit import errors
+from snakepit._client._ops import tools
 from snakepit._client._ops.commits import Attempts
 from snakepit._offers.source import Source, create_host
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -97,7 +98,7 @@ class Worker:
             received.put(result)
 
         threading.Thread(target=run, name=f"snakepit-{request.tool_name}", daemon=True).start()
-        return ChunkStream(invocation, received)
+        return ChunkStream(invocation, received, with_result=request.with_result)
 
     def post(self, chunk: Chunk) -> None:
         """Receive a chunk from the runner, in place of the connection to the node."""
@@ -163,7 +164,10 @@ class Worker:
 class ChunkStream:
     """The chunks of a running tool, in place of a stream of gRPC."""
 
-    def __init__(self, invocation: Invocation, received: queue.SimpleQueue[Chunk | Result]) -> None:
+    def __init__(
+        self, invocation: Invocation, received: queue.SimpleQueue[Chunk | Result], *, with_result: bool
+    ) -> None:
+        self._with_result = with_result
         self._invocation = invocation
         self._received = received
         self._number = itertools.count()
@@ -188,9 +192,14 @@ class ChunkStream:
                 call_id=self._invocation.call.call_id,
             )
         self._ended = True
-        if item.success or self._invocation.stop_reason is not None:
+        if self._invocation.stop_reason is not None:
             raise StopIteration
-        raise _tool_errors.read(item.error)
+        if not item.success:
+            raise _tool_errors.read(item.error)
+        returned = pb.ExecuteToolResponse(success=True, result=item.value, binary_result=item.binary_value)
+        if not self._with_result or tools.value_of(returned) is None:
+            raise StopIteration
+        return pb.ToolChunk(is_final=True, result=returned)
 
     def cancel(self) -> None:
         """Stop the tool. It ends at its next value."""

@@ -16,6 +16,7 @@ from snakepit._proto.worker_v1_pb2 import Call, Chunk, Result
 from snakepit._running import current
 from snakepit._tools._callables import take_places
 from snakepit._transport import _trace_context
+from snakepit._values import _encoding
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker import _atomic, _children, _failure_log, _jobs, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
@@ -250,7 +251,7 @@ class Runner:
             return await self._stream_async(invocation, value)
         if isinstance(value, Iterator):
             results: list[Any] = []
-            items = value if invocation.job is None else _jobs.keep_result(value, results)
+            items = _jobs.keep_result(value, results)
             last = await self._stream_async(invocation, _iterate_in_thread(items, self._to_thread))
             return results[0] if results else last
         if invocation.call.stream:
@@ -308,6 +309,9 @@ class Runner:
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
         encode: Callable[[Any], Any] = tuple if type(value) is _jobs.Encoded else self._interface.encode
+        if value is None and invocation.call.stream:
+            # The formats of earlier Snakepit releases have no null, and would end each stream with a text.
+            encode = _encoding.encode
         try:
             result = _outcome.value_result(invocation.sequence, value, start_ns, self._bytes_max, encode)
             if invocation.draft is not None:

@@ -4,11 +4,11 @@ use std::pin::pin;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallRequest, Chunk, bytes_to_json, parse_json};
+use snakepit_client::{CallAnswer, CallRequest, Chunk, bytes_to_json, parse_json};
 use snakepit_evidence::terminal::Stream;
 
 use crate::input::signals::{interrupted, unread};
-use crate::output::FAILED;
+use crate::output::{FAILED, answers};
 use crate::{Context, Error, Result, note};
 
 pub(super) async fn run(context: &Context, request: CallRequest, is_verbose: bool) -> Result {
@@ -25,6 +25,14 @@ pub(super) async fn run(context: &Context, request: CallRequest, is_verbose: boo
         match chunk {
             None => break Ok(()),
             Some(Err(error)) => break Err(super::failure(error)),
+            // Scripts take each line of standard output for a chunk.
+            Some(Ok(Chunk {
+                result: Some(result),
+                ..
+            })) => {
+                let value = answers::value(CallAnswer::try_from(*result)?)?;
+                note!("the tool returned {value}");
+            }
             Some(Ok(chunk)) => {
                 count += 1;
                 print(context, &chunk)?;

@@ -7,7 +7,7 @@ use futures_util::StreamExt as _;
 use prost::Message as _;
 use snakepit_machine::{Body, EndCall, PutChunks};
 use snakepit_pool::ToolCall;
-use snakepit_proto::bridge::ToolChunk;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -52,8 +52,11 @@ impl Router {
                 .log_chunks(&call, chunks, &client, repetition, &mut count)
                 .await;
             let mut ending = match &result {
-                Ok(()) => EndCall {
+                Ok(returned) => EndCall {
                     outcome: LoggedOutcome::Ok.as_str().to_owned(),
+                    // Among the chunks, a node of an earlier release would resume it as a yielded value.
+                    result: (returned.as_ref())
+                        .map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
                     ..EndCall::default()
                 },
                 Err(failure) => EndCall {
@@ -68,15 +71,16 @@ impl Router {
             }
             let logged = open.end(ending).await;
             // The client sees the end of the stream only after the log has it.
-            if let Err(failure) = logged.and(result) {
-                let _ = client.send(Err(router.replica.status(failure))).await;
+            if let Some(last) = logged.and(result).transpose() {
+                let last = last.map_err(|failure| router.replica.status(failure));
+                let _ = client.send(last.map(ToolChunk::of_result)).await;
             }
         });
         Ok(Box::pin(ReceiverStream::new(response)))
     }
 
     /// Logs the chunks of a stream, and sends those after the repeated ones to the client. `count` is the number of chunks
-    /// in the log, also after an error.
+    /// in the log, also after an error. Returns what the generator has returned.
     async fn log_chunks(
         &self,
         call: &ToolCall,
@@ -84,22 +88,26 @@ impl Router {
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
         mut repetition: Repetition,
         count: &mut u64,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let mut chunks = chunks.ready_chunks(ENTRY_CHUNKS_MAX);
-        let mut batch = 0;
+        let (mut batch, mut returned) = (0, None);
         loop {
             let results = tokio::select! {
                 results = chunks.next() => results,
                 () = client.closed() => return Err(cancelled()),
             };
             let Some(results) = results else {
-                return repetition.check();
+                return repetition.check().map(|()| returned);
             };
             let first = *count;
             let mut new_chunks = Vec::with_capacity(results.len());
             let mut error = None;
             for result in results {
                 match result {
+                    Ok(ToolChunk {
+                        result: Some(result),
+                        ..
+                    }) => returned = Some(*result),
                     Ok(mut chunk) => {
                         chunk.number = *count;
                         chunk.call_id.clone_from(&call.call_id);

@@ -70,12 +70,13 @@ impl Router {
     async fn stream_at(
         self: Arc<Self>,
         node: Option<u64>,
-        call: ToolCall,
+        mut call: ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let Some(node) = node else {
             return self.stream_here(call).await;
         };
         let (reads, assignment) = (call.reads.clone(), call.assignment.clone());
+        call.request.with_result = true;
         let chunks = self.peers.execute_stream(node, to_peer(call)).await;
         let chunks = note_worker(assignment, node, chunks.map_err(Failure::Remote)?);
         Ok(take_stream_reads(reads, chunks))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prost::Message as _;
 use snakepit_machine::{Answer, Payload, stored};
 use snakepit_pool::{Journal, ToolCall};
-use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolChunk, ToolError};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,7 +19,7 @@ use super::repetition::{ChunkDigest, Repetition};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::router::Router;
-use crate::router::journal::{LoggedOutcome, end_id, note_reads, start_id};
+use crate::router::journal::{CallJournal, LoggedOutcome, end_id, note_reads, start_id};
 
 /// Time between two checks for new chunks in the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -86,8 +86,9 @@ impl Router {
         let (mut batch, mut logged) = (0, ChunkDigest::default());
         let mut original = self.other_call(node, call_id, &call);
         loop {
-            // Check this first: what the call logs before it ends is then found below.
+            // Check these first: what the call logs before it ends is then found below.
             let may_run = self.may_run(&mut original).await;
+            let end = self.journal.logged_end(&call, &end_id(call_id)).await?;
             while let Some(Answer::CallChunksPut { position, .. }) = self
                 .journal
                 .logged_answer(&call, &batch_id(call_id, batch))
@@ -111,8 +112,13 @@ impl Router {
                     }
                 }
             }
-            match self.journal.logged_end(&call, &end_id(call_id)).await? {
-                Some((outcome, _)) if outcome == LoggedOutcome::Ok.as_str() => return Ok(()),
+            match end {
+                Some((outcome, _)) if outcome == LoggedOutcome::Ok.as_str() => {
+                    if let Some(result) = returned(&self.journal, &call, call_id).await? {
+                        let _ = client.send(Ok(ToolChunk::of_result(result))).await;
+                    }
+                    return Ok(());
+                }
                 Some((outcome, result)) if outcome == LoggedOutcome::Raised.as_str() => {
                     let message = self.journal.open(&call, call_id, result).await?;
                     let message = String::from_utf8_lossy(&message);
@@ -165,4 +171,34 @@ impl Router {
         }
         Ok(())
     }
+}
+
+/// What the generator of a stream that has ended well has returned.
+async fn returned(
+    journal: &CallJournal,
+    call: &ToolCall,
+    call_id: &str,
+) -> Result<Option<ExecuteToolResponse>, Failure> {
+    let Some(Answer::CallEnded {
+        result, position, ..
+    }) = journal.stored_answer(call, &end_id(call_id)).await?
+    else {
+        return Err(request_id_reused());
+    };
+    if !result.is_empty() {
+        return Ok(Some(
+            journal.recorded_response(call, call_id, result).await?,
+        ));
+    }
+    let ended = journal.event_at(position).await?.payload;
+    let is_left_out = matches!(ended, Payload::CallEnded(end) if !end.result_digest.is_empty());
+    Ok(is_left_out.then(|| ExecuteToolResponse {
+        error: Some(ToolError {
+            r#type: "Lost".into(),
+            message: "the stream was resumed, and its return value is too large for the log".into(),
+            hint: "return less than limits.value_bytes_max".into(),
+            ..ToolError::default()
+        }),
+        ..ExecuteToolResponse::default()
+    }))
 }

@@ -227,7 +227,7 @@ def stream(
     request = _request(tool, arguments, session_id, options)
     if options.idempotency_key:
         raise Invalid("a stream cannot have an idempotency key", hint="use `call` instead")
-    request.stream = True
+    request.stream = request.with_result = True
     return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
 
 
@@ -315,11 +315,16 @@ def error_of(response: pb.ExecuteToolResponse) -> ToolError:
     return error
 
 
-def _result(response: pb.ExecuteToolResponse) -> CallResult:
+def value_of(response: pb.ExecuteToolResponse) -> Any:
+    """What a tool has returned. Raises its exception."""
     if not response.success:
         raise error_of(response)
+    return _tool_values.decode(response.result, response.binary_result or None)
+
+
+def _result(response: pb.ExecuteToolResponse) -> CallResult:
     return CallResult(
-        value=_tool_values.decode(response.result, response.binary_result or None),
+        value=value_of(response),
         node_id=response.node_id,
         worker_id=response.worker_id,
         call_id=response.call_id,

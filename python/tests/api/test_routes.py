@@ -26,6 +26,14 @@ import schemathesis
 def before_call(context, case, kwargs):
     if isinstance(case.query, dict) and str(case.query.get("timeout_ms")).isdigit():
         case.query["timeout_ms"] = f"{case.query['timeout_ms']}00000"
+
+# In OpenAPI 3.1, the schema of a stream describes its whole body. Schemathesis applies it to each event.
+@schemathesis.hook
+def before_load_schema(context, raw_schema):
+    for methods in raw_schema["paths"].values():
+        for operation in methods.values():
+            content = operation["responses"].get("200", {}).get("content", {})
+            content.get("text/event-stream", {})["schema"] = {"type": "object"}
 """
 
 

@@ -94,8 +94,8 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
             "Server-sent events. Each message's data is a {}. The last event is `end`, or `problem` with a Problem.",
             T::schema_name()
         );
-        // Generated clients parse the whole body by this schema.
-        let text = json!({"type": "string"});
+        // Generated clients parse the whole body by this schema. Those for Java take a plain string for JSON.
+        let text = json!({"type": "string", "contentMediaType": "application/octet-stream"});
         let content = json!({"schema": text, "x-message": generator.subschema_for::<T>()});
         json!({"200": {"description": description, "content": {"text/event-stream": content}}})
     }

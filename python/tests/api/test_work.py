@@ -78,3 +78,9 @@ def test_an_early_error_reaches_a_client_that_is_still_sending(api, nodes):
     body, token = b" " * (16 << 20), {"authorization": "Bearer sp_nobody_wrong"}
     api.having(**token).problem(401, "POST call/echo", body)
     assert Mcp(nodes.mcp_urls[0], headers=token).post(body).status == 401
+
+
+def test_a_body_of_null_means_no_arguments(api):
+    """Generated Java clients send it."""
+    assert api("POST call/echo", "null")["result"] is None
+    assert "tree" in api.problem(400, "POST call/weigh", "null")["detail"]

@@ -1,5 +1,6 @@
 //! Server-sent events. A stream ends with the event `end` or `problem`. Without one of them, its connection has broken.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::request::Parts;
@@ -29,6 +30,8 @@ pub(super) enum Event<T> {
     Message(Option<String>, T),
     /// All changes after this id will follow.
     Ready(String),
+    /// The end of a stream that has a result.
+    End(super::value::Value),
 }
 
 pub(super) struct Events<T> {
@@ -110,10 +113,14 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
             if needs_id && let Some(Ok(Event::Message(Some(id), _) | Event::Ready(id))) = &next {
                 last_id = Some(id.clone());
             }
-            let state = matches!(next, Some(Ok(_))).then(|| (events, end, last_id.take()));
+            let goes_on = matches!(next, Some(Ok(Event::Message(..) | Event::Ready(_))));
+            let state = goes_on.then(|| (events, end, last_id.take()));
             let event = match next {
                 Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
                 Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
+                Some(Ok(Event::End(result))) => {
+                    encode(Some("end"), None, &BTreeMap::from([("result", result)]))
+                }
                 Some(Err(problem)) => {
                     let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];
                     let problem = problem.with_hint_for(
@@ -134,10 +141,9 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
             "Server-sent events. Each message's data is a {}. The last event is `end`, or `problem` with a Problem.",
             T::schema_name()
         );
-        let text = json!({"type": "string"});
-        let event =
-            json!({"type": "object", "properties": {"event": text, "id": text, "data": text}});
-        let content = json!({"schema": event, "x-message": generator.subschema_for::<T>()});
+        // Generated clients parse the whole body by this schema. Those for Java take a plain string for JSON.
+        let text = json!({"type": "string", "contentMediaType": "application/octet-stream"});
+        let content = json!({"schema": text, "x-message": generator.subschema_for::<T>()});
         json!({"200": {"description": description, "content": {"text/event-stream": content}}})
     }
 }

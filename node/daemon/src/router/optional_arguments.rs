@@ -9,6 +9,7 @@ use super::call::POOL;
 use super::placement::candidates;
 use crate::failure::Failure;
 use crate::router::intake::Intake;
+use crate::telemetry::shared_options;
 
 impl Intake {
     /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest. A call whose
@@ -55,6 +56,7 @@ impl Intake {
         }
         for (name, value) in optional {
             if declared.contains(&name) {
+                shared_options::report(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);
             }
         }

@@ -227,7 +227,7 @@ def stream(
     request = _request(tool, arguments, session_id, options)
     if options.idempotency_key:
         raise Invalid("a stream cannot have an idempotency key", hint="use `call` instead")
-    request.stream = True
+    request.stream = request.with_result = True
     return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
 
 
@@ -326,12 +326,17 @@ def error_of(response: pb.ExecuteToolResponse, *, is_only_attempt: bool = False)
     return error
 
 
-def _result(response: pb.ExecuteToolResponse) -> CallResult:
+def value_of(response: pb.ExecuteToolResponse) -> Any:
+    """What a tool has returned. Raises its exception."""
     if not response.success:
         # A job exists even if it fails.
         raise error_of(response, is_only_attempt=response.attempts <= 1 and JOB_ID not in response.metadata)
+    return _tool_values.decode(response.result, response.binary_result or None)
+
+
+def _result(response: pb.ExecuteToolResponse) -> CallResult:
     return CallResult(
-        value=_tool_values.decode(response.result, response.binary_result or None),
+        value=value_of(response),
         node_id=response.node_id,
         worker_id=response.worker_id,
         call_id=response.call_id,

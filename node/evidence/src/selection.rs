@@ -29,6 +29,8 @@ pub struct Selection {
     remaining: u64,
     /// Whether events before `filter.since_ms` were skipped.
     has_begun: bool,
+    /// Whether an event has reached `filter.until_ms`. Times never decrease, so no later one matches.
+    is_too_late: bool,
 }
 
 impl Selection {
@@ -54,6 +56,7 @@ impl Selection {
             to: or_unlimited(request.to_position),
             remaining: or_unlimited(request.limit),
             has_begun: false,
+            is_too_late: false,
         })
     }
 
@@ -74,7 +77,7 @@ impl Selection {
             self.next = self.next.max(earlier + 1);
         }
         let end = log.last_position().min(self.to);
-        if self.is_complete() || self.next > end {
+        if self.is_complete() || self.is_too_late || self.next > end {
             return Ok(None);
         }
         let from = self.next;
@@ -89,7 +92,9 @@ impl Selection {
         if !filter::is_open(&self.filter) {
             let mut matching = Vec::new();
             for event in events {
-                if filter::passes(&self.filter, &decode(&event)?) {
+                let decoded = decode(&event)?;
+                self.is_too_late = (1..=decoded.time_ms).contains(&self.filter.until_ms);
+                if filter::passes(&self.filter, &decoded) {
                     matching.push(event);
                 }
             }
@@ -222,6 +227,15 @@ mod tests {
         };
         // Earlier events are not even read.
         assert_eq!(positions(&state, late), ((2_901..=3_000).collect(), 1));
+        let early = ReadEventsRequest {
+            filter: Some(EventFilter {
+                until_ms: 2_000,
+                ..Default::default()
+            }),
+            ..open.clone()
+        };
+        // Neither are later ones.
+        assert_eq!(positions(&state, early), ((1..=100).collect(), 1));
         let nothing = ReadEventsRequest {
             filter: Some(EventFilter {
                 principal: "nobody".into(),

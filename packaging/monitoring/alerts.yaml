@@ -62,12 +62,21 @@ groups:
           summary: "The disk on {{ $labels.instance }} is predicted to fill up within a day"
           runbook: docs/operations/operating.md#the-disk-is-full
       - alert: SnakepitDiskNearlyFull
-        expr: snakepit_disk_free_bytes < 4 * 1024 ^ 3
+        expr: snakepit_disk_free_bytes < 4 * 1024 ^ 3 or snakepit_disk_free_bytes < 4 * snakepit_disk_reserve_bytes
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The disk on {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
           runbook: docs/operations/operating.md#the-disk-is-full
+
+      # Will the cluster reach a limit?
+      - alert: SnakepitLimitNear
+        expr: max by (job, limit) (snakepit_limit_used_ratio >= ignoring (limit) group_left snakepit_limit_warn_ratio)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit on {{ $labels.limit }}"
+          runbook: docs/operations/operating.md#a-limit-is-near
 
       # Is the data right?
       - alert: SnakepitDataDiffers

@@ -1,6 +1,7 @@
 //! Administers any cluster through the client: the status and the changes of its members, its pools, and its tokens.
 //! Also checks an installation, and replays recorded calls.
 
+pub mod capacity;
 pub mod change;
 mod connect;
 pub mod doctor;

@@ -109,3 +109,26 @@ def test_only_frequent_failures_fire(
         ),
     }
     check(series, {3: [], 15: [alert(name, "warning", job="a")] if failures_per_minute > 1 else [], 40: []})
+
+
+def test_a_limit_is_near(check: Check) -> None:
+    labels = 'job="a",instance="a1"'
+    series = running("a", 40) | {
+        f"snakepit_limit_warn_ratio{{{labels}}}": "0.8+0x40",
+        f'snakepit_limit_used_ratio{{{labels},limit="sessions"}}': "0.79+0x9 0.8+0x19 0.5+0x10",
+        f'snakepit_limit_used_ratio{{{labels},limit="users"}}': "0.1+0x40",
+    }
+    check(series, {9: [], 16: [alert("LimitNear", "warning", job="a")], 31: []})
+
+
+@pytest.mark.parametrize(
+    ("free_gib", "reserve_gib", "is_full"), [(5, 1, False), (3, 0, True), (30, 10, True)]
+)
+def test_the_disk_alert_comes_before_the_reserve(
+    check: Check, free_gib: int, reserve_gib: int, is_full: bool
+) -> None:
+    series = running("a", 10) | {
+        'snakepit_disk_free_bytes{job="a",instance="a1"}': f"{free_gib << 30}+0x10",
+        'snakepit_disk_reserve_bytes{job="a",instance="a1"}': f"{reserve_gib << 30}+0x10",
+    }
+    check(series, {6: [alert("DiskNearlyFull", job="a", instance="a1")] if is_full else []})

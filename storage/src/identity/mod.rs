@@ -10,6 +10,7 @@
 //! <data>/archive/             segments of archived events, or a link to their folder
 //! <data>/keys/                keys of subjects
 //! <data>/tools.json           cache: the tools that the node's pools last had
+//! <data>/checked.json         how far the running check of the stored events has come
 //! <data>/restoring.json       instead of identity.json until a restore is complete
 //! ```
 

@@ -89,6 +89,11 @@ impl SegmentFile {
         Ok(events)
     }
 
+    /// Read all blocks. Their chain ends with the hash in [`Self::id`], which therefore proves all events.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        (0..self.index.blocks.len()).try_for_each(|index| self.read_block(index).map(drop))
+    }
+
     fn block(&self, index: usize) -> io::Result<Arc<[StoredEvent]>> {
         if let Some((cached_index, block)) = &*lock(&self.last_block)
             && *cached_index == index

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -19,7 +19,7 @@ use crate::sync::lock;
 
 const OPEN_MAX: usize = 32;
 
-/// Age after which an unfinished file is deleted at startup.
+/// Age after which an unfinished file in a shared folder is deleted at startup.
 const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 const SUFFIX: &str = ".segment";
@@ -31,19 +31,28 @@ pub(crate) struct SegmentFolder {
     dir: PathBuf,
     /// The files that had these events when they were last opened.
     found: Mutex<BTreeMap<SegmentId, PathBuf>>,
+    /// The size and the time of the last change of each file, when its index was last read.
+    opened: Mutex<BTreeMap<SegmentId, (u64, SystemTime)>>,
     /// The most recently used segments, the latest last.
     open_files: Mutex<VecDeque<Arc<SegmentFile>>>,
 }
 
 impl SegmentFolder {
-    /// Open the folder, which may not exist yet, and delete old unfinished files.
+    /// Open the folder, which may not exist yet, and delete the unfinished files that no other node may be writing.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        for path in files(dir)? {
-            if path.extension().is_some_and(|extension| extension == "tmp") && is_old(&path) {
+        let folder = Self::open_read_only(dir);
+        folder.delete_unfinished(|path| !folder.may_be_shared() || is_old(path))?;
+        Ok(folder)
+    }
+
+    /// Delete some of the unfinished files.
+    pub(crate) fn delete_unfinished(&self, which: impl Fn(&Path) -> bool) -> io::Result<()> {
+        for path in files(&self.dir)? {
+            if path.extension().is_some_and(|extension| extension == "tmp") && which(&path) {
                 fs::remove_file(&path).map_err(file_error("remove", &path))?;
             }
         }
-        Ok(Self::open_read_only(dir))
+        Ok(())
     }
 
     /// Open the folder without changing anything in it.
@@ -51,6 +60,7 @@ impl SegmentFolder {
         Self {
             dir: dir.to_owned(),
             found: Mutex::default(),
+            opened: Mutex::default(),
             open_files: Mutex::default(),
         }
     }
@@ -109,6 +119,23 @@ impl SegmentFolder {
         }
         open_files.push_back(segment.clone());
         Ok(Some(segment))
+    }
+
+    /// Whether a segment's file is here, and its index can be read. The index is read only if the file has changed.
+    pub(crate) fn opens(&self, id: SegmentId) -> bool {
+        let metadata = self.find(id).and_then(|path| fs::metadata(path).ok());
+        let Some(stamp) = metadata.and_then(|file| Some((file.len(), file.modified().ok()?)))
+        else {
+            return false;
+        };
+        if lock(&self.opened).get(&id) == Some(&stamp) {
+            return true;
+        }
+        let opens = self.open_file(id).is_ok_and(|file| file.is_some());
+        if opens {
+            lock(&self.opened).insert(id, stamp);
+        }
+        opens
     }
 
     /// Open a file again, so that its index is checked too.

@@ -4,7 +4,7 @@
 //! ```text
 //! archive/events-<first>-<last>.segment     complete: synced, renamed into place, checked
 //! archive/events-<first>-<last>-<hash>.segment   the same, if a segment of another history has that name
-//! archive/events-<first>.segment.….tmp      being written or received; removed when it is old
+//! archive/events-<first>.segment.….tmp      being written or received; removed at a later start
 //! ```
 //!
 //! The folder may be a link to another disk. Several nodes may share it, because all of them write the same bytes.

@@ -41,11 +41,18 @@ fn a_segment_returns_its_events() {
     );
     assert_eq!(file.events(500, 10, 0).unwrap(), all[489..490]);
     assert_eq!(file.events(last + 1, 10, 10).unwrap(), []);
-    // When the folder is opened again, it contains the segment, and the unfinished file is not deleted.
+    // In a shared folder, another node may be writing an unfinished file. Otherwise, a crash has left it.
     let unfinished = SegmentWriter::begin(dir.path(), 5_000, hash).unwrap();
-    let reopened = SegmentFolder::open(dir.path()).unwrap();
-    assert!(reopened.find(SegmentId { first, last, hash }).is_some());
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+    let elsewhere = tempfile::tempdir().unwrap();
+    let link = elsewhere.path().join("archive");
+    std::os::unix::fs::symlink(dir.path(), &link).unwrap();
+    for (path, files) in [(link.as_path(), 2), (dir.path(), 1)] {
+        let reopened = SegmentFolder::open(path).unwrap();
+        assert!(reopened.find(SegmentId { first, last, hash }).is_some());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), files);
+    }
+    drop(unfinished);
+    let unfinished = SegmentWriter::begin(dir.path(), 5_000, hash).unwrap();
     drop(unfinished);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

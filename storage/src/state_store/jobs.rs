@@ -71,6 +71,16 @@ impl StateView<'_> {
         }))
     }
 
+    /// The most open jobs that one session has. This reads a row of each session that has had jobs.
+    pub fn most_open_jobs(&self) -> io::Result<u64> {
+        let end = RowKey::SessionJobs(char::MAX.to_string().repeat(ID_BYTES_MAX));
+        let mut rows = self.job_range(RowKey::SessionJobs(String::new())..end)?;
+        rows.try_fold(0, |most, row| match row? {
+            (_, Row::SessionJobs(jobs)) => Ok(jobs.open.max(most)),
+            (key, _) => Err(wrong_type(&key)),
+        })
+    }
+
     /// The open jobs that are only guessed to be serial, in the order of their keys, from `first` on.
     pub fn serial_guesses(
         &self,

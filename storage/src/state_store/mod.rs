@@ -19,6 +19,7 @@ pub(crate) mod past;
 mod rows;
 mod scrub;
 mod snapshots;
+mod space;
 mod tree;
 mod view;
 
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use rocksdb::ReadOptions;
@@ -50,13 +52,14 @@ use crate::sync::{lock, read};
 use crate::traits::{JobListener, StateStorage};
 use crate::write_buffers;
 
-pub use self::archive::{ArchivedSegment, SEGMENT_EVENTS_MAX, SegmentStanding};
+pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
 pub use self::lists::ListCursor;
 pub use self::past::PastSession;
 pub use self::rows::{CachedRows, LatestRows};
 pub use self::scrub::EventCheck;
 pub(crate) use self::snapshots::OlderSnapshot;
+pub use self::space::{DiskUsage, free_bytes};
 pub use self::tree::LogHead;
 pub use self::view::StateView;
 
@@ -75,6 +78,8 @@ pub(crate) struct Shared {
     history: OnceLock<History>,
     job_listener: ListenerSlot,
     job_ends: JobEnds,
+    /// See [`StateStore::keep_free`].
+    kept_free: AtomicU64,
     /// Locked while entries are applied or a generation is replaced.
     apply: Mutex<ApplyContext>,
     /// Locked while a snapshot is built or installed, and before `apply` if both are needed; `None` if the store is
@@ -145,6 +150,7 @@ impl StateStore {
                 history: OnceLock::new(),
                 job_listener: ListenerSlot::default(),
                 job_ends: JobEnds::default(),
+                kept_free: AtomicU64::new(0),
                 apply: Mutex::default(),
                 snapshots: Mutex::new(snapshots),
                 read_only_lock: data_lock,

@@ -128,10 +128,14 @@ impl StateStore {
 
     /// Position of the last event at or before a time, in milliseconds since 1970; 0 if there is none.
     pub fn position_at(&self, time_ms: u64) -> io::Result<u64> {
-        let db = self.db();
-        last_at(self.head().position, time_ms, |position| {
-            decode(&events::read_one(&db, position)?)
-        })
+        self.position_after(0, time_ms)
+    }
+
+    /// Like [`Self::position_at`], but reads only the events after `position`, which is the lowest result.
+    pub fn position_after(&self, position: u64, time_ms: u64) -> io::Result<u64> {
+        let (db, count) = (self.db(), self.head().position.saturating_sub(position));
+        let event = |number| decode(&events::read_one(&db, position + number)?);
+        Ok(position + last_at(count, time_ms, event)?)
     }
 }
 

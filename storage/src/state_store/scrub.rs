@@ -25,7 +25,7 @@ pub struct EventCheck {
 
 impl EventCheck {
     /// Begin with the block that contains a position.
-    fn of_block(position: u64) -> Self {
+    pub fn of_block(position: u64) -> Self {
         Self {
             position: position.saturating_sub(1) / BLOCK_EVENTS * BLOCK_EVENTS,
             ..Self::default()

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::suite::{apply, command, create, register, set};
 use snakepit_machine::{ArchiveEvents, Body, SegmentRow, Value};
 use snakepit_storage::state_store::{
-    ArchivedSegment, EventCheck, SEGMENT_EVENTS_MAX, SegmentStanding,
+    ArchivedSegment, EventCheck, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding,
 };
 use snakepit_storage::{Replay, StateStorage, StateStore, StoredEvent};
 
@@ -348,6 +348,123 @@ fn a_missing_segment_is_reported_and_can_be_received_from_another_node() {
     state.adopt_segment(&received, &row).unwrap();
     assert_eq!(state.standing(&row).unwrap(), SegmentStanding::Moved);
     assert_eq!(read(&state), before);
+}
+
+#[test]
+fn a_lost_segment_does_not_affect_later_ones() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (state, source) = (filled(dir.path()), filled(other.path()));
+    // The later segments are shorter than a block of the tree, so their roots depend on the lost events.
+    let [_, copied] = [(1, 1_000), (1_001, 1_010)].map(|(first, last)| {
+        archive(&source, first, last);
+        archive(&state, first, last)
+    });
+    let held = log_segment(&state, source.seal(1_011, 1_020).unwrap());
+    drop(state);
+    std::fs::remove_dir_all(dir.path().join("archive")).unwrap();
+    let state = StateStore::open(dir.path()).unwrap();
+
+    state.move_out(&held).unwrap();
+    let received = state.receive_segment(1_001, 1_010).unwrap();
+    std::fs::copy(source.segment_file(1_001, 1_010).unwrap(), &received).unwrap();
+    state.adopt_segment(&received, &copied).unwrap();
+    assert_eq!(state.damaged_segments().unwrap(), []);
+    let through = state.position_after(1_020, 1_019).unwrap();
+    assert_eq!(through, source.position_at(1_019).unwrap());
+    archive(&state, 1_021, through);
+    for position in [1_001, 1_011, through] {
+        assert_eq!(
+            state.event(position).unwrap(),
+            source.event(position).unwrap()
+        );
+    }
+}
+
+#[test]
+fn segments_end_at_their_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = filled(dir.path());
+    let before = read(&state);
+    // An interrupted request had more room.
+    state.seal(1, EVENTS).unwrap();
+    let mut first = 1;
+    while first <= EVENTS {
+        let row = log_segment(&state, state.seal_next(first, EVENTS, 100).unwrap());
+        state.move_out(&row).unwrap();
+        first = row.last + 1;
+    }
+    let count = state.segments().unwrap().len();
+    assert!(count > 1 && state.head().archived == EVENTS);
+    let files = std::fs::read_dir(dir.path().join("archive")).unwrap();
+    assert_eq!(files.count(), count);
+    assert_eq!(read(&state), before);
+}
+
+/// Otherwise archiving a few events would need room for a copy of all others.
+#[test]
+fn moving_events_out_leaves_the_files_of_later_events_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = filled(dir.path());
+    state.free_space().unwrap();
+    let tables = || {
+        let files = std::fs::read_dir(dir.path().join("state"))
+            .unwrap()
+            .flatten();
+        let files = files
+            .flat_map(|folder| std::fs::read_dir(folder.path()))
+            .flatten()
+            .flatten();
+        let large = files.filter(|file| file.metadata().is_ok_and(|file| file.len() > 100_000));
+        let paths = large.map(|file| file.path());
+        paths
+            .filter(|path| path.extension().is_some_and(|end| end == "sst"))
+            .collect::<Vec<_>>()
+    };
+    let earlier = tables();
+    // Each event has a hash, which cannot be compressed.
+    let commands = (0..4_000).map(|_| command("", set("a", "x", Value::Integer(1.into()), 0, 2)));
+    state
+        .apply(vec![apply(100, 2_000, commands.collect())])
+        .unwrap();
+    state.free_space().unwrap();
+    let mut later = tables();
+    later.retain(|path| !earlier.contains(path));
+    assert!(!later.is_empty());
+    archive(&state, 1, 1_000);
+    assert!(later.iter().all(|path| path.exists()), "{later:?}");
+}
+
+#[test]
+fn without_room_no_segment_is_written_and_the_events_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = filled(dir.path());
+    let row = log_segment(&state, state.seal(1, 1_000).unwrap());
+    std::fs::remove_file(state.segment_file(1, 1_000).unwrap()).unwrap();
+    state.keep_free(u64::MAX);
+    for error in [
+        state
+            .seal_next(1_001, EVENTS, SEGMENT_BYTES_MAX)
+            .unwrap_err(),
+        state.move_out(&row).unwrap_err(),
+        state.receive_segment(1, 1_000).unwrap_err(),
+    ] {
+        assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
+    }
+    let files = std::fs::read_dir(dir.path().join("archive")).unwrap();
+    assert_eq!(files.count(), 0);
+    assert_eq!(state.standing(&row).unwrap(), SegmentStanding::Held);
+    state.keep_free(0);
+    state.move_out(&row).unwrap();
+}
+
+#[test]
+fn a_segment_is_opened_again_when_its_file_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = filled(dir.path());
+    let row = archive(&state, 1, 1_000);
+    assert!(state.opens(&row) && state.opens(&row));
+    std::fs::write(state.segment_file(1, 1_000).unwrap(), "damaged").unwrap();
+    assert!(!state.opens(&row));
 }
 
 #[test]

@@ -18,6 +18,45 @@ fn random_text(seed: u64) -> String {
 }
 
 #[test]
+fn deleting_small_sessions_frees_their_rows_but_not_their_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = StateStore::open(dir.path()).unwrap();
+    let text = random_text(0);
+    let parts = || (0..100).map(|number| (format!("s{number}"), &text[number * 5_000..][..5_000]));
+    let commands = parts().flat_map(|(session, part)| {
+        let value = Value::String(part.into());
+        [create(&session, 60_000), register(&session, "x", value)].map(|body| command("", body))
+    });
+    state
+        .apply(vec![apply(1, 1_000, commands.collect())])
+        .unwrap();
+    state.free_space().unwrap();
+    let before = state.disk_usage().unwrap();
+    assert!(
+        before.rows > 250_000 && before.events > 250_000 && before.indexes > 0,
+        "{before:?}"
+    );
+
+    let deletions = parts()
+        .skip(1)
+        .map(|(session, _)| command("", delete(&session)));
+    state
+        .apply(vec![apply(2, 2_000, deletions.collect())])
+        .unwrap();
+    // The remaining rows must fit on the disk a second time.
+    state.keep_free(u64::MAX);
+    state.rewrite_rows().unwrap();
+    assert!(state.disk_usage().unwrap().rows > 250_000);
+    state.keep_free(0);
+    state.rewrite_rows().unwrap();
+    let after = state.disk_usage().unwrap();
+    assert!(
+        after.rows < before.rows / 5 && after.events >= before.events,
+        "{after:?}"
+    );
+}
+
+#[test]
 fn large_values_are_deleted_without_reading_them() {
     let dir = tempfile::tempdir().unwrap();
     let state = StateStore::open(dir.path()).unwrap();

@@ -11,6 +11,7 @@ use snakepit_local::check::{Check, Checks, Verdict};
 use snakepit_raft::CLOCKS_AGREE_MS;
 
 use super::CLUSTER_TIMEOUT;
+use crate::capacity::{self, DISK_HINT};
 use crate::overlaps::{REMEDY, overlaps};
 use crate::pools::{self, PoolStatus};
 use crate::problems;
@@ -65,6 +66,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
     }
     members(&mut checks, &nodes);
     completeness(&mut checks, &nodes);
+    room(&mut checks, &nodes);
     clocks(&mut checks, &live);
     chain(&mut checks, &client, &nodes).await;
     match pools::fetch(&client, |_| {}).await {
@@ -105,11 +107,29 @@ fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     }
     if problems::are_disks_full(nodes) {
         let problem = "the cluster is rejecting writes, because too many voters have full disks";
-        checks.fail(
-            "writes",
-            problem,
-            "free up disk space; deletions still work",
-        );
+        checks.fail("writes", problem, DISK_HINT);
+    }
+}
+
+/// Check how close the cluster is to its limits, and to full disks. Nodes of earlier releases report neither.
+fn room(checks: &mut Checks, nodes: &[NodeStatus]) {
+    let mut statuses = nodes.iter().flat_map(|node| &node.status);
+    let has_limits = statuses.any(|status| !status.limits.is_empty());
+    let limits = has_limits.then(|| "no limit is near".to_owned());
+    for (name, warnings, otherwise) in [
+        ("limits", capacity::near_limits(nodes), limits),
+        (
+            "disks",
+            capacity::low_disks(nodes),
+            capacity::fullest_disk(nodes),
+        ),
+    ] {
+        if let Some(found) = otherwise.filter(|_| warnings.is_empty()) {
+            checks.ok(name, found);
+        }
+        for warning in warnings {
+            checks.warn(name, warning.problem, warning.hint);
+        }
     }
 }
 

@@ -250,12 +250,13 @@ impl LimitSettings {
 }
 
 settings_struct! {
-    /// Defaults for new sessions, and the warning before `limits.sessions_max`.
+    /// Defaults for new sessions, and the warning before a limit is reached.
     SessionSettings {
         /// TTL for sessions created without one. Must lie between `limits.ttl_min_ms` and `limits.ttl_max_ms`. The Python
         /// client requests 30 days by default.
         default_ttl_s: u64 = 3_600, 1..=100 * YEAR_MS / 1_000;
-        /// Log a warning when the number of sessions reaches this percentage of `limits.sessions_max`.
+        /// `doctor`, `cluster status` and the alerts warn from this percentage of `limits.sessions_max`, and of the other
+        /// limits in docs/operations/capacity.md. For sessions, the node also logs a warning.
         warn_percent: u64 = 80, 1..=100;
     }
 }

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use snakepit_machine::{Answer, ArchiveEvents, Body, SegmentRow};
 use snakepit_proto::cluster::{self, archive_events_request::Through};
 use snakepit_raft::{CopyClient, CopyError};
-use snakepit_storage::state_store::{SEGMENT_EVENTS_MAX, SegmentStanding};
+use snakepit_storage::StateStore;
+use snakepit_storage::state_store::{SEGMENT_BYTES_MAX, SegmentStanding};
 use tokio_util::sync::CancellationToken;
 
 use super::completeness::Lack;
+use super::disk_space::{free_space, free_space_if_full};
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::{DiskSpace, Replica, RequestContext};
 
 /// Time after which this node looks again whether its segments are there, and asks for those that no member had.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,10 +35,17 @@ pub(super) enum ArchiveRepair {
 /// This node's archived segments.
 #[derive(Debug)]
 pub(crate) struct Archive {
-    pub replica: Arc<Replica>,
+    replica: Arc<Replica>,
+    /// Locked while events move out of the state.
+    moving: tokio::sync::Mutex<()>,
 }
 
 impl Archive {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        let moving = tokio::sync::Mutex::default();
+        Self { replica, moving }
+    }
+
     /// Archive events up to a position or a time. Returns the new segments.
     pub(crate) async fn archive_events(
         &self,
@@ -47,12 +56,13 @@ impl Archive {
         let (archived, through) = self
             .replica
             .read_blocking(move |state| {
+                let archived = state.head().archived;
                 let through = match through {
                     Some(Through::Position(position)) => position,
-                    Some(Through::TimeMs(time_ms)) => state.position_at(time_ms)?,
+                    Some(Through::TimeMs(time_ms)) => state.position_after(archived, time_ms)?,
                     None => 0,
                 };
-                Ok((state.head().archived, through))
+                Ok((archived, through))
             })
             .await?;
         let position = self.replica.state.head().position;
@@ -63,11 +73,16 @@ impl Archive {
         }
         let mut first = archived + 1;
         while first <= through {
-            let last = through.min(first + SEGMENT_EVENTS_MAX - 1);
-            let segment = self
-                .replica
-                .read_blocking(move |state| state.seal(first, last))
-                .await?;
+            if self.is_short_of_space().await? {
+                // Get back the space of the previous segment before the next one takes more.
+                self.move_events().await?;
+            }
+            let seal = move |state: &StateStore| state.seal_next(first, through, SEGMENT_BYTES_MAX);
+            let segment = match self.replica.read_blocking(seal).await {
+                Err(failure) if is_full(&failure) => return Err(self.no_room(archived, first)),
+                segment => segment?,
+            };
+            let last = segment.last;
             let body = Body::ArchiveEvents(ArchiveEvents {
                 first,
                 last,
@@ -85,11 +100,33 @@ impl Archive {
                 (proposed_index, Answer::Done { .. }) => index = proposed_index,
                 _ => return Err(request_id_reused()),
             }
-            first = last + 1;
+            self.replica.wait_until_applied(context, index).await?;
+            // Another request may have archived more meanwhile.
+            first = self.replica.state.head().archived.max(last) + 1;
         }
-        self.replica.wait_until_applied(context, index).await?;
         let segments = self.read_segments(archived).await?;
         Ok((index, cluster::ArchiveEventsResponse { segments }))
+    }
+
+    /// Whether a few more segments could fill the disk.
+    async fn is_short_of_space(&self) -> Result<bool, Failure> {
+        let room = self.replica.read_blocking(|state| Ok(state.archive_room()));
+        Ok(room.await? < 4 * SEGMENT_BYTES_MAX || self.replica.space().0 >= DiskSpace::Low)
+    }
+
+    /// The error of a request that began after the position `archived`, and has no room for the events from `first` on.
+    fn no_room(&self, archived: u64, first: u64) -> Failure {
+        let failure = Failure::Refused(format!(
+            "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
+             audit.archive_dir to a folder on another disk and restart the node",
+            self.replica.id()
+        ));
+        match first - 1 {
+            last if last == archived => failure,
+            last => {
+                failure.partly_done(|rest| format!("events up to {last} are archived, but {rest}"))
+            }
+        }
     }
 
     /// The segments with events after a position.
@@ -127,20 +164,19 @@ impl Archive {
             let archived = self.replica.state.head().archived;
             let is_settled =
                 settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
-            let mut has_moved = false;
             if is_settled && !self.replica.completeness.members_change() {
                 self.replica
                     .completeness
                     .update(|completeness| completeness.segments.index = index);
             } else {
-                let is_done = self.sync_segments(index, &mut has_moved).await;
+                let is_done = self.sync_segments(index).await;
                 let is_done = is_done
                     .inspect_err(|failure| tracing::error!(?failure, "the archive cannot be read"));
                 settled = is_done
                     .unwrap_or(false)
                     .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
-            self.replica.free_space(&mut freed, has_moved).await;
+            free_space_if_full(&self.replica, &mut freed).await;
         }
     }
 
@@ -155,7 +191,7 @@ impl Archive {
     }
 
     /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
-    async fn sync_segments(&self, index: u64, has_moved: &mut bool) -> Result<bool, Failure> {
+    async fn sync_segments(&self, index: u64) -> Result<bool, Failure> {
         let read = self.replica.read_blocking(|state| {
             let rows = state.segments()?.into_iter();
             rows.map(|row| match state.standing(&row)? {
@@ -200,29 +236,52 @@ impl Archive {
                 }
             }
         }
-        let mut is_done = self
+        let is_done = self
             .replica
             .completeness
             .update(|completeness| completeness.segments.settle(lack, index));
-        let held = segments
-            .into_iter()
-            .filter(|(standing, _)| *standing == SegmentStanding::Held);
-        for (_, row) in held {
+        Ok(self.move_events().await? && is_done)
+    }
+
+    /// Move all archived events out of the state, and free their space. Returns false if it is worth trying again soon.
+    async fn move_events(&self) -> Result<bool, Failure> {
+        let _moving = self.moving.lock().await;
+        let held = self.replica.read_blocking(|state| {
+            let mut rows = state.segments()?;
+            rows.retain(|row| state.holds(row.first, row.last));
+            Ok(rows)
+        });
+        let (mut is_done, mut has_moved) = (true, false);
+        for row in held.await? {
+            if has_moved && self.is_short_of_space().await? {
+                free_space(&self.replica).await;
+                has_moved = false;
+            }
             let (first, last) = (row.first, row.last);
-            match self
+            let moved = self
                 .replica
-                .read_blocking(move |state| state.move_out(&row))
-                .await
-            {
+                .read_blocking(move |state| state.move_out(&row));
+            match moved.await {
                 Ok(()) => {
                     tracing::info!(first, last, "events were moved to the archive");
-                    *has_moved = true;
+                    has_moved = true;
+                }
+                Err(failure) if is_full(&failure) => {
+                    tracing::warn!(
+                        first,
+                        last,
+                        "the disk has no room for a segment, so its events stay in the store; hint: add space, or set audit.archive_dir to a folder on another disk"
+                    );
+                    break;
                 }
                 Err(failure) => {
                     tracing::error!(first, last, ?failure, "events cannot be archived");
                     is_done = false;
                 }
             }
+        }
+        if has_moved {
+            free_space(&self.replica).await;
         }
         Ok(is_done)
     }
@@ -282,10 +341,12 @@ impl Archive {
     }
 }
 
-fn to_message(
-    state: &snakepit_storage::StateStore,
-    row: &SegmentRow,
-) -> std::io::Result<cluster::Segment> {
+fn is_full(failure: &Failure) -> bool {
+    let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+    matches!(failure, Failure::Storage(error) if kinds.contains(&error.kind()))
+}
+
+fn to_message(state: &StateStore, row: &SegmentRow) -> std::io::Result<cluster::Segment> {
     let standing = match state.standing(row)? {
         SegmentStanding::Held => "held",
         SegmentStanding::Moved => "moved",

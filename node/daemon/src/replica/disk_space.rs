@@ -5,6 +5,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use snakepit_storage::state_store::free_bytes;
+
 use crate::replica::Replica;
 
 /// Time between two checks.
@@ -13,9 +15,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_FACTOR: u64 = 4;
 /// The node stops if the free space is below the reserve divided by this number.
 const STOP_DIVISOR: u64 = 4;
+/// Archiving and rewriting rows leave the reserve divided by this number free, so they do not stop the node.
+const KEPT_DIVISOR: u64 = 2;
+/// With a small reserve, they leave this much more than the node needs. RocksDB allocates space before it writes files.
+const MARGIN_BYTES_MIN: u64 = 64 << 20;
 
 /// Minimum time between two attempts to free space while the disk is nearly full.
 const FREE_INTERVAL: Duration = Duration::from_secs(10);
+/// After an attempt, the node also pauses this many times as long as it took.
+const FREE_PAUSE_FACTOR: u32 = 4;
 
 /// How full the disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,61 +51,69 @@ impl DiskSpace {
 
     /// How full the disk of a directory is, and its free bytes. If the free space is unknown, the disk counts as ample.
     pub fn measure(dir: &Path, reserve_bytes: u64) -> (Self, u64) {
-        let free_bytes = rustix::fs::statvfs(dir)
-            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let free_bytes = free_bytes(dir);
         (Self::classify(free_bytes, reserve_bytes), free_bytes)
+    }
+
+    /// The bytes that must stay free while the node makes room.
+    pub fn kept_free(reserve_bytes: u64) -> u64 {
+        (reserve_bytes / KEPT_DIVISOR).max(reserve_bytes / STOP_DIVISOR + MARGIN_BYTES_MIN)
     }
 }
 
 /// The error of a node that stops because its disk is full.
 pub fn too_full(dir: &Path, free_bytes: u64) -> anyhow::Error {
     anyhow::anyhow!(
-        "the disk of {} has only {} MiB left, too little to continue; hint: free up space, then start the node again",
+        "the disk of {} has only {} MiB left, too little to continue; hint: free up space or lower limits.disk_reserve_bytes, then start the node again",
         dir.display(),
         free_bytes >> 20
     )
 }
 
-/// The last attempt to free space: its time, and the last log index that was applied then.
+/// The last attempt to free space: the earliest time for the next one, and the last log index that was applied then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SpaceFreed {
-    at: Instant,
+    pause_end: Instant,
     applied: u64,
 }
 
 /// Whether to free space again on a disk that is nearly full. Without new entries, nothing was deleted.
 fn should_free(last: Option<SpaceFreed>, applied: u64, now: Instant) -> bool {
-    last.is_none_or(|last| {
-        applied > last.applied && now.saturating_duration_since(last.at) >= FREE_INTERVAL
-    })
+    last.is_none_or(|last| applied > last.applied && now >= last.pause_end)
+}
+
+/// Free the space of deleted rows if the disk is nearly full.
+pub(super) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
+    let (applied, now) = (replica.group.status().applied.unwrap_or(0), Instant::now());
+    if replica.space().0 < DiskSpace::Reserve || !should_free(*last, applied, now) {
+        return;
+    }
+    if let Err(failure) = replica.read_blocking(|state| state.rewrite_rows()).await {
+        tracing::warn!(?failure, "the files with deleted rows cannot be rewritten");
+    }
+    free_space(replica).await;
+    let pause_end = Instant::now() + FREE_INTERVAL.max(now.elapsed() * FREE_PAUSE_FACTOR);
+    *last = Some(SpaceFreed { pause_end, applied });
+}
+
+/// Delete the files that only snapshots still have, and let Raft purge its log.
+pub(super) async fn free_space(replica: &Replica) {
+    // Raft must know of a snapshot before it purges log entries.
+    if let Err(error) = replica.group.take_snapshot().await {
+        tracing::warn!(%error, "the log cannot be truncated");
+    }
+    match replica.read_blocking(|state| state.free_space()).await {
+        Ok(_) => tracing::info!(
+            free_mib = replica.space().1 >> 20,
+            "the disk space of deleted data was freed"
+        ),
+        Err(failure) => {
+            tracing::warn!(?failure, "the disk space of deleted data cannot be freed");
+        }
+    }
 }
 
 impl Replica {
-    /// Free the space of deleted data if events were archived, or if the disk is nearly full.
-    pub(super) async fn free_space(&self, last: &mut Option<SpaceFreed>, has_archived: bool) {
-        let applied = self.group.status().applied.unwrap_or(0);
-        let now = Instant::now();
-        let is_full = self.space().0 >= DiskSpace::Reserve;
-        if !(has_archived || is_full && should_free(*last, applied, now)) {
-            return;
-        }
-        *last = Some(SpaceFreed { at: now, applied });
-        // Raft must know of a snapshot before it purges log entries.
-        if let Err(error) = self.group.take_snapshot().await {
-            tracing::warn!(%error, "the log cannot be truncated");
-        }
-        let freed = self.read_blocking(|state| state.free_space()).await;
-        match freed {
-            Ok(_) => tracing::info!(
-                free_mib = self.space().1 >> 20,
-                "the disk space of deleted data was freed"
-            ),
-            Err(failure) => {
-                tracing::warn!(?failure, "the disk space of deleted data cannot be freed");
-            }
-        }
-    }
-
     /// How full the disk is, and its free bytes.
     pub(crate) fn space(&self) -> (DiskSpace, u64) {
         let settings = &self.settings;
@@ -120,7 +136,7 @@ impl Replica {
                     DiskSpace::Ample => tracing::info!(free_mib, "the disk has enough space again"),
                     DiskSpace::Low => tracing::warn!(
                         free_mib,
-                        "the disk is filling up; hint: add space, or archive events with `snakepit log archive`"
+                        "the disk is filling up; hint: add space, or archive events to another disk with audit.archive_dir and `snakepit log archive`"
                     ),
                     _ => tracing::error!(
                         free_mib,
@@ -141,7 +157,8 @@ mod tests {
     #[test]
     fn space_is_freed_again_after_new_entries() {
         let at = Instant::now();
-        let last = Some(SpaceFreed { at, applied: 10 });
+        let (pause_end, applied) = (at + FREE_INTERVAL, 10);
+        let last = Some(SpaceFreed { pause_end, applied });
         assert!(should_free(None, 0, at));
         assert!(!should_free(last, 11, at + FREE_INTERVAL / 2));
         assert!(!should_free(last, 10, at + FREE_INTERVAL));

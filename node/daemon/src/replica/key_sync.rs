@@ -5,11 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_machine::Payload;
+use snakepit_proto::events;
+use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
 use super::completeness::Lack;
 use super::subjects::Subjects;
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
 use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::subject_keys::KeyId;
@@ -22,6 +25,9 @@ const LOST_INTERVAL: Duration = Duration::from_secs(5);
 const UNUSED_KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Number of subjects that are read at once.
 const ROWS_PER_READ: usize = 1_024;
+/// Maximum number and size of the events that are searched for new subjects. Beyond them, all subjects are read.
+const EVENTS_MAX: usize = 4_096;
+const EVENT_BYTES_MAX: usize = 8 << 20;
 
 impl Subjects {
     /// Keep the keys of this node up to date with the subjects, until `stop`.
@@ -30,6 +36,8 @@ impl Subjects {
         let mut settled: Option<(u64, Instant)> = None;
         // The leaving members for which the files were read, and when.
         let mut reread = (Vec::new(), Instant::now());
+        // The position of the last event at the previous check.
+        let mut seen = 0;
         while let Some(index) = self.replica.completeness.next_check(&stop).await {
             let leaving = self.replica.completeness.leaving_members();
             if leaving.iter().any(|id| !reread.0.contains(id))
@@ -43,7 +51,15 @@ impl Subjects {
                 }
                 reread = (leaving, Instant::now());
             }
-            let position = self.replica.state.head().subjects_position;
+            let head = self.replica.state.head();
+            let position = head.subjects_position;
+            let after = std::mem::replace(&mut seen, head.position);
+            if let Some((at, _)) = &mut settled
+                && *at != position
+                && self.has_new_keys(after, position).await
+            {
+                *at = position;
+            }
             let is_settled =
                 settled.is_some_and(|(at, until)| at == position && Instant::now() < until);
             let may_have_returned = self.replica.completeness.missing().lost_keys > 0
@@ -73,6 +89,19 @@ impl Subjects {
                 Err(failure) => tracing::error!(?failure, "subject keys cannot be checked"),
             }
         }
+    }
+
+    /// Whether the events after a position have only added subjects whose keys are here. That is the usual change, and
+    /// it needs no look at the other subjects.
+    async fn has_new_keys(&self, after: u64, through: u64) -> bool {
+        let read = self
+            .replica
+            .read_blocking(move |state| added_keys(state, after, through));
+        let is_here = |id: &String| {
+            id.parse::<KeyId>()
+                .is_ok_and(|id| self.replica.keys.get(&id).is_some())
+        };
+        matches!(read.await, Ok(Some(ids)) if ids.iter().all(is_here))
     }
 
     /// Destroy the keys of erased subjects, and copy missing keys from other nodes. Returns what is still missing.
@@ -150,5 +179,57 @@ impl Subjects {
                 since.elapsed() > UNUSED_KEY_AGE_MAX
             })
             .collect()
+    }
+}
+
+/// The key ids of the subjects that were added after a position, up to the change of a subject at `through`. `None` if a
+/// subject was erased, or if there are too many events.
+fn added_keys(state: &StateStore, after: u64, through: u64) -> io::Result<Option<Vec<String>>> {
+    let mut ids = Vec::new();
+    for stored in state.session_events("", after + 1, EVENTS_MAX, EVENT_BYTES_MAX)? {
+        match events::decode(&stored.bytes).map_err(invalid_data)?.payload {
+            Payload::SubjectPut(subject) => ids.push(subject.key_id),
+            Payload::SubjectErased(_) => break,
+            _ => {}
+        }
+        if stored.position == through {
+            return Ok(Some(ids));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::{Body, Command, EraseSubject, Limits, Origin, Proposal, PutSubject};
+    use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, StateStorage as _};
+
+    use super::*;
+
+    #[test]
+    fn only_added_subjects_spare_the_full_check() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateStore::open(dir.path()).unwrap();
+        let put = |name: &str| {
+            let (name, key_id) = (name.to_owned(), name.repeat(32));
+            Body::PutSubject(PutSubject { name, key_id })
+        };
+        let erase = Body::EraseSubject(EraseSubject { name: "a".into() });
+        let commands = [put("a"), put("b"), erase, put("c")].map(|body| Command {
+            origin: Origin::default(),
+            body,
+        });
+        let payload = EntryPayload::Proposal(Proposal {
+            time_ms: 1_000,
+            version: 1,
+            limits: Limits::default(),
+            commands: commands.into(),
+        });
+        let id = EntryId { term: 1, index: 1 };
+        state.apply(vec![ApplyEntry { id, payload }]).unwrap();
+        let added = |after, through| added_keys(&state, after, through).unwrap();
+        assert_eq!(added(0, 2), Some(vec!["a".repeat(32), "b".repeat(32)]));
+        assert_eq!((added(1, 3), added(1, 4)), (None, None));
+        assert_eq!(added(3, 4), Some(vec!["c".repeat(32)]));
     }
 }

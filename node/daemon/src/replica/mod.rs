@@ -27,10 +27,12 @@
 //! | `archive` | moves old events to segment files |
 //! | `backup` | knows the last backup |
 //! | `integrity` | compares this copy with those of other nodes |
+//! | `capacity` | how close the cluster is to its limits, and what uses the disk |
 //! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
 
 mod archive;
 mod backup;
+mod capacity;
 mod commits;
 mod completeness;
 mod disk_space;
@@ -69,6 +71,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::archive::Archive;
+pub(crate) use self::capacity::Capacity;
 use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, too_full};
 pub(crate) use self::integrity::IntegrityChecker;

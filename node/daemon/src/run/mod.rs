@@ -237,6 +237,10 @@ pub async fn run(
     );
     let release_memory = idle::release_memory(replica.clone(), stores.log.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(release_memory));
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(node.capacity.clone().run()),
+    );
     router.start(&stop);
     let checker = IntegrityChecker {
         replica: replica.clone(),
@@ -313,9 +317,11 @@ async fn finish<T>(part: &str, work: impl Future<Output = T>) {
 fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
-    if let (DiskSpace::None, free_bytes) =
-        DiskSpace::measure(dir, settings.limits.disk_reserve_bytes)
-    {
+    let reserve_bytes = settings.limits.disk_reserve_bytes;
+    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::None {
+        StateStore::delete_unfinished_segments(dir)?;
+    }
+    if let (DiskSpace::None, free_bytes) = DiskSpace::measure(dir, reserve_bytes) {
         return Err(too_full(dir, free_bytes));
     }
     let identity =
@@ -325,6 +331,7 @@ fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
         log: Arc::new(LogStore::open(dir)?),
         state: Arc::new(StateStore::open(dir)?),
     };
+    stores.state.keep_free(DiskSpace::kept_free(reserve_bytes));
     Ok((lock, identity, stores))
 }
 

@@ -10,6 +10,7 @@ use snakepit_machine::{
 };
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
+use snakepit_storage::StateStore;
 
 use super::room::Room;
 use super::room::listings::{self, RESPONSE_BYTES_MAX};
@@ -19,6 +20,7 @@ use super::{members, relay, users};
 use crate::failure::{Failure, invalid_data};
 use crate::gate::may_run_programs;
 use crate::messages::convert;
+use crate::replica::DiskSpace;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum time to wait until a snapshot is complete.
@@ -78,6 +80,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         .read_blocking(|state| state.rows().pauses().map_err(invalid_data));
     let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
+    let limits = node.capacity.limits().await;
+    let (space, disk_free_bytes) = node.replica.space();
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
     let leader_address = leader.map(|address| address.client.clone());
@@ -119,7 +123,10 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         labels: node.replica.settings.node.labels.clone(),
         own: Some(own_member(node)),
         clock_offset_ms: status.clock_offset_ms,
-        disk_free_bytes: node.replica.space().1,
+        disk_free_bytes,
+        disk_used_bytes: node.capacity.disk_usage(),
+        is_disk_low: space >= DiskSpace::Low,
+        limits,
         machine_version: head.machine_version,
         backup_ms: backup.time_ms,
         backup_position: backup.position,
@@ -187,8 +194,8 @@ pub(crate) async fn list_sessions(
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
     let user = scope.context.user.clone();
-    let read = replica.read_blocking(move |state| {
-        state.with_view(|state| {
+    let read = replica.read_blocking(move |store| {
+        store.with_view(|state| {
             let (mut page, mut room) = (
                 ListSessionsResponse::default(),
                 Room::new(RESPONSE_BYTES_MAX),
@@ -201,7 +208,8 @@ pub(crate) async fn list_sessions(
                     .is_alive(&row, barrier.time_ms)
                     .map_err(invalid_data)?;
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
-                if !(is_alive && is_allowed && is_selected(&row, &request, barrier.time_ms)) {
+                if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms))
+                {
                     continue;
                 }
                 let session = convert::session(row, state, barrier.time_ms);
@@ -223,12 +231,30 @@ pub(crate) async fn list_sessions(
 }
 
 /// Whether a session matches a request, apart from its pattern.
-fn is_selected(session: &SessionRow, request: &ListSessionsRequest, now_ms: u64) -> bool {
+fn is_selected(
+    store: &StateStore,
+    session: &SessionRow,
+    request: &ListSessionsRequest,
+    now_ms: u64,
+) -> bool {
     let has = |(key, value): (&String, &String)| session.metadata.get(key) == Some(value);
     request.metadata.iter().all(has)
         && session.created_ms >= request.created_after_ms
         && (request.created_before_ms == 0 || session.created_ms < request.created_before_ms)
-        && now_ms.saturating_sub(session.touched_ms) >= request.idle_ms_min
+        && is_idle(store, session, request.idle_ms_min, now_ms)
+}
+
+/// Whether a session was not used for this long. Its row records a use only once in a tenth of its TTL, which can be years,
+/// so its last event counts too.
+fn is_idle(store: &StateStore, session: &SessionRow, idle_ms: u64, now_ms: u64) -> bool {
+    let is_old = |time_ms: u64| now_ms.saturating_sub(time_ms) >= idle_ms;
+    let has_old_events = || {
+        let last = store.last_session_event(&session.id).ok().flatten();
+        let last = last.and_then(|last| snakepit_proto::events::decode(&last.bytes).ok());
+        last.is_some_and(|last| is_old(last.time_ms))
+    };
+    is_old(session.touched_ms)
+        && (is_old(session.touched_ms + session.ttl_ms / 10) || has_old_events())
 }
 
 pub(crate) async fn list_tools(

@@ -37,7 +37,7 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
 use crate::replica::{
-    Archive, Jobs, Replica, RequestContext, RequestOptions, Subjects, VerifiedUser,
+    Archive, Capacity, Jobs, Replica, RequestContext, RequestOptions, Subjects, VerifiedUser,
 };
 use crate::router::Router;
 
@@ -53,6 +53,7 @@ pub struct Node {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) subjects: Arc<Subjects>,
     pub(crate) archive: Arc<Archive>,
+    pub(crate) capacity: Arc<Capacity>,
     /// Runs tool calls.
     pub router: Arc<Router>,
     /// When the node started.
@@ -77,9 +78,8 @@ impl Node {
             router: Router::new(replica.clone(), jobs.clone(), pools, peers),
             jobs,
             subjects: Arc::new(Subjects::new(replica.clone())),
-            archive: Arc::new(Archive {
-                replica: replica.clone(),
-            }),
+            archive: Arc::new(Archive::new(replica.clone())),
+            capacity: Arc::new(Capacity::new(replica.clone())),
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),

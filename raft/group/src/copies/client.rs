@@ -161,17 +161,18 @@ impl CopyClient {
             .into_inner();
         let path = store.receive_segment(segment.first, segment.last)?;
         let mut file = tokio::fs::File::create_new(&path).await?;
-        loop {
-            match parts.message().await {
-                Ok(Some(part)) => file.write_all(&part.bytes).await?,
-                Ok(None) => break,
-                Err(status) => {
-                    let _ = tokio::fs::remove_file(&path).await;
-                    return Err(status.into());
-                }
+        let received: Result<(), CopyError> = async {
+            while let Some(part) = parts.message().await? {
+                file.write_all(&part.bytes).await?;
             }
+            Ok(file.flush().await?)
         }
-        file.flush().await?;
+        .await;
+        if received.is_err() {
+            // Otherwise each attempt would leave a file, even on a full disk.
+            let _ = tokio::fs::remove_file(&path).await;
+            return received;
+        }
         drop(file);
         let (store, segment) = (store.clone(), segment.clone());
         tokio::task::spawn_blocking(move || store.adopt_segment(&path, &segment))

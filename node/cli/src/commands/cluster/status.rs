@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use snakepit_admin::status::{NodeStatus, check_service, fetch};
-use snakepit_admin::{problems, wait};
+use snakepit_admin::{capacity, problems, wait};
 use snakepit_client::{ClientError, StatusResponse};
 use snakepit_evidence::format::human_ms;
 
@@ -71,6 +71,18 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
             // Nodes of earlier releases do not report it.
             0 => Cell::none(),
             bytes => Cell::number(format!("{} GiB", bytes >> 30)).with_json(bytes),
+        })
+    }),
+    ("", "disk_used_bytes", |n| {
+        cell(n, |s| Cell::json(serde_json::json!(s.disk_used_bytes)))
+    }),
+    ("", "limits", |n| {
+        cell(n, |s| {
+            let limits = s.limits.iter().map(|limit| {
+                let usage = serde_json::json!({"used": limit.used, "max": limit.max, "near": limit.is_near});
+                (limit.name.clone(), usage)
+            });
+            Cell::json(limits.collect::<serde_json::Map<_, _>>())
         })
     }),
     ("client", "client", |n| Cell::text(&n.client)),
@@ -184,6 +196,9 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         );
     }
     context.table_of(&LISTED, COLUMNS, &nodes)?;
+    if let Some(usage) = capacity::fullest_disk(&nodes).filter(|_| !context.is_json()) {
+        line(&usage)?;
+    }
     print_backup(context, &nodes)?;
     if let Some(problem) = problems::two_histories(&nodes) {
         return Err(Error::failed(problem).hint(problems::HISTORIES_HINT));
@@ -195,10 +210,23 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if lacks.iter().any(|(_, is_lost)| *is_lost) {
         note!("hint: {}", problems::LOST_HINT);
     }
+    for limit in capacity::near_limits(&nodes) {
+        note!("warning: {}\nhint: {}", limit.problem, limit.hint);
+    }
+    let mut disks: Vec<_> = capacity::low_disks(&nodes)
+        .into_iter()
+        .map(|disk| disk.problem)
+        .collect();
     if problems::are_disks_full(&nodes) {
-        note!(
-            "warning: the cluster is rejecting writes, because too many voters have full disks\nhint: free up disk space; deletions still work"
+        disks.push(
+            "the cluster is rejecting writes, because too many voters have full disks".into(),
         );
+    }
+    for problem in &disks {
+        note!("warning: {problem}");
+    }
+    if !disks.is_empty() {
+        note!("hint: {}", capacity::DISK_HINT);
     }
     warn_of_pauses(&problems::pauses(&nodes));
     if let Some(missing) = missing {

@@ -31,9 +31,13 @@ pub(crate) enum Verb {
         id: String,
     },
     /// Delete sessions and their contents, and cancel their unfinished jobs
+    #[command(mut_arg("names", |names| names.required_unless_present("idle")))]
     Rm {
         #[command(flatten)]
         targets: Targets,
+        /// With --matching: only sessions that have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
+        #[arg(long, value_parser = duration, value_name = "TIME", requires = "matching", conflicts_with = "names")]
+        idle: Option<Duration>,
         /// Delete sessions even if an optimization has locked one of their variables
         #[arg(long)]
         force: bool,
@@ -109,7 +113,7 @@ pub(crate) struct List {
     /// Only sessions with this metadata; may be repeated
     #[arg(long, value_parser = pair, value_name = "KEY=VALUE")]
     meta: Vec<(String, String)>,
-    /// Only sessions that have been idle for this long; accurate to about 10% of their TTL
+    /// Only sessions that have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "0")]
     idle: Duration,
     /// Maximum number of sessions to list; 0 for all
@@ -152,11 +156,19 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let session = context.client()?.get_session(&id).await?.value;
             context.record(COLUMNS, &session)
         }
-        Verb::Rm { targets, force } => {
+        Verb::Rm {
+            targets,
+            idle,
+            force,
+        } => {
             let client = context.client()?;
+            if idle.is_some() {
+                check_knows_idle(&client).await?;
+            }
             let fetch = async |pattern: &str, size, token: &str| {
                 let query = SessionQuery {
                     pattern: pattern.to_owned(),
+                    idle: idle.unwrap_or_default(),
                     ..Default::default()
                 };
                 client.find_sessions(&query, size, token).await
@@ -202,6 +214,20 @@ async fn list(context: &Context, args: List) -> Result {
         client.find_sessions(&query, size, token).await
     });
     context.table_of(&LISTED, COLUMNS, &sessions.await?)
+}
+
+/// Nodes of earlier releases, which report no limits, list a session with a long TTL as idle although it is being written.
+async fn check_knows_idle(client: &Client) -> Result {
+    let nodes = snakepit_admin::status::fetch(client, &[], false).await;
+    let mut statuses = nodes.iter().flat_map(|node| &node.status);
+    match statuses.find(|status| status.limits.is_empty()) {
+        Some(old) => Err(failed!(
+            "node {} cannot tell which sessions are idle, so nothing was deleted",
+            old.node_id
+        )
+        .hint("upgrade all nodes first")),
+        None => Ok(()),
+    }
 }
 
 async fn remove(context: &Context, client: &Client, ids: &[String], force: bool) -> Result {

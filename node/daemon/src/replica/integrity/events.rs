@@ -1,11 +1,13 @@
 //! Reads the stored events again, to find damage on the disk, and decides how to repair it.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use snakepit_raft::{CopyClient, Role, Trust};
 use snakepit_storage::StateStore;
+use snakepit_storage::identity::write_json;
 use snakepit_storage::state_store::EventCheck;
 
 use super::IntegrityChecker;
@@ -17,6 +19,8 @@ const ROUND_BYTES: usize = 4 << 20;
 /// Time between the end of a check of all events and the next one. Disks lose data slowly, and an idle node should be
 /// idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Number of rounds after which the position is stored. A check of a long log takes weeks, so it must survive restarts.
+const ROUNDS_UNSTORED_MAX: u32 = 16;
 
 /// Damage in the stored events of this node.
 #[derive(Clone, Debug)]
@@ -32,19 +36,42 @@ pub(super) struct EventChecks {
     check: EventCheck,
     /// End of the last complete check.
     completed: Option<Instant>,
+    /// Has the next position of a long check.
+    file: PathBuf,
+    rounds_unstored: u32,
 }
 
 impl EventChecks {
+    /// Continue the check that an earlier process has begun. Without a readable position, it begins again.
+    pub(super) fn resume(data_dir: &Path) -> Self {
+        let file = data_dir.join("checked.json");
+        let stored = std::fs::read(&file).ok();
+        let position = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        Self {
+            check: EventCheck::of_block(position.unwrap_or(1)),
+            file,
+            ..Self::default()
+        }
+    }
+
     /// Check the next events, if it is time to do so.
-    fn run(&mut self, state: &StateStore, now: Instant) -> io::Result<()> {
+    fn run(&mut self, state: &StateStore, round_bytes: usize, now: Instant) -> io::Result<()> {
         if let Some(completed) = self.completed {
             if now.saturating_duration_since(completed) < CHECK_INTERVAL {
                 return Ok(());
             }
-            *self = Self::default();
+            (self.check, self.completed) = (EventCheck::default(), None);
         }
-        if state.check_events(&mut self.check, ROUND_BYTES)? {
-            self.completed = Some(now);
+        self.rounds_unstored += 1;
+        if state.check_events(&mut self.check, round_bytes)? {
+            (self.completed, self.rounds_unstored) = (Some(now), 0);
+            // Only a long check has a file.
+            let _ = std::fs::remove_file(&self.file);
+        } else if self.rounds_unstored >= ROUNDS_UNSTORED_MAX {
+            self.rounds_unstored = 0;
+            if let Err(error) = write_json(&self.file, &self.check.next_position()) {
+                tracing::warn!(%error, "the position of the integrity check cannot be stored");
+            }
         }
         Ok(())
     }
@@ -55,7 +82,7 @@ impl IntegrityChecker {
     pub(super) async fn check_stored_events(&self, checks: &mut EventChecks) -> Option<Damage> {
         let mut running = std::mem::take(checks);
         let result = self.replica.read_blocking(move |state| {
-            let result = running.run(state, Instant::now());
+            let result = running.run(state, ROUND_BYTES, Instant::now());
             Ok((running, result))
         });
         let (running, result) = result.await.ok()?;
@@ -177,16 +204,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);
-        let mut checks = EventChecks::default();
+        let mut checks = EventChecks::resume(dir.path());
         let start = Instant::now();
         for round in 0..700 {
             let now = start + Duration::from_secs(5 * round);
-            checks.run(&state, now).unwrap();
+            checks.run(&state, ROUND_BYTES, now).unwrap();
             assert_eq!(checks.completed, Some(start));
         }
         assert_eq!(checks.check.next_position(), 301);
         let next = start + CHECK_INTERVAL;
-        checks.run(&state, next).unwrap();
+        checks.run(&state, ROUND_BYTES, next).unwrap();
         assert_eq!(checks.completed, Some(next));
+    }
+
+    #[test]
+    fn a_long_check_continues_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateStore::open(dir.path()).unwrap();
+        create_sessions(&state, 300);
+        let mut checks = EventChecks::resume(dir.path());
+        for _ in 0..280 {
+            checks.run(&state, 1, Instant::now()).unwrap();
+        }
+        let mut checks = EventChecks::resume(dir.path());
+        assert_eq!(checks.check.next_position(), 257);
+        checks.run(&state, ROUND_BYTES, Instant::now()).unwrap();
+        assert_eq!(EventChecks::resume(dir.path()).check.next_position(), 1);
     }
 }

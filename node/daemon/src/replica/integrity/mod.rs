@@ -112,7 +112,7 @@ impl IntegrityChecker {
     pub(crate) async fn run_integrity_checks(self, stop: CancellationToken) {
         let interval = Duration::from_millis(self.replica.settings.audit.compare_interval_ms);
         let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
-        let mut checks = EventChecks::default();
+        let mut checks = EventChecks::resume(&self.replica.settings.node.data_dir);
         let mut damage: Option<Damage> = None;
         // So that monitoring can tell a healthy node from a missing metric.
         metrics::gauge!("snakepit_log_differs").set(0.0);

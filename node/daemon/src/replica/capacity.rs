@@ -1,0 +1,144 @@
+//! How close the cluster is to the limits that it can grow into, and what uses the disk of this node.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use snakepit_machine::{NODES_MAX, RowsExt as _, USERS_MAX};
+use snakepit_proto::cluster::LimitUsage;
+use snakepit_storage::StateStore;
+use snakepit_storage::state_store::DiskUsage;
+
+use crate::failure::invalid_data;
+use crate::locks::Locked as _;
+use crate::replica::Replica;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports the use of limits and disk space, for the status and as metrics.
+#[derive(Debug)]
+pub(crate) struct Capacity {
+    replica: Arc<Replica>,
+    sample: Mutex<Sample>,
+}
+
+/// What takes too long to measure for each status request.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sample {
+    disk: Option<DiskUsage>,
+    session_jobs: u64,
+}
+
+impl Capacity {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        let sample = Mutex::default();
+        Self { replica, sample }
+    }
+
+    /// The bytes of each part of the data; empty until they were measured.
+    pub(crate) fn disk_usage(&self) -> BTreeMap<String, u64> {
+        let Some(usage) = self.sample.locked().disk else {
+            return BTreeMap::new();
+        };
+        let parts = [
+            ("rows", usage.rows),
+            ("events", usage.events),
+            ("indexes", usage.indexes),
+            ("segments", usage.segments),
+            ("raft_log", usage.raft_log),
+            ("other", usage.other),
+        ];
+        parts.map(|(part, bytes)| (part.to_owned(), bytes)).into()
+    }
+
+    /// The use of each limit. Empty if the rows cannot be read: a damaged node must still give its status.
+    pub(crate) async fn limits(&self) -> Vec<LimitUsage> {
+        let replica = &self.replica;
+        let read = replica.read_blocking(|state| {
+            let rows = state.rows();
+            let users = rows.users().map_err(invalid_data)?.len();
+            Ok((rows.head().map_err(invalid_data)?, users))
+        });
+        let Ok((head, users)) = read.await else {
+            return Vec::new();
+        };
+        let limits = &replica.settings.limits;
+        let nodes = replica.group.status().members.len();
+        let jobs = self.sample.locked().session_jobs;
+        let watches = limits.watches_max - replica.watch_permits.available_permits();
+        let all = [
+            ("sessions", head.sessions, limits.sessions_max),
+            ("subjects", head.subjects, limits.subjects_max),
+            ("pools", head.pools, limits.pools_max),
+            ("global_programs", head.programs, limits.global_programs_max),
+            ("jobs_per_session", jobs, limits.jobs_per_session_max),
+            ("users", users as u64, USERS_MAX as u64),
+            ("nodes", nodes as u64, NODES_MAX as u64),
+            ("watches", watches as u64, limits.watches_max as u64),
+        ];
+        let usage = |(name, used, max): (&str, u64, u64)| LimitUsage {
+            name: name.to_owned(),
+            used,
+            max,
+            // A limit of 0 turns a feature off.
+            is_near: max > 0 && used >= self.warning_at(max),
+        };
+        all.map(usage).into()
+    }
+
+    /// The number from which a limit is near.
+    fn warning_at(&self, max: u64) -> u64 {
+        (max * self.replica.settings.session.warn_percent).div_ceil(100)
+    }
+
+    /// Take samples and update the metrics. Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let settings = &self.replica.settings;
+        let warn_ratio = settings.session.warn_percent as f64 / 100.0;
+        metrics::gauge!("snakepit_limit_warn_ratio").set(warn_ratio);
+        metrics::gauge!("snakepit_disk_reserve_bytes")
+            .set(settings.limits.disk_reserve_bytes as f64);
+        let exact_from = self.warning_at(settings.limits.jobs_per_session_max);
+        loop {
+            let read = self.replica.read_blocking(move |state| {
+                Ok(Sample {
+                    disk: Some(state.disk_usage()?),
+                    session_jobs: session_jobs(state, exact_from)?,
+                })
+            });
+            match read.await {
+                Ok(sample) => *self.sample.locked() = sample,
+                Err(failure) => tracing::debug!(?failure, "cannot measure the use of limits"),
+            }
+            for (part, bytes) in self.disk_usage() {
+                metrics::gauge!("snakepit_disk_used_bytes", "part" => part).set(bytes as f64);
+            }
+            for limit in self.limits().await {
+                let ratio = match limit.max {
+                    0 => 0.0,
+                    max => limit.used as f64 / max as f64,
+                };
+                metrics::gauge!("snakepit_limit_used_ratio", "limit" => limit.name).set(ratio);
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+}
+
+/// The most open jobs that a session has. That takes a scan, so while the whole cluster has fewer than `exact_from`, their
+/// total stands in for it.
+fn session_jobs(state: &StateStore, exact_from: u64) -> io::Result<u64> {
+    state.with_view(|view| {
+        let mut total = 0;
+        for tool in view.tools_with_jobs()? {
+            let (_, jobs) = tool?;
+            total += jobs.waiting + jobs.ready + jobs.running;
+        }
+        match total {
+            0 => Ok(0),
+            _ if total < exact_from => Ok(total),
+            _ => view.most_open_jobs(),
+        }
+    })
+}

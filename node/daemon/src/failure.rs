@@ -129,7 +129,7 @@ impl Failure {
         if code == Code::DataLoss {
             tracing::error!(failure = ?self, "a request found damaged data");
         }
-        let mut status = marked_status(code, kind, maybe_done, self.to_string());
+        let mut status = marked_status(code, kind, maybe_done, with_disk_hint(self.to_string()));
         let mut set = |name, value| status.metadata_mut().insert(name, value);
         if let Some(limit) = self.limit() {
             set(headers::LIMIT, MetadataValue::from_static(limit));
@@ -250,6 +250,16 @@ pub(crate) fn call_class(kind: CallErrorKind) -> (ErrorKind, Code) {
         CallErrorKind::Cancelled => (ErrorKind::Cancelled, Code::Cancelled),
         CallErrorKind::Tool => (ErrorKind::Tool, Code::Unknown),
     }
+}
+
+/// Nodes of all releases recognise full disks by one text. Clients get it with the remedies that work.
+fn with_disk_hint(message: String) -> String {
+    if !message.ends_with(wording::NO_SPACE) {
+        return message;
+    }
+    let hint = "add disk space, or set audit.archive_dir to another disk and run `snakepit log archive`, then retry; an archive \
+        on the same disk saves about half at best, and deleting sessions frees their values, but their history stays";
+    wording::join_hint(wording::without_hint(&message), hint)
 }
 
 /// Maximum length of a message in bytes, as it is encoded in its header. The clients of Python and C++ refuse some

@@ -3,17 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use rand::RngExt as _;
 use serde_json::json;
 use snakepit_client::{
-    Client, ClientError, Consistency, EventQuery, Moment, PutUserRequest, Registration,
+    Client, ClientError, Commit, Consistency, EventQuery, Moment, PutUserRequest, Registration,
 };
 use snakepit_cluster_tests::settings::quoted;
-use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed, within};
+use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed, skip, within};
 
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
@@ -183,10 +184,9 @@ async fn fill_disks(client: &Client, session: &str) {
         match client.register_variable(session, registration).await {
             Ok(_) => {}
             Err(ClientError::Exhausted(reason)) => {
-                assert!(
-                    reason.contains("delete sessions, archive events"),
-                    "{reason}"
-                );
+                for words in ["audit.archive_dir", "half", "history stays"] {
+                    assert!(reason.contains(words), "{reason}");
+                }
                 return;
             }
             Err(error) => panic!("{error}"),
@@ -230,6 +230,85 @@ async fn a_full_cluster_is_usable_again_after_deletions_and_after_archiving() {
         () = limit_disks(&cluster, 300 * MIB) => {}
     }
     cluster.verify().await;
+}
+
+/// A small filesystem in memory, until it is dropped.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(path: PathBuf, bytes: u64) -> Option<Self> {
+        std::fs::create_dir(&path).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]);
+        let mounted = mount.arg(&path).output();
+        mounted
+            .is_ok_and(|output| output.status.success())
+            .then(|| Self(path))
+    }
+
+    /// Add a file that leaves only this much space.
+    fn fill(&self, name: &str, free_bytes: u64) {
+        let bytes = snakepit_storage::state_store::free_bytes(&self.0).saturating_sub(free_bytes);
+        std::fs::write(self.0.join(name), vec![1; bytes as usize]).unwrap();
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn archiving_on_a_really_full_disk_does_not_stop_the_node() {
+    let reserve = 200 * MIB;
+    let spec = Spec::nodes(1).set("limits.disk_reserve_bytes", reserve);
+    let mut cluster = Cluster::prepare(spec.set("raft.log_entries_kept", 0));
+    let Some(disk) = SmallDisk::mount(cluster.node(1).data(), 1_024 * MIB) else {
+        return skip("only root can mount a small filesystem");
+    };
+    cluster.restart(&[1]).await;
+    let client = cluster.client().with_timeout(Duration::from_secs(120));
+    // One segment with all these events would leave less than a quarter of the reserve.
+    let mut random = seed::random(seed::choose(), 0);
+    let text: String = (0..MIB)
+        .map(|_| char::from(random.random_range(b'#'..b'\\')))
+        .collect();
+    cluster.session("s").await;
+    for _ in 0..150 {
+        let commit = Commit::default().set("x", &json!(text));
+        client.commit("s", commit).await.unwrap();
+    }
+    cluster.node(1).stop();
+    cluster.restart(&[1]).await;
+    let end = cluster.agree().await.position;
+    client.take_snapshot().await.unwrap();
+    eventually("the Raft log is purged", || async {
+        let used = cluster.try_status(1).await?.disk_used_bytes;
+        let is_purged = used.get("raft_log").is_some_and(|bytes| *bytes < 100 * MIB);
+        is_purged.then_some(()).ok_or(format!("{used:?}"))
+    })
+    .await;
+
+    disk.fill("ballast", 150 * MIB);
+    let segments = client.archive_events(Moment::Position(end)).await;
+    assert!(segments.unwrap().len() > 2);
+    eventually("the events have moved", || async {
+        let (_, segments) = client.segments().await.unwrap();
+        let has_moved = segments.iter().all(|segment| segment.standing == "moved");
+        has_moved.then_some(()).ok_or(format!("{segments:?}"))
+    })
+    .await;
+
+    assert!(cluster.node(1).is_running());
+
+    // An unfinished segment does not prevent the start.
+    cluster.kill(&[1]);
+    std::fs::remove_file(disk.0.join("ballast")).unwrap();
+    disk.fill("archive/events-1.segment.0.tmp", 0);
+    cluster.restart(&[1]).await;
+    cluster.session("after the start").await;
+    assert!(!cluster.node(1).log().contains("damaged"));
 }
 
 async fn register(client: &Client, name: &str) {
@@ -338,10 +417,7 @@ async fn an_old_copy_of_a_disk_is_never_used_again() {
     cluster.node(id).stop();
     let (data, copy) = (cluster.node(id).data(), cluster.node(id).dir.join("copy"));
     let copy_folder = |from: &std::path::Path, to: &std::path::Path| {
-        let status = std::process::Command::new("cp")
-            .arg("-a")
-            .args([from, to])
-            .status();
+        let status = Command::new("cp").arg("-a").args([from, to]).status();
         assert!(status.unwrap().success());
     };
     copy_folder(&data, &copy);

@@ -183,3 +183,37 @@ async fn a_nightly_job_that_archives_everything_loses_no_event() {
     let events = cluster.verify().await;
     assert!(events.len() > 300, "{}", events.len());
 }
+
+#[tokio::test]
+async fn a_node_joins_although_a_segment_is_lost() {
+    let mut cluster = Cluster::start(Spec::nodes(1).set("raft.log_entries_kept", 0)).await;
+    write_values(&cluster, "s", 30).await;
+    let client = cluster.client();
+    let lost = client.archive_events(Moment::Position(10)).await.unwrap();
+    client.archive_events(Moment::Position(20)).await.unwrap();
+    wait_until_moved(&cluster, 2).await;
+    let snapshot = client.take_snapshot().await.unwrap();
+    eventually("the log is purged", || async {
+        let purged = cluster.try_status(1).await?.purged_index;
+        (purged >= snapshot).then_some(()).ok_or(purged.to_string())
+    })
+    .await;
+    std::fs::remove_file(&lost[0].file).unwrap();
+
+    let new = cluster.add();
+    cluster.node(new).start();
+    let mut member = cluster.status(new).await.own.unwrap();
+    member.voter = true;
+    client.change_nodes(vec![member], Vec::new()).await.unwrap();
+    eventually("the new node votes", || async {
+        let status = cluster.try_status(new).await?;
+        let voters = status.members.iter().filter(|member| member.voter);
+        (voters.count() == 2)
+            .then_some(())
+            .ok_or(format!("{status:?}"))
+    })
+    .await;
+    let (_, segments) = cluster.client_of(new).segments().await.unwrap();
+    let standings: Vec<_> = segments.iter().map(|segment| &segment.standing).collect();
+    assert_eq!(standings, ["missing", "moved"]);
+}

@@ -1,5 +1,6 @@
 //! What each node offers and refuses: protocols, limits, settings and telemetry.
 
+mod capacity;
 mod containers;
 mod error_headers;
 mod invalid_requests;

@@ -72,6 +72,7 @@ nav:
       - Security: docs/operations/security.md
       - Backup and restore: docs/operations/backup.md
       - Upgrades: docs/operations/upgrade.md
+      - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md
       - Erasing personal data: docs/operations/sealed.md

@@ -12,6 +12,7 @@ import sys
 MODULES = {
     "compare": "several builds or settings, in turn",
     "flood": "a client beside a flood of requests",
+    "many_sessions": "the memory, disk and start time of a node with a million sessions",
     "operations": "changes of members, a new node with data, backups and restores",
     "scheduling": "one user beside the faults of another, and quick calls and jobs",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",

@@ -30,6 +30,8 @@ pub const HISTORY: &str = "x-snakepit-history";
 pub const LEADER: &str = "x-snakepit-leader";
 /// On errors: the kind, one word.
 pub const ERROR_KIND: &str = "x-snakepit-error-kind";
+/// On errors: the [`Reason`](snakepit_machine::Reason), one word, if the kind does not say enough.
+pub const REASON: &str = "x-snakepit-reason";
 /// On errors of the kind `not_found`: `session`, `variable`, `program` or `job`, if one of these is missing.
 pub const MISSING: &str = "x-snakepit-missing";
 /// On errors of a call of a durable tool: the id of its job.

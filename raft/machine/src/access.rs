@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use crate::{ACCESS_BYTES_MAX, ID_BYTES_MAX, Rejection, RejectionKind, glob};
+use crate::{ACCESS_BYTES_MAX, ID_BYTES_MAX, Reason, Rejection, RejectionKind, glob};
 
 crate::text_enum! {
     /// Actions that rules can allow.
@@ -58,7 +58,8 @@ pub(crate) fn check_document(document: &str) -> Result<(), Rejection> {
         return Err(Rejection::invalid(format!(
             "access_control_json has {} bytes, the limit is {ACCESS_BYTES_MAX}; hint: name groups by globs",
             document.len()
-        )));
+        ))
+        .because(Reason::TooLarge));
     }
     if !document.is_empty() {
         parse(document)?;

@@ -206,6 +206,7 @@ impl Answer {
         if let Self::VariablesSet { refused, .. } = &mut answer {
             for rejection in refused.values_mut() {
                 rejection.message.clear();
+                rejection.known_details = None;
             }
         }
         answer

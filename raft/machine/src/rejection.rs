@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::REJECTION_BYTES_MAX;
+use crate::details::{Details, MissingObject, Reason};
 
 /// Replaces the middle of a long message.
 const CUT: &str = " … ";
@@ -35,13 +36,23 @@ crate::text_enum! {
 }
 
 /// A rejected command. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Rejection {
     /// Its kind.
     pub kind: RejectionKind,
     /// What happened, the limit if there is one, and a hint what to do.
     pub message: String,
+    /// The stored form has no room for them, so a rejection that was decoded has none. Read them with [`Self::details`].
+    #[serde(skip)]
+    pub known_details: Option<Details>,
+}
+
+impl PartialEq for Rejection {
+    /// Compares what is stored, so that commands and rows are equal on all nodes.
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.message == other.message
+    }
 }
 
 impl Rejection {
@@ -56,7 +67,41 @@ impl Rejection {
             );
             message.replace_range(head..tail, CUT);
         }
-        Self { kind, message }
+        Self {
+            kind,
+            message,
+            known_details: Some(Details::default()),
+        }
+    }
+
+    /// The same rejection with another message.
+    #[must_use]
+    pub fn reworded(&self, message: String) -> Self {
+        Self {
+            known_details: self.known_details,
+            ..Self::new(self.kind, message)
+        }
+    }
+
+    /// Add the reason.
+    #[must_use]
+    pub fn because(mut self, reason: Reason) -> Self {
+        self.known_details.get_or_insert_default().reason = Some(reason);
+        self
+    }
+
+    /// Name the setting whose limit is reached.
+    #[must_use]
+    pub fn with_limit(mut self, setting: &'static str) -> Self {
+        self.known_details.get_or_insert_default().limit = Some(setting);
+        self
+    }
+
+    /// Whether a value is too large. Such a message quotes nothing of the value. The text has no say in this, because a
+    /// value could imitate it.
+    pub fn is_value_too_large(&self) -> bool {
+        let details = self.known_details.unwrap_or_default();
+        (details.reason, details.limit) == (Some(Reason::TooLarge), Some("value_bytes_max"))
     }
 
     /// Name the place of the refused change, such as the line of a program. An empty text changes nothing.
@@ -64,7 +109,7 @@ impl Rejection {
     pub fn at_line(self, line: &str) -> Self {
         match line {
             "" => self,
-            line => Self::new(self.kind, format!("{line}: {}", self.message)),
+            line => self.reworded(format!("{line}: {}", self.message)),
         }
     }
 
@@ -75,7 +120,8 @@ impl Rejection {
 
     /// There is no such job.
     pub fn no_job(session_id: &str, name: &str) -> Self {
-        Self::not_found(format!("Job not found: {name}@{session_id}"))
+        let message = format!("Job not found: {name}@{session_id}");
+        Self::no_object(MissingObject::Job, message)
     }
 
     /// The attempt with this id has ended.
@@ -100,6 +146,12 @@ impl Rejection {
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::new(RejectionKind::NotFound, message)
+    }
+
+    pub(crate) fn no_object(object: MissingObject, message: String) -> Self {
+        let mut rejection = Self::not_found(message);
+        rejection.known_details.get_or_insert_default().missing = Some(object);
+        rejection
     }
 
     pub(crate) fn already_exists(message: impl Into<String>) -> Self {

@@ -37,6 +37,9 @@ pub const JOBS_SINCE: u32 = 9;
 /// The first version in which lost jobs back off, jobs remember their submitter, and serial guesses can be released.
 pub const ISOLATION_SINCE: u32 = 10;
 
+/// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
+pub const VALUE_DIGESTS_SINCE: u32 = 10;
+
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;
 

@@ -1,29 +1,21 @@
 //! The only code that takes the text of an error apart.
 //!
-//! The text is a message, perhaps followed by `; hint: ` and a hint. Responses have headers for the missing object and
-//! the limit. But a stored rejection has only its kind and its text, and older nodes do not send these headers.
+//! The text is a message, perhaps followed by `; hint: ` and a hint. New errors carry their [`Details`] as data. But a
+//! stored rejection has only its kind and its text, and older nodes do not send the details.
 
-use crate::{Limits, Rejection, RejectionKind};
+pub use crate::details::MissingObject;
+use crate::details::{Details, Reason, limit_names};
+use crate::{Rejection, RejectionKind};
 
 /// Stands between a message and its hint.
 const HINT: &str = "; hint: ";
 const NO_SESSION: &str = "Session not found: ";
-const LARGE_VALUE: (&str, &str) = ("the value of ", "split it or raise the limit");
 const INVALID_VALUE: &str =
     "the value does not match the type or the constraints; hint: set it alone to see the error";
 /// Why a leader refuses writes. The node that has forwarded them may run another release, and recognises this text.
 pub const NO_SPACE: &str = "the disks of the cluster are nearly full, so only deletions are accepted; hint: delete sessions, archive \
     events with `snakepit log archive`, or add space, then retry";
 
-/// The limits that errors name besides [`Limits`].
-const NODE_LIMITS: [&str; 6] = [
-    "concurrent_requests_max",
-    "message_bytes_max",
-    "propose_queue_bytes_max",
-    "propose_queue_max",
-    "received_bytes_max",
-    "watches_max",
-];
 /// What messages say before the name of a limit. Elsewhere, such a name can be that of a variable.
 const BEFORE_LIMIT: [&str; 8] = [
     "the limit ",
@@ -68,10 +60,10 @@ pub fn is_kill_by_node(problem: &str) -> bool {
 /// The name of the setting whose limit an error reports. Only for the kinds `invalid` and `exhausted`.
 pub fn limit(text: &str) -> Option<&'static str> {
     let message = without_hint(text);
-    let places = Limits::NAMES.iter().chain(&NODE_LIMITS).filter_map(|name| {
+    let places = limit_names().filter_map(|name| {
         let place = message.rfind(name)?;
         let is_limit = |words: &&str| message[..place].ends_with(words);
-        BEFORE_LIMIT.iter().any(is_limit).then_some((place, *name))
+        BEFORE_LIMIT.iter().any(is_limit).then_some((place, name))
     });
     // The names that users have chosen come first.
     places.max().map(|(_, name)| name)
@@ -105,22 +97,45 @@ pub fn reason_of_change(change: &str) -> Option<&str> {
 impl Rejection {
     /// There is no such session. Same wording as in Snakepit.
     pub fn no_session(session_id: &str) -> Self {
-        Self::not_found(format!("{NO_SESSION}{session_id}"))
+        Self::no_object(MissingObject::Session, format!("{NO_SESSION}{session_id}"))
     }
 
     /// There is no such variable. Same wording as in Snakepit.
     pub fn no_variable(identifier: &str) -> Self {
-        Self::not_found(format!("Variable not found: {identifier}"))
+        Self::no_object(
+            MissingObject::Variable,
+            format!("Variable not found: {identifier}"),
+        )
     }
 
     /// There is no such program.
     pub fn no_program(program_id: &str) -> Self {
-        Self::not_found(format!("Program not found: {program_id}"))
+        Self::no_object(
+            MissingObject::Program,
+            format!("Program not found: {program_id}"),
+        )
+    }
+
+    /// Its details. Only if it was stored, or comes from an older node, they are taken from the text.
+    pub fn details(&self) -> Details {
+        self.known_details.unwrap_or_else(|| {
+            let (kind, text) = (self.kind, self.message.as_str());
+            let has_limit = matches!(kind, RejectionKind::Invalid | RejectionKind::Exhausted);
+            let limit = limit(text).filter(|_| has_limit);
+            Details {
+                reason: match text {
+                    NO_SPACE => Some(Reason::DiskFull),
+                    _ => limit.and_then(reason_of_limit),
+                },
+                limit,
+                missing: MissingObject::in_text(text).filter(|_| kind == RejectionKind::NotFound),
+            }
+        })
     }
 
     /// What does not exist.
     pub fn missing(&self) -> Option<MissingObject> {
-        MissingObject::in_text(&self.message).filter(|_| self.kind == RejectionKind::NotFound)
+        self.details().missing
     }
 
     /// The id of the session, if this is [`Self::no_session`].
@@ -130,21 +145,7 @@ impl Rejection {
 
     /// The name of the setting whose limit is reached.
     pub fn limit(&self) -> Option<&'static str> {
-        let has_limit = matches!(self.kind, RejectionKind::Invalid | RejectionKind::Exhausted);
-        limit(&self.message).filter(|_| has_limit)
-    }
-
-    /// A value is larger than `value_bytes_max`.
-    pub(crate) fn value_too_large(name: &str, bytes: u64, bytes_max: u64) -> Self {
-        let (start, hint) = LARGE_VALUE;
-        Self::invalid(format!(
-            "{start}{name} has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: {hint}"
-        ))
-    }
-
-    /// Whether a value is too large. Such a message quotes nothing of the value.
-    pub fn is_value_too_large(&self) -> bool {
-        self.message.starts_with(LARGE_VALUE.0) && self.message.ends_with(LARGE_VALUE.1)
+        self.details().limit
     }
 
     /// Replaces the rejection of an invalid value in a sealed session, because that is logged and may quote the value.
@@ -159,50 +160,50 @@ impl Rejection {
 
     /// Whether the leader has refused the command because of full disks.
     pub fn is_without_space(&self) -> bool {
-        self.message == NO_SPACE
+        self.details().reason == Some(Reason::DiskFull)
     }
 }
 
-/// What an error of the kind `not_found` is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingObject {
-    /// A session.
-    Session,
-    /// A variable.
-    Variable,
-    /// A program.
-    Program,
-    /// A job.
-    Job,
+/// The reason for which older nodes name a limit.
+fn reason_of_limit(limit: &str) -> Option<Reason> {
+    Some(match limit {
+        "ttl_max_ms" => return None,
+        "sessions_max" | "global_programs_max" | "jobs_per_session_max" => Reason::Overloaded,
+        _ if limit.starts_with("propose_queue") => Reason::Overloaded,
+        _ if limit.ends_with("_bytes_max") || limit == "batch_variables_max" => Reason::TooLarge,
+        _ => Reason::Full,
+    })
 }
 
 impl MissingObject {
-    /// The name in responses.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Session => "session",
-            Self::Variable => "variable",
-            Self::Program => "program",
-            Self::Job => "job",
-        }
-    }
-
-    /// The object with this name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        let mut all = [Self::Session, Self::Variable, Self::Program, Self::Job].into_iter();
-        all.find(|object| object.name().eq_ignore_ascii_case(name))
-    }
-
     /// The object in the text of an error of the kind `not_found`. The line of a program may come before it.
     pub fn in_text(text: &str) -> Option<Self> {
         let (before, _) = text.split_once(" not found: ")?;
-        Self::from_name(before.rsplit(' ').next()?)
+        Self::from_name(&before.rsplit(' ').next()?.to_ascii_lowercase())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn stored(rejection: Rejection) -> Rejection {
+        Rejection {
+            known_details: None,
+            ..rejection
+        }
+    }
+
+    #[test]
+    fn only_stored_rejections_are_judged_by_their_text() {
+        let new = Rejection::exhausted(NO_SPACE);
+        assert!(!new.is_without_space() && stored(new).is_without_space());
+        let new = Rejection::invalid("the value of x has 2 bytes, the limit value_bytes_max is 1");
+        assert_eq!(new.details(), Details::default());
+        let old = stored(new.clone());
+        assert_eq!(old.details().reason, Some(Reason::TooLarge));
+        assert!(!old.is_value_too_large() && !new.is_value_too_large());
+    }
 
     #[test]
     fn a_hint_is_found_after_any_message() {
@@ -226,15 +227,17 @@ mod tests {
             let session = (object == MissingObject::Session).then_some(name);
             assert_eq!(rejection.missing_session(), session);
             assert_eq!(rejection.missing(), Some(object));
-            assert_eq!(rejection.at_line("a.py:3").missing(), Some(object));
+            assert_eq!(stored(rejection).at_line("a.py:3").missing(), Some(object));
         }
         assert_eq!(Rejection::invalid(name).missing(), None);
     }
 
     #[test]
     fn the_limit_does_not_depend_on_names_of_variables() {
-        let large = Rejection::value_too_large("a, sessions_max", 2, 1);
-        assert_eq!(large.limit(), Some("value_bytes_max"));
+        let large =
+            crate::commands::check_value_size("a, sessions_max", u64::MAX, &Default::default());
+        let large = large.unwrap_err();
+        assert_eq!(stored(large.clone()).limit(), Some("value_bytes_max"));
         assert!(large.is_value_too_large() && !large.is_unquoted_invalid_value());
         let invalid = Rejection::unquoted_invalid_value().at_line("a.py:3");
         assert!(invalid.is_unquoted_invalid_value() && !invalid.is_value_too_large());

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{Work, check_access, find_variable, live_session};
 use super::{CommandBody, Context, DecideError, Decision, row_size};
-use crate::{Answer, DEPENDENCIES_VISITED_MAX, Limits, Payload, Rejection, Rows, RowsExt, stored};
+use crate::{
+    Answer, DEPENDENCIES_VISITED_MAX, Limits, Payload, Reason, Rejection, Rows, RowsExt, stored,
+};
 
 /// Record that one variable depends on another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,8 @@ impl CommandBody for AddDependency {
                     return Err(Rejection::exhausted(format!(
                         "variable {name} has {count} dependencies, the limit dependencies_per_variable_max is {limit}; hint: remove some or raise the limit"
                     ))
+                    .because(Reason::Full)
+                    .with_limit("dependencies_per_variable_max")
                     .into());
                 }
             }
@@ -121,6 +125,7 @@ fn path<R: Rows>(
             return Err(Rejection::exhausted(format!(
                 "variable {from} depends on more than {DEPENDENCIES_VISITED_MAX} others, directly or indirectly; hint: remove some dependencies"
             ))
+            .because(Reason::Full)
             .into());
         }
         for next in row.depends_on.keys().cloned() {

@@ -2,7 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{check_id, live_session};
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, BINDINGS_PER_SESSION_MAX, Payload, Rejection, Rows, stored};
+use crate::{Answer, BINDINGS_PER_SESSION_MAX, Payload, Reason, Rejection, Rows, stored};
 
 /// Send a session's calls in a pool to one worker, unless the session is already bound to another worker there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +43,7 @@ impl CommandBody for BindWorker {
                 session.id,
                 session.bindings.len()
             ))
+            .because(Reason::Full)
             .into());
         }
         Ok(Decision {

@@ -6,7 +6,7 @@ use super::checks::{check_id, check_length, live_session};
 use super::{Context, DecideError};
 use crate::{
     CALL_EXTRA_BYTES_MAX, CALL_READS_MAX, CallRead, DIGEST_BYTES, ERROR_TYPE_BYTES_MAX,
-    ID_BYTES_MAX, Limits, Rejection, Rows,
+    ID_BYTES_MAX, Limits, Reason, Rejection, Rows,
 };
 
 /// Approximate size of the names and digests of a call, in bytes.
@@ -76,7 +76,8 @@ pub(super) fn check_reads(reads: &[CallRead]) -> Result<(), Rejection> {
     if count > CALL_READS_MAX {
         return Err(Rejection::invalid(format!(
             "the call has {count} reads, the limit is {CALL_READS_MAX}; hint: count the others in left_out"
-        )));
+        ))
+        .because(Reason::TooLarge));
     }
     for read in reads {
         check_id("reads.session_id", &read.session_id)?;
@@ -91,7 +92,9 @@ pub(super) fn check_size(field: &str, bytes: u64, limits: &Limits) -> Result<(),
     if bytes > bytes_max {
         return Err(Rejection::invalid(format!(
             "{field} has {bytes} bytes, the limit is {bytes_max}, which is value_bytes_max plus {CALL_EXTRA_BYTES_MAX}; hint: send less, or raise the limit"
-        )));
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("value_bytes_max"));
     }
     Ok(())
 }

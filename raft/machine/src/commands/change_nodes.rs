@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, ID_BYTES_MAX, NODES_MAX, NodeRow, NodesRow, Payload, Rejection, Rows, RowsExt, stored,
+    Answer, ID_BYTES_MAX, NODES_MAX, NodeRow, NodesRow, Payload, Reason, Rejection, Rows, RowsExt,
+    stored,
 };
 
 /// Change which nodes the cluster shall have. The leader then changes the members of the Raft group step by step.
@@ -65,6 +66,7 @@ impl CommandBody for ChangeNodes {
                 "the cluster would have {} nodes, the limit is {NODES_MAX}; hint: remove nodes",
                 row.nodes.len()
             ))
+            .because(Reason::Full)
             .into());
         }
         Ok(Decision {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::{Context, DecideError};
 use crate::access::{self, Action, Actor};
 use crate::{
-    EVENT_BYTES, ID_BYTES_MAX, Limits, Origin, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
-    Value, VariableRow,
+    EVENT_BYTES, ID_BYTES_MAX, Limits, Origin, Reason, Rejection, RejectionKind, Rows, RowsExt,
+    SessionRow, Value, VariableRow,
 };
 
 /// A session whose deadline has not passed.
@@ -131,7 +131,9 @@ impl Work {
         }
         Err(Rejection::exhausted(format!(
             "the request replaces or depends on values that have more than {replaced_bytes_max} bytes together, eight times change_bytes_max; hint: send several requests, or raise the limit"
-        )))
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("change_bytes_max"))
     }
 
     /// Count bytes that are read.
@@ -143,7 +145,9 @@ impl Work {
         Err(Rejection::exhausted(format!(
             "the request changes too much at once: its values, metadata and constraints, plus {EVENT_BYTES} bytes for each variable, program and dependency, exceed change_bytes_max, {} bytes; hint: send several requests, or raise the limit",
             self.bytes_max
-        )))
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("change_bytes_max"))
     }
 }
 
@@ -179,7 +183,9 @@ pub(crate) fn check_constraints_size(document: &str, limits: &Limits) -> Result<
             "constraints_json has {} bytes, the limit constraints_bytes_max is {}; hint: shorten it",
             document.len(),
             limits.constraints_bytes_max
-        )));
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("constraints_bytes_max"));
     }
     Ok(())
 }
@@ -190,7 +196,9 @@ pub(super) fn check_sessions(sessions: u64, limits: &Limits) -> Result<(), Rejec
         return Err(Rejection::exhausted(format!(
             "there are {sessions} sessions, the limit sessions_max is {}; hint: delete sessions, shorten their ttl, or raise the limit",
             limits.sessions_max
-        )));
+        ))
+        .because(Reason::Overloaded)
+        .with_limit("sessions_max"));
     }
     Ok(())
 }
@@ -219,7 +227,8 @@ pub(crate) fn check_length(field: &str, text: &str, bytes_max: usize) -> Result<
         return Err(Rejection::invalid(format!(
             "{field} has {} bytes, the limit is {bytes_max}; hint: shorten it",
             text.len()
-        )));
+        ))
+        .because(Reason::TooLarge));
     }
     Ok(())
 }
@@ -241,18 +250,21 @@ pub(super) fn check_metadata_bytes(bytes: usize, limits: &Limits) -> Result<(), 
         return Err(Rejection::invalid(format!(
             "metadata has {bytes} bytes, the limit metadata_bytes_max is {}; hint: store large data in variables",
             limits.metadata_bytes_max
-        )));
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("metadata_bytes_max"));
     }
     Ok(())
 }
 
 pub(crate) fn check_value_size(name: &str, bytes: u64, limits: &Limits) -> Result<(), Rejection> {
     if bytes > limits.value_bytes_max {
-        return Err(Rejection::value_too_large(
-            name,
-            bytes,
-            limits.value_bytes_max,
-        ));
+        return Err(Rejection::invalid(format!(
+            "the value of {name} has {bytes} bytes, the limit value_bytes_max is {}; hint: split it or raise the limit",
+            limits.value_bytes_max
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("value_bytes_max"));
     }
     Ok(())
 }

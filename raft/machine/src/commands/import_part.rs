@@ -24,7 +24,7 @@ pub struct ImportPart {
 }
 
 impl ImportPart {
-    fn imported(&self) -> Imported<'_> {
+    pub(super) fn imported(&self) -> Imported<'_> {
         Imported {
             variables: &self.variables,
             programs: &self.programs,

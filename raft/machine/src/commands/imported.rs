@@ -10,7 +10,7 @@ use super::checks::{
     value_bytes,
 };
 use super::seal::Seal;
-use crate::{EVENT_BYTES, Limits, Payload, Rejection, Value, access, stored};
+use crate::{EVENT_BYTES, Limits, Payload, Reason, Rejection, Value, access, stored};
 
 /// A variable of an export.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -210,13 +210,20 @@ fn registration(
 }
 
 /// Check a number against a limit of sessions.
-fn check_count(what: &str, count: u64, limit_name: &str, limit: u64) -> Result<(), Rejection> {
+fn check_count(
+    what: &str,
+    count: u64,
+    limit_name: &'static str,
+    limit: u64,
+) -> Result<(), Rejection> {
     if count <= limit {
         return Ok(());
     }
     Err(Rejection::exhausted(format!(
         "the export has {count} {what}, the limit {limit_name} is {limit}; hint: raise the limit"
-    )))
+    ))
+    .because(Reason::TooLarge)
+    .with_limit(limit_name))
 }
 
 /// Check the numbers of variables and programs that a session has after an import.

@@ -43,6 +43,7 @@ mod seal;
 mod set_access;
 mod set_ttl;
 mod set_variables;
+mod size;
 mod start_call;
 mod start_optimization;
 mod stop_optimization;

@@ -2,7 +2,9 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::check_version_of;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Limits, POOL_NAME_BYTES_MAX, Payload, Rejection, Rows, RowsExt, stored};
+use crate::{
+    Answer, Limits, POOL_NAME_BYTES_MAX, Payload, Reason, Rejection, Rows, RowsExt, stored,
+};
 
 /// Create or replace the definition of a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +80,9 @@ fn check_definition(body: &PutPool, limits: &Limits) -> Result<(), Rejection> {
         return Err(Rejection::invalid(format!(
             "the definition of pool {} has {bytes} bytes, the limit pool_bytes_max is {}; hint: shorten it or raise the limit",
             body.name, limits.pool_bytes_max
-        )));
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("pool_bytes_max"));
     }
     Ok(())
 }
@@ -88,7 +92,9 @@ fn check_count(pools: u64, limits: &Limits) -> Result<(), Rejection> {
         return Err(Rejection::exhausted(format!(
             "there are {pools} pools, the limit pools_max is {}; hint: remove pools or raise the limit",
             limits.pools_max
-        )));
+        ))
+        .because(Reason::Full)
+        .with_limit("pools_max"));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::checks::{
 };
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Lifetime as _, Payload, Rejection, Rows, RowsExt, Value, stored};
+use crate::{Answer, Lifetime as _, Payload, Reason, Rejection, Rows, RowsExt, Value, stored};
 
 /// Store a program in a session, or a global one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -84,6 +84,8 @@ impl CommandBody for PutProgram {
             return Err(Rejection::exhausted(format!(
                 "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit"
             ))
+            .because(if global { Reason::Overloaded } else { Reason::Full })
+            .with_limit(limit_name)
             .into());
         }
         events.push(Payload::ProgramPut(stored::ProgramPut {

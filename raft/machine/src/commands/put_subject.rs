@@ -2,7 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::check_id;
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, KEY_ID_BYTES, Payload, Rejection, Rows, RowsExt, stored};
+use crate::{Answer, KEY_ID_BYTES, Payload, Reason, Rejection, Rows, RowsExt, stored};
 
 /// Register a subject and its encryption key. A majority of the nodes has the key on disk. A registered subject keeps
 /// its key.
@@ -36,6 +36,8 @@ impl CommandBody for PutSubject {
                 "there are {subjects} subjects, the limit subjects_max is {}; hint: raise the limit",
                 context.limits.subjects_max
             ))
+            .because(Reason::Full)
+            .with_limit("subjects_max")
             .into());
         }
         Ok(Decision {

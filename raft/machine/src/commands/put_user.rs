@@ -3,8 +3,8 @@ use serde::{Deserialize, Serialize};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::stored::{self, Token};
 use crate::{
-    Answer, HASH_BYTES, ID_BYTES_MAX, Payload, Rejection, Rows, RowsExt, USER_NAME_BYTES_MAX,
-    USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, UserRow,
+    Answer, HASH_BYTES, ID_BYTES_MAX, Payload, Reason, Rejection, Rows, RowsExt,
+    USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, UserRow,
 };
 
 /// How long the previous token of a user works beside a new one, in milliseconds.
@@ -79,7 +79,8 @@ impl PutUser {
         if users >= USERS_MAX {
             return Err(Rejection::exhausted(format!(
                 "there are {users} users, the limit is {USERS_MAX}; hint: remove users"
-            )));
+            ))
+            .because(Reason::Full));
         }
         Ok(UserRow {
             roles: self.roles.clone(),
@@ -137,7 +138,8 @@ impl PutUser {
                 return Err(Rejection::invalid(format!(
                     "user {} has {count} {what}, the limit is {max}; hint: give fewer",
                     self.name
-                )));
+                ))
+                .because(Reason::TooLarge));
             }
         }
         let is_valid = |pattern: &String| (1..=ID_BYTES_MAX).contains(&pattern.len());

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{check_length, live_session};
 use super::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Payload, Rejection, Rows, RowsExt, WORKER_ID_BYTES_MAX, stored};
+use crate::{Answer, Payload, Reason, Rejection, Rows, RowsExt, WORKER_ID_BYTES_MAX, stored};
 
 /// Register the tools of a worker with a session: all or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,8 @@ impl CommandBody for RegisterTools {
                     spec.len(),
                     limits.value_bytes_max
                 ))
+                .because(Reason::TooLarge)
+                .with_limit("value_bytes_max")
                 .into());
             }
             match rows.tool(&session.id, name)? {
@@ -62,6 +64,8 @@ impl CommandBody for RegisterTools {
                 session.tools + added,
                 limits.tools_per_session_max
             ))
+            .because(Reason::Full)
+            .with_limit("tools_per_session_max")
             .into());
         }
         let answer = Answer::Done {

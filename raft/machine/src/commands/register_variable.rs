@@ -9,7 +9,7 @@ use super::checks::{
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, row_size};
 use crate::{
-    Answer, COMMITS_SINCE, Limits, Payload, Rejection, Rows, RowsExt, SessionRow, Value,
+    Answer, COMMITS_SINCE, Limits, Payload, Reason, Rejection, Rows, RowsExt, SessionRow, Value,
     VariableRow, access, stored, types,
 };
 
@@ -138,7 +138,9 @@ pub(super) fn check_new(
     Err(Rejection::exhausted(format!(
         "session {} has {} variables, the limit variables_per_session_max is {}; hint: delete variables or raise the limit",
         session.id, session.variables, limits.variables_per_session_max
-    )))
+    ))
+    .because(Reason::Full)
+    .with_limit("variables_per_session_max"))
 }
 
 /// The id of a new variable. The position of its first event makes it unique.

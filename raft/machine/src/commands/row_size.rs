@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Context;
-use crate::{Rejection, SessionRow, VariableRow};
+use crate::{Reason, Rejection, SessionRow, VariableRow};
 
 /// Maximum size of the large parts of a row, in bytes. The storage codec allows 64 MiB for the whole row.
 const ROW_BYTES_MAX: u64 = (64 << 20) - (64 << 10);
@@ -26,7 +26,8 @@ pub(super) fn check(
     }
     Err(Rejection::invalid(format!(
         "{name} would have {bytes} bytes with its metadata, constraints, access rules, dependencies and locks, the limit is {ROW_BYTES_MAX}; hint: shorten them"
-    )))
+    ))
+    .because(Reason::TooLarge))
 }
 
 /// Size of the large parts of a session's row.

@@ -9,7 +9,9 @@ use super::checks::{
 };
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, row_size};
-use crate::{Answer, Payload, Rejection, RejectionKind, Rows, Value, VariableRow, stored, types};
+use crate::{
+    Answer, Payload, Reason, Rejection, RejectionKind, Rows, Value, VariableRow, stored, types,
+};
 
 /// Set one or more variables of a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -58,6 +60,8 @@ impl CommandBody for SetVariables {
                 self.updates.len(),
                 context.limits.batch_variables_max
             ))
+            .because(Reason::TooLarge)
+            .with_limit("batch_variables_max")
             .into());
         }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use snakepit_machine::{Body, Limits, RegisterVariable, RejectionKind, StartOptimization};
+use snakepit_machine::{
+    Body, Limits, Reason, RegisterVariable, RejectionKind, StartOptimization, SubmitJob,
+};
 
 use crate::support::*;
 
@@ -85,5 +87,74 @@ fn a_batch_cannot_replace_any_amount_of_data() {
         }
         let effects = machine.run(T0, set("s", true, updates(&names[1..])));
         assert_eq!(effects.events.len(), 8);
+    }
+}
+
+#[test]
+fn a_command_fits_until_the_state_machine_finds_it_too_large() {
+    fn named(count: usize) -> impl Iterator<Item = String> {
+        (0..count).map(|number| format!("n{number}"))
+    }
+    fn filled(bytes: usize) -> String {
+        "x".repeat(bytes)
+    }
+    let limits = Limits {
+        value_bytes_max: 4_096,
+        change_bytes_max: 16 << 10,
+        batch_variables_max: 8,
+        metadata_bytes_max: 100,
+        pool_bytes_max: 100,
+        ..Limits::default()
+    };
+    // The largest size that is accepted, and the command for a size.
+    let cases: [(usize, fn(usize) -> Body); 11] = [
+        (256, |bytes| create(&filled(bytes), TTL_MS)),
+        (256, |bytes| register("s", &filled(bytes), "any", int(1))),
+        (4_096, |bytes| {
+            put_program("s", "p", text(&filled(bytes)), 0)
+        }),
+        (99, lock_with),
+        (100, |bytes| put_pool("p", &filled(bytes))),
+        (4_096, |bytes| {
+            Body::Commit(commit(vec![set_to("v", text(&filled(bytes)))]))
+        }),
+        (8, |count| {
+            Body::Commit(commit(
+                named(count).map(|name| set_to(&name, int(1))).collect(),
+            ))
+        }),
+        (4, |count| {
+            let changes = named(count).map(|name| set_to(&name, text(&filled(3_072))));
+            Body::Commit(commit(changes.collect()))
+        }),
+        (7_680, |count| {
+            Body::Commit(commit(vec![change_end("list", 0, &vec!["1"; count])]))
+        }),
+        (8, |count| {
+            submit(named(count).map(|name| job(&name)).collect())
+        }),
+        (99, |bytes| {
+            let metadata = large(bytes);
+            submit(vec![SubmitJob {
+                metadata,
+                ..job("j")
+            }])
+        }),
+    ];
+    for (number, (largest, make)) in cases.into_iter().enumerate() {
+        let mut machine = Machine::with_session("s");
+        machine.limits = limits;
+        machine
+            .run(T0, register("s", "v", "any", int(0)))
+            .outcome
+            .unwrap();
+        assert!(
+            !make(largest + 1).fits(&limits) && make(largest).fits(&limits),
+            "case {number}"
+        );
+        let rejection = machine.run(T0, make(largest + 1)).outcome.unwrap_err();
+        let reason = rejection.known_details.unwrap().reason;
+        assert_eq!(reason, Some(Reason::TooLarge), "case {number}");
+        machine.run(T0, make(largest)).outcome.unwrap();
     }
 }

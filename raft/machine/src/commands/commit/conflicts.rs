@@ -3,7 +3,7 @@
 use super::{ChangeAction, Commit, SeenVariable, SessionState};
 use crate::commands::DecideError;
 use crate::commands::checks::Work;
-use crate::{Rejection, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
+use crate::{Reason, Rejection, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
 
 pub(super) fn check<R: Rows>(
     body: &Commit,
@@ -23,6 +23,7 @@ pub(super) fn check<R: Rows>(
         return Err(Rejection::invalid(format!(
             "the commit depends on {count} variables, the limit is {SEEN_MAX}; hint: let it depend on the whole session"
         ))
+        .because(Reason::TooLarge)
         .into());
     }
     let state = SessionState::from(session);
@@ -30,11 +31,11 @@ pub(super) fn check<R: Rows>(
         && read.created_ms != state.created_ms
     {
         // Not a conflict, because the caller must not continue in the new session.
-        return Err(Rejection::not_found(format!(
+        let message = format!(
             "Session not found: {} has ended since it was read, and a new session has its id; hint: begin again",
             session.id
-        ))
-        .into());
+        );
+        return Err(Rejection::no_session(&session.id).reworded(message).into());
     }
     for seen in &body.seen {
         check_seen(rows, &session.id, seen, work)?;

@@ -12,7 +12,7 @@ use crate::commands::{Context, DecideError};
 use crate::list::DROP_BYTES_MAX;
 use crate::types::ANY;
 use crate::{
-    ChangedList, ListItems, ListKey, ListSpan, Payload, Rejection, Rows, RowsExt, Value,
+    ChangedList, ListItems, ListKey, ListSpan, Payload, Reason, Rejection, Rows, RowsExt, Value,
     VariableRow, stored,
 };
 
@@ -80,11 +80,11 @@ impl Changes<'_> {
             None if change.rules_position != 0 => return Err(rules_changed(&change.name).into()),
             None => {}
         }
-        let mut added = list.items.clone()?;
+        let added = list.items.as_ref().map_err(Clone::clone)?;
         if let Some(variable) = &variable {
             check_lock(context, variable)?;
         }
-        self.seal.check_items(&added)?;
+        self.seal.check_items(added)?;
         for bytes in added.sizes() {
             check_value_size(
                 &format!("an item of {}", change.name),
@@ -131,7 +131,7 @@ impl Changes<'_> {
         if kept == length && added.is_empty() && dropped == 0 {
             return Ok(None);
         }
-        let mut removed = length - kept;
+        let (mut removed, mut added) = (length - kept, added.clone());
         if let Current::Opened(mut items) = current {
             removed = length;
             let _ = items.split_off(usize::try_from(kept).unwrap_or(usize::MAX));
@@ -264,7 +264,9 @@ fn check_length(name: &str, length: u64, context: Context<'_>) -> Result<(), Rej
     }
     Err(Rejection::exhausted(format!(
         "list {name} would have {length} items, the limit list_items_max is {max}; hint: begin a new list, or raise the limit"
-    )))
+    ))
+    .because(Reason::Full)
+    .with_limit("list_items_max"))
 }
 
 fn conflict(name: &str, length: u64, expected: Option<u64>) -> Rejection {

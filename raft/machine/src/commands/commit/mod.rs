@@ -18,8 +18,8 @@ use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision, EndCall, RecordCalls};
 use crate::types::Bounds;
 use crate::{
-    Answer, CHAINS_SINCE, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Rejection, Rows,
-    SessionRow, TRIMS_SINCE, Value,
+    Answer, CHAINS_SINCE, COMMITS_SINCE, CallRecord, EndedCall, Limits, ListItems, Reason,
+    Rejection, Rows, SessionRow, TRIMS_SINCE, Value,
 };
 
 pub use self::lists::{ListChange, OpenedList};
@@ -272,5 +272,7 @@ fn check_count(count: usize, limits: &Limits) -> Result<(), Rejection> {
     }
     Err(Rejection::invalid(format!(
         "the commit changes {count} variables, the limit batch_variables_max is {max}; hint: change fewer at once, or raise the limit"
-    )))
+    ))
+    .because(Reason::TooLarge)
+    .with_limit("batch_variables_max"))
 }

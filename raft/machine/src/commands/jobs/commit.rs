@@ -7,7 +7,9 @@ use crate::commands::call::check_outcome;
 use crate::commands::checks::check_id;
 use crate::commands::commit::Draft;
 use crate::commands::{CommandBody, Context, DecideError, Decision, Work};
-use crate::{Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, Rejection, Rows};
+use crate::{
+    Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, Reason, Rejection, Rows,
+};
 
 /// Change variables, end an attempt and submit jobs, in this order and in one step. If one part is refused, nothing
 /// changes. The end comes before the submits, so that a job can succeed and give its name to its successor.
@@ -137,6 +139,8 @@ impl CommitJobs {
         }
         Err(Rejection::invalid(format!(
             "the commit has {count} changes and jobs, the limit batch_variables_max is {max}; hint: send fewer at once, or raise the limit"
-        )))
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("batch_variables_max"))
     }
 }

@@ -2,7 +2,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{check_version, short_reason};
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, JOBS_SINCE, JobRows as _, NODES_MAX, Payload, Rejection, Rows, stored};
+use crate::{
+    Answer, JOBS_SINCE, JobRows as _, NODES_MAX, Payload, Reason, Rejection, Rows, stored,
+};
 
 /// Let one node or all nodes start no more jobs, or start them again. Running attempts go on, and jobs still become ready.
 ///
@@ -50,6 +52,7 @@ impl CommandBody for PauseJobs {
             return Err(Rejection::exhausted(format!(
                 "jobs are paused on {NODES_MAX} nodes, which is the limit; hint: resume nodes that were removed"
             ))
+            .because(Reason::Full)
             .into());
         }
         Ok(Decision {

@@ -5,7 +5,7 @@ use crate::commands::call::check_texts;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, JOBS_SINCE, JobPlace, JobRow, JobRows as _, JobRules, Payload, Rejection, Rows,
+    Answer, JOBS_SINCE, JobPlace, JobRow, JobRows as _, JobRules, Payload, Reason, Rejection, Rows,
     attempt_node, stored,
 };
 
@@ -83,6 +83,7 @@ impl CommandBody for StartJob {
                 "tool {} has as many running jobs as its running_max of {running_max} allows; hint: wait until one has ended",
                 job.tool
             ))
+            .because(Reason::Overloaded)
             .into());
         }
         Ok(Decision {

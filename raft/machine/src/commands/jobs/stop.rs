@@ -8,7 +8,7 @@ use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::{
     Answer, JOBS_SINCE, JOBS_STOPPED_MAX, JobOutcome, JobRow, JobRows as _, Payload, Postponement,
-    Rejection, Rows, RowsError,
+    Reason, Rejection, Rows, RowsError,
 };
 
 /// End jobs of one session, or their attempts, without a result. It works on full disks and after an erasure.
@@ -120,7 +120,8 @@ impl StopJobs {
             return Err(Rejection::invalid(format!(
                 "the request stops {} jobs, the limit is {JOBS_STOPPED_MAX}; hint: stop fewer at once",
                 self.jobs.len()
-            )));
+            ))
+            .because(Reason::TooLarge));
         }
         let ends_jobs = matches!(self.outcome, StopOutcome::Cancelled | StopOutcome::Failed);
         for job in &self.jobs {

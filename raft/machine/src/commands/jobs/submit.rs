@@ -13,8 +13,8 @@ use crate::commands::{Context, DecideError, Work};
 use crate::job::{Waiters, stored_digest};
 use crate::{
     DIGEST_BYTES, EVENT_BYTES, ISOLATION_SINCE, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
-    JobRow, JobRows as _, JobState, Limits, Payload, Rejection, Rows, check_job_name, stored,
-    submit_digest,
+    JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name,
+    stored, submit_digest,
 };
 
 /// A new job in [`CommitJobs`](crate::CommitJobs). It acts for the principal of the command. The rejections are:
@@ -81,7 +81,7 @@ pub enum Replace {
 }
 
 impl SubmitJob {
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(in crate::commands) fn size_bytes(&self) -> usize {
         let awaited: usize = self.when_ended.iter().map(String::len).sum();
         self.arguments.len() + metadata_bytes(&self.metadata) + awaited + 2 * CALL_BYTES
     }
@@ -183,7 +183,8 @@ impl SubmitJob {
             return Err(Rejection::invalid(format!(
                 "when_ended names {} jobs, the limit is {JOBS_AWAITED_MAX}; hint: let several jobs each wait for a part of them",
                 self.when_ended.len()
-            )));
+            ))
+            .because(Reason::TooLarge));
         }
         let has_other_start = self.delay_ms > 0 || !self.when_ended.is_empty();
         if !self.cron.is_empty() && (self.start_ms == 0 || has_other_start) {
@@ -210,7 +211,8 @@ impl SubmitJob {
         Err(Rejection::invalid(format!(
             "job {} would start in {ahead_ms} ms, the limit ttl_max_ms is {max}; hint: choose an earlier time, or raise the limit",
             self.name
-        )))
+        ))
+        .with_limit("ttl_max_ms"))
     }
 
     /// Whether a new job gets the name. If not, the existing job stands for this submit.
@@ -289,6 +291,7 @@ impl SubmitJob {
                     "{JOB_DEPENDENTS_MAX} jobs already wait for job {}, which is the limit; hint: let one job wait for it, and submit the others",
                     job.id()
                 ))
+                .because(Reason::Overloaded)
                 .into());
             }
         }
@@ -303,5 +306,7 @@ fn check_room(open: u64, session_id: &str, limits: &Limits) -> Result<(), Reject
     }
     Err(Rejection::exhausted(format!(
         "session {session_id} has {open} open jobs, the limit jobs_per_session_max is {max}; hint: wait until some have ended, cancel some, or raise the limit"
-    )))
+    ))
+    .because(Reason::Overloaded)
+    .with_limit("jobs_per_session_max"))
 }

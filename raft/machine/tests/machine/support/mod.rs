@@ -64,6 +64,22 @@ impl Effects {
     }
 }
 
+/// Check that a rejection has the details that are found in its text, as they are if an older node has made it.
+fn check_details(rejection: &Rejection) {
+    let stored = Rejection {
+        known_details: None,
+        ..rejection.clone()
+    };
+    let (new, old) = (rejection.details(), stored.details());
+    assert_eq!(
+        (new.limit, new.missing),
+        (old.limit, old.missing),
+        "{rejection}"
+    );
+    let needs_reason = rejection.kind == RejectionKind::Exhausted || old.reason.is_some();
+    assert!(new.reason.is_some() || !needs_reason, "{rejection}");
+}
+
 /// Rows in memory, with all events that changed them.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
@@ -123,6 +139,9 @@ impl Machine {
         };
         let stepped = step(&mut overlay, point, stamp, command).unwrap();
         let changes = overlay.into_changes();
+        if let Err(rejection) = &stepped.outcome {
+            check_details(rejection);
+        }
         self.rows.commit(changes.clone());
         self.events.extend(stepped.events.iter().cloned());
         Effects {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use snakepit_machine::Outcome;
+use snakepit_machine::{Outcome, Rejection};
 
 /// A command that was committed and applied.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +26,7 @@ pub enum ProposeError {
     },
     /// Definitely not done: a queue or a disk is full.
     #[error("{0}")]
-    Exhausted(String),
+    Exhausted(Rejection),
     /// Definitely not done: the node is stopping.
     #[error("this node is stopping; hint: retry on another node")]
     Stopping,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
-use snakepit_machine::{Body, Command, NodeRow};
+use snakepit_machine::{Body, Command, Limits, NodeRow};
 use snakepit_proto::peer::forward_server::ForwardServer;
 use snakepit_proto::peer::raft_server::RaftServer;
 use snakepit_storage::{LogStorage, LogStore, NodeAddress, StateStorage, StateStore};
@@ -417,7 +417,7 @@ impl Group {
             Ok(Ok(Ok((index, mut outcomes)))) => match outcomes.pop() {
                 // The leader has refused this command of a forwarded batch, and accepted others.
                 Some(Err(refused)) if refused.is_without_space() => {
-                    Err(ProposeError::Exhausted(refused.message))
+                    Err(ProposeError::Exhausted(refused))
                 }
                 Some(Ok(snakepit_machine::Answer::Repeated(answer))) => Ok(Proposed {
                     index,
@@ -439,6 +439,16 @@ impl Group {
             }),
             Err(_) => unknown("the deadline passed before the write was answered"),
         }
+    }
+
+    /// The limits that the leader adds to proposals. A follower knows them once it has applied a proposal of this term.
+    pub fn leader_limits(&self) -> Option<Limits> {
+        let inner = &self.inner;
+        if inner.leadership.leader() == Some(inner.leadership.local) {
+            return Some(inner.options.limits);
+        }
+        let (term, limits) = inner.state.last_limits()?;
+        (term == inner.leadership.term()).then_some(limits)
     }
 
     /// Wait until this node's store is up to date enough to answer a read.

@@ -88,9 +88,9 @@ async fn the_queue_limits_the_number_of_writes() {
     let refused = intake.enqueue(vec![command("")], 10, false).unwrap_err();
     assert_eq!(
         refused,
-        ProposeError::Exhausted(
-            "2 writes are waiting, the limit propose_queue_max; hint: back off and retry".into()
-        )
+        ProposeError::Exhausted(Rejection::exhausted(
+            "2 writes are waiting, the limit propose_queue_max; hint: back off and retry"
+        ))
     );
     assert!(!refused.maybe_done());
     queue.recv().await.unwrap().answer(Ok((1, Vec::new())));
@@ -102,10 +102,9 @@ async fn the_queue_limits_bytes_until_writes_are_answered() {
     let (intake, mut queue) = intake(100, 1_000);
     let (first, _) = intake.enqueue(vec![command("")], 600, false).unwrap();
     let refused = || {
-        ProposeError::Exhausted(
-            "the waiting writes have reached 1000 bytes, the limit propose_queue_bytes_max; hint: back off and retry"
-                .into(),
-        )
+        ProposeError::Exhausted(Rejection::exhausted(
+            "the waiting writes have reached 1000 bytes, the limit propose_queue_bytes_max; hint: back off and retry",
+        ))
     };
     assert_eq!(
         intake.enqueue(vec![command("")], 401, false).unwrap_err(),
@@ -186,7 +185,7 @@ async fn commands_that_need_space_are_refused_one_by_one() {
     let (result, _) = intake.enqueue(commands, 10, true).unwrap();
     let batch = queue.recv().await.unwrap();
     assert!(batch.refuse_without_space("full").is_none());
-    let refused = ProposeError::Exhausted("full".into());
+    let refused = ProposeError::Exhausted(Rejection::exhausted("full"));
     assert_eq!(result.await.unwrap(), Err(refused));
 }
 

@@ -74,6 +74,10 @@ impl Leadership {
         self.metrics.borrow_watched().current_leader
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.metrics.borrow_watched().vote.leader_id().term()
+    }
+
     fn membership<T>(&self, read: impl FnOnce(&Membership<u64, NodeAddress>) -> T) -> T {
         read(self.metrics.borrow_watched().membership_config.membership())
     }

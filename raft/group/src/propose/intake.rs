@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use snakepit_machine::Command;
+use snakepit_machine::{Command, Reason, Rejection};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::ProposeError;
@@ -47,10 +47,8 @@ impl Intake {
         let size = bytes.clamp(1, self.bytes_max);
         let size = u32::try_from(size).unwrap_or(u32::MAX);
         let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
-            return Err(ProposeError::Exhausted(format!(
-                "the waiting writes have reached {} bytes, the limit propose_queue_bytes_max; hint: back off and retry",
-                self.bytes_max
-            )));
+            let state = format!("the waiting writes have reached {} bytes", self.bytes_max);
+            return Err(overloaded(&state, "propose_queue_bytes_max"));
         };
         let (reply, result) = oneshot::channel();
         let stage = Stage::default();
@@ -66,11 +64,17 @@ impl Intake {
         };
         match self.queue.try_send(batch) {
             Ok(()) => Ok((result, stage)),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(ProposeError::Exhausted(format!(
-                "{} writes are waiting, the limit propose_queue_max; hint: back off and retry",
-                self.queue.max_capacity()
-            ))),
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                let state = format!("{} writes are waiting", self.queue.max_capacity());
+                Err(overloaded(&state, "propose_queue_max"))
+            }
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ProposeError::Stopping),
         }
     }
+}
+
+fn overloaded(state: &str, limit: &'static str) -> ProposeError {
+    let message = format!("{state}, the limit {limit}; hint: back off and retry");
+    let rejection = Rejection::exhausted(message).because(Reason::Overloaded);
+    ProposeError::Exhausted(rejection.with_limit(limit))
 }

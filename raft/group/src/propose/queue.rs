@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use snakepit_machine::{Body, Command, Outcome, Rejection};
+use snakepit_machine::{Body, Command, Outcome, Reason, Rejection};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::ProposeError;
@@ -106,15 +106,16 @@ impl CommandBatch {
             |command: &Command| command.body.is_allowed_when_full() || command.origin.is_repeat;
         let mut accepted: Vec<bool> = self.commands.iter().map(is_accepted).collect();
         planted!(RefuseTogether => if accepted.contains(&false) { accepted.fill(false) });
+        let rejection = || Rejection::exhausted(reason).because(Reason::DiskFull);
         if !accepted.contains(&true) {
-            self.answer(Err(ProposeError::Exhausted(reason.to_owned())));
+            self.answer(Err(ProposeError::Exhausted(rejection())));
             return None;
         }
         let refused = accepted
             .iter()
             .enumerate()
             .filter(|(_, accepted)| !**accepted);
-        let outcome = || Err(Rejection::exhausted(reason));
+        let outcome = || Err(rejection());
         self.refused = refused.map(|(position, _)| (position, outcome())).collect();
         let mut accepted = accepted.into_iter();
         self.commands.retain(|_| accepted.next() == Some(true));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_machine::Command;
+use snakepit_machine::{Command, Rejection};
 use snakepit_proto::peer::forward_client::ForwardClient;
 use snakepit_proto::peer::{self, propose_response};
 use snakepit_storage::{NodeAddress, codec};
@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::details;
 use crate::network::request_stream::Exchange;
 use crate::network::{Channels, PeerChannel, Purpose};
 use crate::propose::queue::BatchResult;
@@ -147,7 +148,8 @@ impl Forwarder {
             while let Ok(Some(response)) = responses.message().await {
                 let reply = lock(&pending).replies.remove(&response.sequence);
                 if let Some(reply) = reply {
-                    let _ = reply.send(result_of(response.result));
+                    let result = result_of(response.result);
+                    let _ = reply.send(details::restore(result, &response.details));
                 }
             }
             let mut pending = lock(&pending);
@@ -183,7 +185,9 @@ fn result_of(result: Option<propose_response::Result>) -> BatchResult {
         Some(propose_response::Result::NotLeader(other)) => Err(ProposeError::NoLeader {
             leader: (other.leader_id != 0).then_some(other.leader_id),
         }),
-        Some(propose_response::Result::Refused(reason)) => Err(ProposeError::Exhausted(reason)),
+        Some(propose_response::Result::Refused(reason)) => {
+            Err(ProposeError::Exhausted(Rejection::exhausted(reason)))
+        }
         Some(propose_response::Result::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
         Some(propose_response::Result::Unsupported(reason)) => {
             Err(ProposeError::Unsupported(reason))

@@ -1,6 +1,7 @@
 //! Sends commands and read requests from other nodes to the leader.
 
 mod client;
+mod details;
 mod read_index;
 mod server;
 

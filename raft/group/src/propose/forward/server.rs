@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use snakepit_machine::Rejection;
 use snakepit_proto::peer::{self, forward_server, propose_response, read_index_response};
 use snakepit_storage::codec;
 use tokio::sync::{mpsc, oneshot};
@@ -11,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::details;
 use crate::jobs::leader::JobLeader;
 use crate::members::leadership::Leadership;
 use crate::members::trust::SharedTrust;
@@ -69,12 +71,13 @@ impl forward_server::Forward for ForwardService {
                 };
                 let leadership = leadership.clone();
                 runtime::spawn(async move {
-                    let result = match queued {
+                    let mut result = match queued {
                         Ok((result, stage)) => await_result(result, &stage, leadership).await,
                         Err(error) => Err(error),
                     };
                     permit.send(Ok(peer::ProposeResponse {
                         sequence,
+                        details: details::of(&mut result),
                         result: Some(to_response(result)),
                     }));
                 });
@@ -182,9 +185,9 @@ fn enqueue(
     let commands = request.commands.iter().map(|bytes| codec::decode(bytes));
     let commands = commands.collect::<Result<_, _>>().map_err(|error| {
         // If this answered that there is no leader, the sender would repeat the commands, and its other writes would wait.
-        ProposeError::Exhausted(format!(
+        ProposeError::Exhausted(Rejection::exhausted(format!(
             "the leader cannot read this request: {error}; hint: run the same release on all nodes"
-        ))
+        )))
     })?;
     intake.enqueue(commands, bytes, true)
 }

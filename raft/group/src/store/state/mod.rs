@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use snakepit_storage::{SnapshotRef, StateStorage};
+use snakepit_machine::Limits;
+use snakepit_storage::{EntryPayload, SnapshotRef, StateStorage};
 use tokio::sync::{Mutex, watch};
 
 use self::pending::{Pending, apply_error};
@@ -49,6 +50,8 @@ struct Shared<S> {
     pending: Mutex<Pending>,
     /// Why delayed entries could not be applied. Raft does not receive this error.
     failure: OnceLock<String>,
+    /// The term and the limits of the last proposal that was applied since the start.
+    last_limits: std::sync::Mutex<Option<(u64, Limits)>>,
 }
 
 impl<S> Clone for State<S> {
@@ -72,6 +75,7 @@ impl<S: StateStorage> State<S> {
                 lag_max,
                 pending: Mutex::default(),
                 failure: OnceLock::new(),
+                last_limits: Default::default(),
             }),
         })
     }
@@ -92,6 +96,10 @@ impl<S: StateStorage> State<S> {
 
     pub(crate) fn failure(&self) -> Option<&str> {
         self.shared.failure.get().map(String::as_str)
+    }
+
+    pub(crate) fn last_limits(&self) -> Option<(u64, Limits)> {
+        *runtime::lock(&self.shared.last_limits)
     }
 
     /// Apply all delayed entries.
@@ -128,6 +136,11 @@ impl<S: StateStorage> State<S> {
         else {
             return Ok(());
         };
+        for entry in &batch.entries {
+            if let EntryPayload::Proposal(proposal) = &entry.payload {
+                *runtime::lock(&self.shared.last_limits) = Some((entry.id.term, proposal.limits));
+            }
+        }
         let with_entries = |error| apply_error(first, last, &error);
         let mut outcomes = None;
         if batch.bytes <= APPLY_AT_ONCE_BYTES_MAX {

@@ -7,9 +7,11 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use snakepit_machine::json::DEPTH_MAX;
+use snakepit_machine::{Reason, Rejection};
 
 use super::Result;
 use super::problem::Problem;
+use crate::failure::Failure;
 use crate::json::text::Text;
 
 /// Maximum number of fields and items in a body, apart from those within values. Each needs up to 300 bytes of memory.
@@ -77,9 +79,10 @@ impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
     fn read(body: Bytes) -> Result<Self> {
         let text = object(&body)?;
         if count_parts(text, 4) > PARTS_MAX {
-            return Err(Problem::invalid(format!(
+            let rejection = Rejection::invalid(format!(
                 "the body has more than {PARTS_MAX} fields and items; hint: send several requests"
-            )));
+            ));
+            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
         }
         let mut parser = serde_json::Deserializer::from_str(text.as_str());
         serde_path_to_error::deserialize(&mut parser)

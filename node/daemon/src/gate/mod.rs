@@ -18,13 +18,14 @@ mod users;
 mod web;
 mod web_body;
 
-use std::future::{Ready, ready};
+use std::future::{Ready, pending, ready};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use futures_util::future::Either;
 use hyper::HeaderMap;
+use snakepit_machine::Reason;
 use snakepit_proto::headers;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -50,7 +51,7 @@ use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{Admission, Visitor, WebGate};
 use crate::config::Settings;
-use crate::failure::{ErrorKind, marked_status};
+use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
 
@@ -135,6 +136,13 @@ impl Gate {
             token => token?,
         };
         let permission = self.check(request, token.is_some())?;
+        if token.is_none()
+            && permission != Permission::Nothing
+            && let Some(remote) = request.extensions().get::<Remote>()
+            && !remote.keep_connection("", pending::<()>())
+        {
+            return Err(no_grpc_connection());
+        }
         odd_names::warn_about_principal(request.headers());
         Ok((token, permission))
     }
@@ -213,6 +221,22 @@ pub(crate) fn may_call_tools(user: &VerifiedUser) -> bool {
 
 fn denied(code: Code, reason: impl Into<String>) -> Status {
     marked_status(code, ErrorKind::Denied, false, reason)
+}
+
+fn too_many_connections(limit: &str) -> String {
+    format!(
+        "this node has too many connections, the limit {limit}; hint: close some, use another node, or raise the limit"
+    )
+}
+
+/// This status makes clients try another node.
+fn no_grpc_connection() -> Status {
+    let status = unavailable(too_many_connections("connections_max"));
+    with_reason(status, Reason::Overloaded)
+}
+
+fn invalid_token(message: impl Into<String>) -> Status {
+    with_reason(denied(Code::Unauthenticated, message), Reason::InvalidToken)
 }
 
 impl<S> Layer<S> for Gate {
@@ -310,8 +334,13 @@ where
         Ok(user) => user,
         Err(status) => return Ok(gate.refuse(request.uri().path(), status)),
     };
-    if let Some(remote) = request.extensions().get::<Remote>() {
-        remote.keep_connection(users.end(token, Permission::Nothing, user.clone()));
+    if let Some(remote) = request.extensions().get::<Remote>()
+        && !remote.keep_connection(
+            &user.name,
+            users.end(token, Permission::Nothing, user.clone()),
+        )
+    {
+        return Ok(no_grpc_connection().into_http());
     }
     let mut end = users.end(token, permission, user.clone());
     if REQUEST_STREAMS.contains(&request.uri().path()) {

@@ -11,9 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderName, REFERER};
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::denied;
+use super::invalid_token;
 use super::users::TokenHash;
 
 /// A token is this prefix, the name of its user, `_` and a secret.
@@ -64,7 +64,7 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
         };
         if has_token {
             let error = WrongForm(name.clone());
-            let mut status = denied(Code::Unauthenticated, error.to_string());
+            let mut status = invalid_token(error.to_string());
             status.set_source(Arc::new(error));
             return Err(status);
         }
@@ -174,7 +174,7 @@ mod tests {
         let headers = values.into_iter().map(|value| ("authorization", value));
         for header in headers.chain(others) {
             let status = take(&[header]).expect_err(header.1);
-            assert_eq!(status.code(), Code::Unauthenticated);
+            assert_eq!(status.code(), tonic::Code::Unauthenticated);
             assert!(is_wrong_form(&status) && status.message().contains(header.0));
             assert!(!status.message().contains("ann"), "{status}");
         }

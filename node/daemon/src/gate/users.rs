@@ -15,9 +15,9 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use super::denied;
 use super::permissions::{Permission, is_allowed, roles_with};
 use super::token_end::TokenEnd;
+use super::{denied, invalid_token};
 use crate::failure::{ErrorKind, invalid_data, marked_status, unavailable};
 use crate::replica::{Replica, VerifiedUser};
 
@@ -262,8 +262,7 @@ impl Known {
             return Err(unconfirmed(false));
         }
         let Some(user) = self.users.get(&token) else {
-            return Err(denied(
-                Code::Unauthenticated,
+            return Err(invalid_token(
                 "the token is invalid, expired or revoked; hint: ask an administrator for a new connection string",
             ));
         };

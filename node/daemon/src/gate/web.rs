@@ -13,8 +13,9 @@ use super::receive_limit::ReceiveLimit;
 use super::refusals::Refusals;
 use super::token_end::TokenEnd;
 use super::users::{TokenHash, Users};
-use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token};
+use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token, too_many_connections};
 use crate::config::{Settings, origins};
+use crate::failure::Failure;
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;
 
@@ -104,13 +105,15 @@ impl WebGate {
         if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
             // A foreign page has no token. And behind a proxy, the host can have any name.
             let user = users.find(token, Permission::Nothing).await?;
-            if let Some(remote) = remote {
-                remote.keep_connection(users.end(token, Permission::Nothing, user));
-            }
+            let end = users.end(token, Permission::Nothing, user.clone());
+            keep_connection(remote, &user.name, end)?;
             return Ok(Visitor(Proof::Token(users.clone(), token)));
         }
         if let Some(reason) = foreign_pages::sign(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));
+        }
+        if !matches!(caller, Caller::Stranger(_)) {
+            keep_connection(remote, "", pending::<()>())?;
         }
         let reason = match caller {
             Caller::Node => return Ok(Visitor(Proof::Connection(Some(NODE_KEY_USER.clone())))),
@@ -127,6 +130,19 @@ impl WebGate {
     pub(super) fn count(&self, body: axum::body::Body) -> axum::body::Body {
         axum::body::Body::new(self.receive_limit.count(Body::new(body)))
     }
+}
+
+/// See [`Remote::keep_connection`].
+fn keep_connection(
+    remote: Option<&Remote>,
+    user: &str,
+    access_end: impl Future + Send + 'static,
+) -> Result<(), Status> {
+    if remote.is_none_or(|remote| remote.keep_connection(user, access_end)) {
+        return Ok(());
+    }
+    let limit = "web_connections_max";
+    Err(Failure::Exhausted(too_many_connections(limit), Some(limit)).into_status())
 }
 
 impl Visitor {

@@ -18,9 +18,13 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Do not close the connection to make room for others until `access_end`, because a token has said who the caller
-    /// is.
-    pub(crate) fn keep_connection(&self, access_end: impl Future + Send + 'static) {
-        self.place.keep_until(access_end);
+    /// is. Returns false if this user has too many connections.
+    pub(crate) fn keep_connection(
+        &self,
+        user: &str,
+        access_end: impl Future + Send + 'static,
+    ) -> bool {
+        self.place.keep_until(user, access_end)
     }
 }
 

@@ -19,12 +19,12 @@ use super::write_batching::BatchedWrites;
 pub(crate) struct Connection {
     stream: BatchedWrites<Socket>,
     remote: Remote,
-    /// Ends when the connection must make room for another one. `None` if it never has to.
-    replaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    /// Ends when the connection must make room for another one.
+    replaced: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Connection {
-    /// `keeps_place`: the connection never makes room for another one.
+    /// `keeps_place`: the caller needs no token, so the connection need not make room for another one.
     pub(super) fn new(
         stream: BatchedWrites<Socket>,
         caller: Caller,
@@ -32,9 +32,10 @@ impl Connection {
         keeps_place: bool,
     ) -> Self {
         if keeps_place {
-            place.keep();
+            // If there are too many, the gate tries again with the first request, which may have a token.
+            place.keep("");
         }
-        let replaced = (!keeps_place).then(|| Box::pin(place.closed().clone().cancelled_owned()));
+        let replaced = Box::pin(place.closed().clone().cancelled_owned());
         let place = Arc::new(place);
         Self {
             stream,
@@ -45,10 +46,9 @@ impl Connection {
 
     /// Fails if the connection must make room for another one. Otherwise, the task is woken when it must.
     fn check_place(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let replaced = self.replaced.as_mut();
-        match replaced.map(|replaced| replaced.as_mut().poll(context)) {
-            Some(Poll::Ready(())) => Err(io::ErrorKind::ConnectionAborted.into()),
-            _ => Ok(()),
+        match self.replaced.as_mut().poll(context) {
+            Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
+            Poll::Pending => Ok(()),
         }
     }
 }

@@ -75,8 +75,6 @@ pub(crate) struct Listener {
     socket: TcpListener,
     rules: Arc<Rules>,
     limit: Arc<Limit>,
-    /// Number of connections that were refused because there were too many.
-    refused: u64,
     /// Connections that are not ready yet. Each has a task, so that a silent caller delays nobody else.
     opening: JoinSet<Option<Connection>>,
 }
@@ -116,7 +114,6 @@ impl Listener {
             socket: bind(port, address).await?,
             rules: Arc::new(rules),
             limit: Limit::new(connections_max),
-            refused: 0,
             opening: JoinSet::new(),
         })
     }
@@ -161,17 +158,9 @@ impl Listener {
         }
     }
 
-    /// Count a connection. Returns it if it is ready. Otherwise, a task opens it, or there are too many.
+    /// Count a connection. Returns it if it is ready. Otherwise, a task opens it.
     fn admit(&mut self, stream: TcpStream, peer: SocketAddr) -> Option<Connection> {
-        let Some(place) = self.limit.enter() else {
-            self.refused += 1;
-            // Clients connect again at once, so a record for each one would fill the log.
-            if self.refused.is_power_of_two() {
-                let refused = self.refused;
-                tracing::warn!(%peer, refused, "too many connections; closing new ones");
-            }
-            return None;
-        };
+        let place = self.limit.enter();
         // Otherwise, small responses are delayed until earlier ones are acknowledged.
         let _ = stream.set_nodelay(true);
         let Some(tls) = self.rules.tls() else {

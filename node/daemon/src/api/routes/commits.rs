@@ -86,6 +86,12 @@ impl Change {
         Ok(message)
     }
 
+    /// Free the values once the message has them. The response needs only the kind of the change.
+    fn drop_values(&mut self) {
+        self.set = None;
+        self.append = self.append.as_ref().map(|_| Vec::new());
+    }
+
     fn list_action(&self) -> Action {
         let list = ListChange {
             remove_last: self.remove_last.unwrap_or(0),
@@ -121,7 +127,7 @@ async fn send(
     caller: Caller,
     session: &str,
     seen: Vec<Seen>,
-    changes: Vec<Change>,
+    mut changes: Vec<Change>,
     submits: Vec<Submit>,
 ) -> Result<BTreeMap<String, Written>> {
     let request = CommitRequest {
@@ -131,6 +137,7 @@ async fn send(
         submits,
         ..Default::default()
     };
+    changes.iter_mut().for_each(Change::drop_values);
     let tags = caller.tags;
     let mut changed = match request.submits.is_empty() {
         true => {

@@ -1,11 +1,12 @@
 //! Converts all errors to gRPC statuses. The message says what happened and what to do. The metadata contains the kind
-//! of the error, whether the request may have taken effect, and the missing object or the limit.
+//! of the error, whether the request may have taken effect, and its details: the reason, the missing object and
+//! the limit.
 
 use std::error::Error;
 use std::fmt::Display;
 use std::io;
 
-use snakepit_machine::{Rejection, RejectionKind, wording};
+use snakepit_machine::{Details, Reason, Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
@@ -57,7 +58,7 @@ pub enum Failure {
     /// The current state does not allow the request.
     #[error("{0}")]
     Refused(String),
-    /// A limit is reached. It may have a setting.
+    /// This node is overloaded. The limit may have a setting.
     #[error("{0}")]
     Exhausted(String, Option<&'static str>),
     /// The client of a watch reads too slowly. It can continue after this position. An export has none.
@@ -92,6 +93,19 @@ impl Failure {
     /// The caller lacks a right.
     pub(crate) fn denied(message: String) -> Self {
         Rejection::new(RejectionKind::Denied, message).into()
+    }
+
+    /// An idempotency key or a request id belongs to a different request.
+    pub(crate) fn key_reused(message: impl Into<String>) -> Self {
+        Rejection::invalid(message)
+            .because(Reason::KeyReused)
+            .into()
+    }
+
+    /// A response would exceed `message_bytes_max`.
+    pub(crate) fn response_too_large(message: String) -> Self {
+        let rejection = Rejection::exhausted(message).because(Reason::TooLarge);
+        rejection.with_limit("message_bytes_max").into()
     }
 
     /// The failure of a call that may have run.
@@ -131,13 +145,18 @@ impl Failure {
         }
         let mut status = marked_status(code, kind, maybe_done, self.to_string());
         let mut set = |name, value| status.metadata_mut().insert(name, value);
-        if let Some(limit) = self.limit() {
-            set(headers::LIMIT, MetadataValue::from_static(limit));
-        }
-        if let Self::Rejected(rejection) = &self
-            && let Some(object) = rejection.missing()
-        {
-            set(headers::MISSING, MetadataValue::from_static(object.name()));
+        let details = self.details();
+        for (header, name) in [
+            (headers::REASON, details.reason.map(Reason::name)),
+            (headers::LIMIT, details.limit),
+            (
+                headers::MISSING,
+                details.missing.map(|object| object.name()),
+            ),
+        ] {
+            if let Some(name) = name {
+                set(header, MetadataValue::from_static(name));
+            }
         }
         if let Self::FellBehind(_, Some(position)) = self {
             set(headers::AFTER_POSITION, position.into());
@@ -151,15 +170,24 @@ impl Failure {
         status
     }
 
-    /// The setting whose limit is reached.
-    fn limit(&self) -> Option<&'static str> {
-        match self {
-            Self::Exhausted(_, setting) => *setting,
-            Self::Rejected(rejection) => rejection.limit(),
-            Self::Call(error) => error.limit(),
-            // A leader on another node sends only this text.
-            Self::Propose(ProposeError::Exhausted(text)) => wording::limit(text),
-            _ => None,
+    fn details(&self) -> Details {
+        let (reason, limit) = match self {
+            Self::Rejected(rejection) | Self::Propose(ProposeError::Exhausted(rejection)) => {
+                return rejection.details();
+            }
+            Self::Propose(ProposeError::TooLarge(_)) | Self::Call(CallError::TooLarge { .. }) => {
+                (Reason::TooLarge, Some("message_bytes_max"))
+            }
+            Self::Exhausted(_, setting) => (Reason::Overloaded, *setting),
+            Self::Call(error) if error.kind() == CallErrorKind::Exhausted => {
+                (Reason::Overloaded, error.limit())
+            }
+            _ => return Details::default(),
+        };
+        Details {
+            reason: Some(reason),
+            limit,
+            missing: None,
         }
     }
 }
@@ -307,6 +335,13 @@ pub(crate) fn marked_status(
     status
 }
 
+/// A status from [`marked_status`], with a reason.
+pub(crate) fn with_reason(mut status: Status, reason: Reason) -> Status {
+    let reason = MetadataValue::from_static(reason.name());
+    status.metadata_mut().insert(headers::REASON, reason);
+    status
+}
+
 /// The status for a request that this node does not serve now.
 pub(crate) fn unavailable(reason: impl Into<String>) -> Status {
     Failure::Unavailable(reason.into()).into_status()
@@ -366,7 +401,7 @@ pub(crate) fn check_length(
 pub(crate) fn request_id_reused() -> Failure {
     let message = "the request id was already used for a different kind of request; \
                    hint: use a new id for each request";
-    Failure::Invalid(message.to_owned())
+    Failure::key_reused(message)
 }
 
 #[cfg(test)]
@@ -446,7 +481,10 @@ mod tests {
     #[test]
     fn a_full_queue_of_the_leader_names_its_limit() {
         let text = "2 writes are waiting, the limit propose_queue_max; hint: back off and retry";
-        let status = Failure::from(ProposeError::Exhausted(text.into())).into_status();
+        // A leader of an earlier release sends only this text.
+        let mut rejection = Rejection::exhausted(text);
+        rejection.known_details = None;
+        let status = Failure::from(ProposeError::Exhausted(rejection)).into_status();
         assert_eq!(data(&status), ["", "propose_queue_max", ""]);
     }
 

@@ -19,6 +19,7 @@ mod replica;
 mod router;
 pub mod run;
 mod services;
+mod shares;
 pub mod subject_keys;
 mod system;
 mod telemetry;

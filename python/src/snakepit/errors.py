@@ -30,6 +30,9 @@ Every exception has these attributes:
 - `maybe_done`: True if the request may have taken effect, and False if nothing changed.
 - `hint`: a short suggestion for what to do next. Tracebacks show it below the message.
 - `job_id`: the job that the error concerns, or an empty string.
+- `reason`: `too_large`, `full`, `overloaded`, `disk_full`, `key_reused` or `invalid_token`, if the cluster
+  has named one. Otherwise an empty string.
+- `limit`: the setting whose limit was reached, such as `value_bytes_max`, or an empty string.
 """
 
 from __future__ import annotations
@@ -44,6 +47,8 @@ class SnakepitError(Exception):
     default_hint: ClassVar[str] = "see the node's log"
     default_maybe_done: ClassVar[bool] = False
     job_id: str = ""
+    reason: str = ""
+    limit: str = ""
 
     def __init__(self, message: str, *, maybe_done: bool | None = None, hint: str | None = None) -> None:
         super().__init__(message)
@@ -144,7 +149,7 @@ class WorkerLost(Refused):
 
 
 class Exhausted(SnakepitError):
-    """A limit was reached or a queue is full."""
+    """A limit was reached or a queue is full. Waiting doesn't help if `reason` is `too_large` or `full`."""
 
     default_hint = "back off and retry"
 

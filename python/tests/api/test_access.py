@@ -9,7 +9,10 @@ def test_a_stream_ends_with_its_token(nodes, session):
         snakepit("user", "rm", "leaver", "--endpoints", nodes.endpoints[0])
         _, end = events
     assert (end.event, end.data["kind"]) == ("problem", "denied")
-    assert user.send("GET session").headers["www-authenticate"] == "Bearer"
+    assert (
+        user.send("GET session").headers["www-authenticate"]
+        == 'Bearer realm="snakepit", error="invalid_token"'
+    )
 
 
 def test_the_result_of_a_job_is_not_for_other_users(api, nodes, session):

@@ -69,8 +69,10 @@ def fields(schema, path, schemas):
     """One line for each field in a schema, with its type."""
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
-        yield f"{path}: {name}"
-        schema, path = schemas[name], name
+        # It was recorded under a name with which Java clients did not compile.
+        recorded = "Exception" if name == "ToolException" else name
+        yield f"{path}: {recorded}"
+        schema, path = schemas[name], recorded
     kinds = schema.get("type", [])
     yield from (
         f"{path}: {kind}" for kind in ([kinds] if isinstance(kinds, str) else kinds) if kind != "null"

@@ -115,8 +115,8 @@ def test_an_error_names_what_is_wrong_with_the_input(api, session):
         (b"[" * 100_000, "127 levels"),
     ]:
         assert cause in x.problem(400, "PUT variable", body)["detail"]
-    assert "100000" in x.problem(400, "POST items", {"items": [0] * 100_001})["detail"]
-    assert x.problem(400, "PUT variable", {"value": "x" * 70_000})["limit"] == "value_bytes_max"
+    assert "100000" in x.problem(413, "POST items", {"items": [0] * 100_001})["detail"]
+    assert x.problem(413, "PUT variable", {"value": "x" * 70_000})["limit"] == "value_bytes_max"
     x.having(content_length=str(1 << 30)).problem(413, "PUT variable")
     assert "UTF-8" in x.problem(400, "GET variable", name=b"\xff")["detail"]
     assert "sesion" in api.problem(400, "GET jobs", sesion="a")["detail"]

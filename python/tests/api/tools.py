@@ -73,3 +73,13 @@ def die(path: str) -> Iterator[int]:
         file.write("ran")
     os._exit(1)
     yield 0
+
+
+@tool
+def hoard(session: Transaction) -> None:
+    session.update({f"part{number}": "x" * (1 << 20) for number in range(7)})
+
+
+@durable
+def keep(value: Any) -> Any:
+    return value

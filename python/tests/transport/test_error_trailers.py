@@ -86,3 +86,15 @@ def test_time_until_a_circuit_closes(
 def test_hint_follows_the_last_separator() -> None:
     error = _status.from_status(CODE.INVALID_ARGUMENT, '"a; hint: b" is no name; hint: use letters')
     assert error.hint == "use letters"
+
+
+def test_reason_and_limit_are_attributes(client: snakepit.Client, bridge: FakeBridge) -> None:
+    text = "value_bytes_max: message length too large: found 2 bytes, the limit is: 1 bytes"
+    bridge.fail_next = [(CODE.RESOURCE_EXHAUSTED, text, {"error_kind": "exhausted", "reason": "full"})]
+    with pytest.raises(errors.Exhausted) as caught:
+        client.ping()
+    assert (caught.value.reason, caught.value.limit, _status.limit_of(caught.value)) == ("full", "", "")
+    refusal = _status.from_refusal(
+        "the value of x has 2 bytes, the limit value_bytes_max is 1; hint: split it"
+    )
+    assert (refusal.reason, refusal.limit) == ("too_large", "value_bytes_max")

@@ -159,7 +159,7 @@ impl Caller {
     }
 
     /// Serve a change of a session. It gets a request id, so it takes effect once if the node or the caller repeats it.
-    pub(super) async fn write<M: Clone + Message, T, F: Future<Output = Reply<T>>>(
+    pub(super) async fn write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         mut self,
         session_id: &str,
         message: M,
@@ -167,7 +167,14 @@ impl Caller {
     ) -> Result<T> {
         self.client.headers.remove(headers::CONSISTENCY);
         let (prefix, handle) = (&format!("http:{}", self.unique_name()), &handle);
-        let content = |_| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+        let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
+        let content = |_| {
+            let of = |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+            [
+                of(&message),
+                of(&request_id::by_value(&message, value_bytes_max)),
+            ]
+        };
         let content = &self.key.as_ref().map(content);
         let checked = move |mut scope: Scope, message| async move {
             let id = match content {

@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Serialize;
+use snakepit_machine::Reason;
 use snakepit_machine::wording::split_hint;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::headers;
@@ -28,6 +29,9 @@ pub(super) struct Fields {
     title: &'static str,
     /// Machine-readable error kind, such as `invalid`, `not_found`, `conflict` or `tool`.
     pub(super) kind: &'static str,
+    /// Narrows down the kind: `too_large`, `full`, `overloaded`, `disk_full`, `key_reused` or `invalid_token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
     /// Human-readable description of the error.
     detail: String,
     /// Suggested fix.
@@ -45,14 +49,15 @@ pub(super) struct Fields {
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    exception: Option<Exception>,
+    exception: Option<ToolException>,
     #[serde(skip)]
     retry_after_ms: Option<u64>,
 }
 
 /// An exception raised by a tool.
+// With the name `Exception`, a generated Java client would hide Java's own class.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Exception {
+struct ToolException {
     /// The exception's class name.
     r#type: String,
     message: String,
@@ -80,7 +85,7 @@ impl Problem {
             hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
             maybe_done: true,
             job: response.metadata.remove("job_id"),
-            exception: Some(Exception {
+            exception: Some(ToolException {
                 r#type: error.r#type,
                 message: error.message,
                 traceback: error.traceback,
@@ -96,6 +101,11 @@ impl Problem {
 
     pub(super) fn with_status(mut self, status: StatusCode) -> Self {
         self.0.status = status.as_u16();
+        if status == StatusCode::PAYLOAD_TOO_LARGE && self.0.reason.is_none() {
+            // The body as a whole was refused, before any service has seen it.
+            self.0.reason = Some(Reason::TooLarge.name());
+            self.0.limit = Some("message_bytes_max".into());
+        }
         self.0.title = status.canonical_reason().unwrap_or_default();
         self
     }
@@ -141,8 +151,10 @@ impl From<Status> for Problem {
             )
         };
         let (detail, hint) = split_hint(status.message());
+        let reason = text(headers::REASON).and_then(|name| Reason::from_name(&name));
         let fields = Fields {
             kind: kind.as_str(),
+            reason: reason.map(Reason::name),
             detail: detail.to_owned(),
             hint: hint.map(str::to_owned),
             missing: text(headers::MISSING),
@@ -152,8 +164,11 @@ impl From<Status> for Problem {
             ..Fields::default()
         };
         let is_unknown = kind != ErrorKind::Invalid && code != StatusCode::NOT_FOUND;
-        let problem = Self(fields.into()).with_status(match kind {
-            ErrorKind::Tool => StatusCode::UNPROCESSABLE_ENTITY,
+        let problem = Self(fields.into()).with_status(match (kind, reason) {
+            (ErrorKind::Tool, _) => StatusCode::UNPROCESSABLE_ENTITY,
+            // Clients retry after 429, which cannot help with these.
+            (_, Some(Reason::TooLarge)) => StatusCode::PAYLOAD_TOO_LARGE,
+            (_, Some(Reason::Full)) => StatusCode::CONFLICT,
             _ => code,
         });
         problem.maybe_done_if(maybe_done(&status).unwrap_or(is_unknown))
@@ -190,8 +205,13 @@ impl IntoResponse for Problem {
         let retry = self
             .asks_for_retry()
             .then_some([(header::RETRY_AFTER, seconds)]);
+        // By RFC 6750, a request without a token gets no error code.
+        let challenge = match self.0.reason == Some(Reason::InvalidToken.name()) {
+            true => r#"Bearer realm="snakepit", error="invalid_token""#,
+            false => r#"Bearer realm="snakepit""#,
+        };
         let scheme =
-            (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+            (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, challenge)]);
         (
             status,
             retry,

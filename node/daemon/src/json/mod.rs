@@ -2,6 +2,7 @@
 
 pub(crate) mod arguments;
 pub(crate) mod blocks;
+pub(crate) mod canonical;
 pub(crate) mod checkers;
 mod digits;
 mod markers;

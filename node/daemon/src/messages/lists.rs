@@ -1,6 +1,6 @@
 //! Reads lists whose items have rows of their own.
 
-use snakepit_machine::{ListKey, Rejection, Rows, VariableRow};
+use snakepit_machine::{ListKey, Reason, Rejection, Rows, VariableRow};
 use snakepit_proto::bridge;
 
 use super::convert;
@@ -42,5 +42,7 @@ pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Res
 pub(crate) fn too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {
     Failure::Rejected(Rejection::exhausted(format!(
         "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: {hint}"
-    )))
+    ))
+    .because(Reason::TooLarge)
+    .with_limit("value_bytes_max"))
 }

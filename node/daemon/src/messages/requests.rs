@@ -111,10 +111,10 @@ fn change(change: Change) -> Result<VariableChange, Rejection> {
     let action = match change.change {
         Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set),
         Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add),
-        Some(Requested::List(list)) => change_list(&list).map(ChangeAction::List),
+        Some(Requested::List(list)) => change_list(list).map(ChangeAction::List),
         Some(Requested::TrimmedList(trimmed)) => {
             let keep_last = trimmed.keep_last;
-            let list = change_list(&trimmed.list.unwrap_or_default());
+            let list = change_list(trimmed.list.unwrap_or_default());
             list.map(|list| ChangeAction::TrimmedList { list, keep_last })
         }
         Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
@@ -150,9 +150,9 @@ fn add(amount: Value) -> Result<ChangeAction, Rejection> {
     }
 }
 
-fn change_list(change: &session::ListChange) -> Result<ListChange, Rejection> {
-    let items = change.items.iter().map(|any| {
-        let value = decode_value(Some(any), &[])?;
+fn change_list(change: session::ListChange) -> Result<ListChange, Rejection> {
+    let items = change.items.into_iter().map(|any| {
+        let value = decode_value(Some(&any), &[])?;
         values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))
     });
     Ok(ListChange {

@@ -9,6 +9,7 @@ use snakepit_machine::{
 };
 use snakepit_storage::StateStore;
 
+use super::oversized::seems_to_fit;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
@@ -58,10 +59,10 @@ impl Replica {
             origin.request_id = format!("commit:{}", uuid::Uuid::now_v7());
         }
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
-        let sealed = is_sealed(&session_id).then(|| (origin.clone(), body.clone()));
-        let proposed = self
-            .propose_with_origin(context, origin, command(body))
-            .await;
+        let body = command(body);
+        let sealed = (is_sealed(&session_id) && seems_to_fit(self, &body))
+            .then(|| (origin.clone(), body.clone()));
+        let proposed = self.propose_with_origin(context, origin, body).await;
         let rejection = match proposed {
             Err(Failure::Rejected(rejection)) => rejection,
             other => return other,
@@ -84,17 +85,16 @@ impl Replica {
     }
 
     /// The reason for refusing a value of a sealed session. The log has only a general one, because errors quote values.
-    async fn find_invalid_value(&self, origin: Origin, body: Commit) -> Option<Rejection> {
+    async fn find_invalid_value(&self, origin: Origin, body: Body) -> Option<Rejection> {
         let limits = self.settings.limits.machine_limits();
-        let mut command = Command {
-            origin,
-            body: Body::Commit(body),
-        };
+        let mut command = Command { origin, body };
         let check = self.read_blocking(move |state| {
             let _ = prepare(&state.rows(), &limits, &mut command, Time::Any);
             Ok(command.body)
         });
-        let Ok(Body::Commit(body)) = check.await else {
+        let Ok(Body::Commit(body) | Body::CommitJobs(CommitJobs { commit: body, .. })) =
+            check.await
+        else {
             return None;
         };
         body.changes

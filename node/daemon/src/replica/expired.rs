@@ -3,7 +3,7 @@
 use std::io;
 
 use snakepit_evidence::format::time;
-use snakepit_machine::{Payload, Rejection, RejectionKind, stored};
+use snakepit_machine::{Payload, stored};
 use snakepit_storage::StateStore;
 
 use super::Replica;
@@ -43,7 +43,7 @@ impl Replica {
             time(deadline_ms),
             hint(position)
         );
-        Rejection::new(RejectionKind::NotFound, message).into()
+        rejection.reworded(message).into()
     }
 }
 

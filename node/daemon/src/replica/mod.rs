@@ -10,6 +10,7 @@
 //! | `options` | reads the headers from which the context is made |
 //! | `principal` | who sent a request, for the event log |
 //! | `prepare` | checks commands before they are proposed |
+//! | `oversized` | keeps commands that are too large out of the log |
 //! | `repeats` | whose the stored answer to a repeated request is |
 //! | `commits` | proposes several changes in one step |
 //! | `jobs` | submits, cancels and reads jobs |
@@ -40,6 +41,7 @@ mod key_sync;
 pub(crate) mod last_rules;
 mod monitor;
 mod options;
+mod oversized;
 mod prepare;
 mod principal;
 mod repeats;
@@ -70,10 +72,13 @@ pub use self::disk_space::{DiskSpace, too_full};
 pub use self::integrity::{Integrity, Standing};
 use self::jobs::effects::JobEffect;
 pub(crate) use self::jobs::{
-    MarkedSubmit, Serial, cron, job_state, lasting_hash, response_of, submit_of,
+    MarkedSubmit, Serial, check_arguments_size, cron, job_state, lasting_hash, response_of,
+    submit_of,
 };
 pub use self::options::VerifiedUser;
 pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
+use self::oversized::Screened;
+pub(crate) use self::repeats::stores_value_digests;
 pub use self::request::RequestContext;
 pub(crate) use self::request::RequestPermit;
 pub(crate) use self::sealing::is_sealed;
@@ -81,6 +86,7 @@ use crate::config::Settings;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
+use crate::shares::Shares;
 use crate::subject_keys::{KeyId, KeyStore};
 use crate::telemetry::trace;
 
@@ -107,9 +113,9 @@ pub struct Replica {
     /// The user who runs the node, if it serves only that user.
     user: Option<String>,
     /// Limits the number of requests that are served at the same time.
-    request_permits: Arc<Semaphore>,
+    request_permits: Arc<Shares>,
     /// Limits the number of watches, and of requests that wait for jobs.
-    watch_permits: Arc<Semaphore>,
+    watch_permits: Arc<Shares>,
     job_ends: Arc<jobs::JobEnds>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
@@ -142,8 +148,8 @@ impl Replica {
         signing_key: Option<SigningKey>,
         peers: Peers,
     ) -> Arc<Self> {
-        let request_permits = Arc::new(Semaphore::new(settings.limits.concurrent_requests_max));
-        let watch_permits = Arc::new(Semaphore::new(settings.limits.watches_max));
+        let request_permits = Shares::new(settings.limits.concurrent_requests_max);
+        let watch_permits = Shares::new(settings.limits.watches_max);
         let user = settings.node.same_user_only.then(crate::system::user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         let replica = Arc::new(Self {
@@ -229,18 +235,33 @@ impl Replica {
         }
         let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
         let mut command = Command { origin, body };
-        let mut copy = prepare::copy_for_retry(&command, has_callers_id);
+        let mut copy = None;
+        if oversized::seems_to_fit(self, &command.body) {
+            copy = prepare::copy_for_retry(&command, has_callers_id);
+        } else {
+            // A copy would double its memory. With the latest rules of its variables, it hardly ever needs one.
+            Box::pin(oversized::catch_up(self, context)).await?;
+        }
         // The copy has the origin of nearly all commands.
         let origin = (has_callers_id && copy.is_none()).then(|| command.origin.clone());
         let mut is_personal = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
             let effects = JobEffect::all_of(&prepared.body);
+            let screened = match oversized::seems_to_fit(self, &prepared.body) {
+                true => Screened::Propose(prepared),
+                false => Box::pin(oversized::screen(self, context, prepared)).await?,
+            };
             // The group queues the command when it is polled for the first time.
             let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
-            let proposed = join(self.group.propose(prepared, context.deadline), queued)
-                .await
-                .0?;
+            let proposed = match screened {
+                Screened::Propose(command) => {
+                    join(self.group.propose(command, context.deadline), queued)
+                        .await
+                        .0?
+                }
+                Screened::Decided(decided) => decided,
+            };
             if let (true, Ok(answer)) = (proposed.is_stored && has_callers_id, &proposed.outcome)
                 && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
             {

@@ -6,7 +6,7 @@ use std::io;
 
 use snakepit_machine::evolve::ended_session;
 use snakepit_machine::{
-    Answer, Body, Event, Origin, Principal, Rejection, RowsError, RowsExt as _,
+    Answer, Body, Event, Origin, Principal, Rejection, RowsError, RowsExt as _, VALUE_DIGESTS_SINCE,
 };
 use snakepit_proto::events;
 use snakepit_raft::{Consistency, ProposeError};
@@ -32,9 +32,19 @@ pub(super) fn has_callers_id(body: &Body) -> bool {
 
 /// The error for a request that cannot run under another id.
 pub(super) fn id_of_another() -> Failure {
-    Failure::Invalid(
-        "another principal has used this request id in the session; hint: use a random id".into(),
+    Failure::key_reused(
+        "another principal has used this request id in the session; hint: use a random id",
     )
+}
+
+/// Whether a new request may be stored with the digest of its JSON values. Until all nodes know such digests, it gets
+/// that of its text: an older node would take an exact retry for a different request.
+pub(crate) async fn stores_value_digests(replica: &Replica, context: &RequestContext) -> bool {
+    match replica.machine_version() {
+        // A new cluster has no version until its first write.
+        0 => Box::pin(replica.supports(context, "", VALUE_DIGESTS_SINCE)).await,
+        version => version >= VALUE_DIGESTS_SINCE,
+    }
 }
 
 impl Replica {

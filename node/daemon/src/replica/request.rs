@@ -7,7 +7,6 @@ use snakepit_machine::{Origin, Principal};
 use snakepit_pool::CallContext;
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +15,7 @@ use super::principal;
 use crate::failure::Failure;
 use crate::messages::shown::ShownVariables;
 use crate::replica::Replica;
+use crate::shares::Share;
 use crate::subject_keys::Decryptor;
 use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::lost_updates;
@@ -74,7 +74,7 @@ pub struct RequestContext {
 }
 
 /// A permit for one request, shared by the tasks that work on it.
-pub(crate) type RequestPermit = Arc<OwnedSemaphorePermit>;
+pub(crate) type RequestPermit = Arc<Share>;
 
 impl Replica {
     /// The context of a request. It holds a permit, unless a tool call sent the request.
@@ -82,7 +82,7 @@ impl Replica {
         self.check_in_service()?;
         let mut context = self.context_in_any_state(options);
         if context.call.is_none() {
-            let Ok(permit) = self.request_permits.clone().try_acquire_owned() else {
+            let Some(permit) = self.request_permits.take(context.user_name()) else {
                 let message = format!(
                     "this node already serves {} requests, the limit concurrent_requests_max; hint: back off and retry",
                     self.settings.limits.concurrent_requests_max
@@ -95,8 +95,8 @@ impl Replica {
     }
 
     /// A permit for a watch, or for another request that mostly waits.
-    pub(crate) fn watch_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        self.watch_permits.clone().try_acquire_owned().map_err(|_| {
+    pub(crate) fn watch_permit(&self, context: &RequestContext) -> Result<Share, Failure> {
+        self.watch_permits.take(context.user_name()).ok_or_else(|| {
             let message = format!(
                 "this node has too many watches, watches_max is {}; hint: watch on another node, or raise the limit",
                 self.settings.limits.watches_max
@@ -160,6 +160,11 @@ impl Replica {
 }
 
 impl RequestContext {
+    /// The name of the verified user; empty if there is none.
+    pub(crate) fn user_name(&self) -> &str {
+        self.user.as_ref().map_or("", |user| &user.name)
+    }
+
     /// Like [`Reads::note_writes`](snakepit_pool::Reads::note_writes), if a tool call sent the request.
     pub(crate) fn note_writes(&self, version_of: impl Fn(&str) -> Option<u64>) -> Vec<String> {
         let reads = self.call.as_ref().and_then(|call| call.reads.as_ref());

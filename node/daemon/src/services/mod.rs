@@ -28,7 +28,6 @@ use std::time::Instant;
 use hyper::HeaderMap;
 use snakepit_pool::CallContext;
 use snakepit_proto::headers;
-use tokio::sync::Semaphore;
 
 pub(crate) use self::serve::{Reply, Scope};
 
@@ -36,6 +35,7 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::{Replica, RequestContext, RequestOptions, VerifiedUser};
 use crate::router::Router;
+use crate::shares::Shares;
 
 /// Implements all gRPC services.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ pub struct Node {
     /// Whether the node is stopping, and waits for its calls and jobs.
     pub(crate) is_draining: AtomicBool,
     /// Limits the number of streams that read many rows.
-    row_readers: Arc<Semaphore>,
+    row_readers: Arc<Shares>,
     /// Sends changes of variables to clients.
     watches: watch::Hub,
     activity: activity::Activity,
@@ -70,7 +70,7 @@ impl Node {
             router,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
-            row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
+            row_readers: Shares::new(row_streams::STREAMS_MAX),
             watches,
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::failure::Failure;
-use crate::services::Node;
+use crate::services::Scope;
+use crate::shares::Share;
 
 /// Maximum number of streams at the same time.
 pub(super) const STREAMS_MAX: usize = 8;
@@ -15,10 +16,10 @@ pub(super) const STREAMS_MAX: usize = 8;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Allow another stream. It counts until the permit is dropped.
-pub(super) fn allow(node: &Node) -> Result<OwnedSemaphorePermit, Failure> {
-    let permit = node.row_readers.clone().try_acquire_owned();
-    permit.map_err(|_| {
-let message = format!(
+pub(super) fn allow(scope: &Scope) -> Result<Share, Failure> {
+    let permit = scope.node.row_readers.take(scope.context.user_name());
+    permit.ok_or_else(|| {
+        let message = format!(
             "{STREAMS_MAX} clients are already running bulk reads on this node; hint: retry later, or use another node"
         );
         Failure::Exhausted(message, None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import re
 import threading
 import time
@@ -391,6 +392,9 @@ def _identity(submit: sessions.Submit) -> sessions.Submit:
     identity.ClearField("parameters_if_declared")
     for key in (_trace_context.PARENT, _trace_context.STATE):
         identity.metadata.pop(key, None)
+    for value in identity.parameters.values():
+        if value.type_url.endswith((".map", ".list")):
+            value.value = json.dumps(json.loads(value.value), sort_keys=True).encode()
     return identity
 
 

@@ -112,7 +112,9 @@ class Node:
                 self.jobs.commit(CommitRequest(session_id=session_id, submits=[submit]), cause)
             except errors.AlreadyExists:
                 message = "the idempotency key was used for a call with another tool or other arguments"
-                raise errors.Invalid(message, hint="use a new key for each call") from None
+                reused = errors.Invalid(message, hint="use a new key for each call")
+                reused.reason = "key_reused"
+                raise reused from None
         job = self.jobs.answer(GetJobRequest(session_id=session_id, name=name, wait_ms=1), cause)
         if not job.HasField("result") and (error := jobs.error_of(job)) is not None:
             raise error

@@ -16,8 +16,9 @@ from snakepit._transport import _wording
 ERROR_KIND: Final = "x-snakepit-error-kind"
 DONE: Final = "x-snakepit-done"
 LEADER: Final = "x-snakepit-leader"
-# Older nodes do not send these: what was not found, the setting whose limit is reached, the time until a
-# circuit closes, and the position at which a watch has fallen behind.
+# Older nodes do not send these: the reason, what was not found, the setting whose limit is reached, the time
+# until a circuit closes, and the position at which a watch has fallen behind.
+REASON: Final = "x-snakepit-reason"
 MISSING: Final = "x-snakepit-missing"
 LIMIT: Final = "x-snakepit-limit"
 RETRY_AFTER_MS: Final = "x-snakepit-retry-after-ms"
@@ -125,7 +126,7 @@ def is_busy(error: errors.SnakepitError) -> bool:
 
 def limit_of(error: errors.SnakepitError) -> str:
     """The setting whose limit is reached; empty if it is not known."""
-    return getattr(error, "_limit", "") or _wording.limit(error.message)
+    return error.limit if error.limit or error.reason else _wording.limit(error.message)
 
 
 def message_bytes_max(error: errors.SnakepitError) -> int:
@@ -188,7 +189,7 @@ def from_status(
         return _not_found(text, trailers.get(MISSING, ""))
     if name == "tool":
         return errors.ToolError(*_wording.exception_of_tool(text))
-    if size := _wording.too_large(text):
+    if REASON not in trailers and (size := _wording.too_large(text)):
         return _too_large(*size)
     if code is grpc.StatusCode.UNAVAILABLE and (problem := _wording.certificate_problem(text)):
         return _untrusted(*problem)
@@ -201,8 +202,7 @@ def from_status(
     failure = kind(text, maybe_done=maybe_done, hint=_wording.split_hint(text)[1])
     if JOB in trailers:
         failure.job_id = trailers[JOB]
-    if LIMIT in trailers:
-        vars(failure)["_limit"] = trailers[LIMIT]
+    failure.reason, failure.limit = trailers.get(REASON, ""), trailers.get(LIMIT, "")
     if isinstance(failure, errors.CircuitOpen):
         after_ms = trailers.get(RETRY_AFTER_MS) or _wording.retry_after_ms(text)
         failure.retry_after_s = int(after_ms) / 1000 if after_ms.isdecimal() else 0.0
@@ -214,9 +214,14 @@ def from_status(
 
 def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
     """The exception for a response with `success = false`. Without a kind, it depends on the text only."""
-    if kind not in _NAMED:
+    if kind != "not_found" and kind not in _NAMED:
         kind = _wording.refusal_kind(text)
-    return _not_found(text) if kind == "not_found" else _NAMED[kind](text or "refused without a reason")
+    if kind == "not_found":
+        return _not_found(text)
+    error = _NAMED[kind](text or "refused without a reason")
+    if kind in ("invalid", "exhausted") and (limit := _wording.size_limit(text)):
+        error.reason, error.limit = "too_large", limit
+    return error
 
 
 def _untrusted(validity: str, reason: str) -> errors.Unavailable:
@@ -237,6 +242,7 @@ def _too_large(size: str, limit: str, is_response: bool) -> errors.Invalid:
         hint=hint,
         maybe_done=is_response,
     )
+    error.reason, error.limit = "too_large", "message_bytes_max"
     vars(error)["_message_bytes_max"] = int(limit)
     return error
 

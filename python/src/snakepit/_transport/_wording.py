@@ -55,6 +55,11 @@ def limit(text: str) -> str:
     return next((name for name, pattern in _LIMITS.items() if re.search(pattern, text)), "")
 
 
+def size_limit(text: str) -> str:
+    """The setting whose limit a value exceeds, in a refusal inside a response; otherwise empty."""
+    return _find(r"bytes, the limit (\w+_bytes_max) is \d+; hint: [^;]*$", text)
+
+
 def retry_after_ms(text: str) -> str:
     """The time until a circuit closes; empty if it is not known."""
     return _find(r"\bretry after (\d+) ms", text)

@@ -110,7 +110,7 @@ impl JobEffect {
 
 /// The error for a request whose stored answer is wrong about this job.
 pub(super) fn id_reused(name: &str) -> Failure {
-    Failure::Invalid(format!(
+    Failure::key_reused(format!(
         "the request id was already used for a request that differs in job {name}, so nothing was changed; hint: use a new id for each request, and the same job_name when you retry one"
     ))
 }

@@ -28,5 +28,5 @@ mod wait;
 pub(super) use self::ends::JobEnds;
 pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::read::job_state;
-pub(crate) use self::submit::{MarkedSubmit, Serial, submit_of};
+pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};
 pub(crate) use self::wait::response_of;

@@ -6,8 +6,8 @@ use std::mem::take;
 use prost::Message as _;
 use snakepit_machine::{
     Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession,
-    ISOLATION_SINCE, JOBS_SINCE, JobOptions, JobRows as _, Origin, Rejection, Replace,
-    RowsExt as _, SERIAL_GUESS, SubmitJob, TouchSession, attempt_of, check_job_name,
+    ISOLATION_SINCE, JOBS_SINCE, JobOptions, JobRows as _, Origin, Reason, Rejection, Replace,
+    RowsExt as _, SERIAL_GUESS, SubmitJob, TouchSession, attempt_of, check_job_name, submit_digest,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
@@ -16,8 +16,9 @@ use snakepit_raft::{Consistency, ProposeError};
 use super::cron;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
+use crate::json::canonical;
 use crate::replica::options::{JOBS_CONFIG, has_jobs_mark};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::{Replica, RequestContext, stores_value_digests};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
@@ -169,6 +170,7 @@ impl Replica {
                 "the request submits {} jobs, the limit is {SUBMITS_MAX}; hint: submit fewer at once",
                 submits.len()
             ))
+            .because(Reason::TooLarge)
             .into());
         }
         if submits.is_empty() {
@@ -177,10 +179,11 @@ impl Replica {
         let common = self.common_fields(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
         let new_job = |marked| self.new_job(context, marked, common.clone(), now_ms);
-        let mut jobs = submits
+        let jobs = submits
             .into_iter()
             .map(new_job)
             .collect::<Result<Vec<_>, _>>()?;
+        let mut jobs = choose_digests(self, context, session_id, jobs).await?;
         self.derive_keys(context, session_id, &mut jobs).await?;
         Ok(jobs)
     }
@@ -267,14 +270,15 @@ impl Replica {
         Ok(barrier.await?.time_ms)
     }
 
-    /// Check a submit, and add it to the common fields.
+    /// Check a submit, and add it to the common fields. The job has the digest of its text, and beside it that of its
+    /// values.
     fn new_job(
         &self,
         context: &RequestContext,
         MarkedSubmit { mut submit, serial }: MarkedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
-    ) -> Result<SubmitJob, Failure> {
+    ) -> Result<(SubmitJob, Vec<u8>), Failure> {
         let limits = &self.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
@@ -287,7 +291,7 @@ impl Replica {
         if serial == Serial::Guessed && self.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
-        let arguments = ExecuteToolRequest {
+        let mut request = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
             metadata: take(&mut submit.metadata),
@@ -298,26 +302,21 @@ impl Replica {
             parameters_if_declared: take(&mut submit.parameters_if_declared),
             ..ExecuteToolRequest::default()
         };
-        let bytes = (arguments.encoded_len() + optional.encoded_len()) as u64;
-        let bytes_max = limits.value_bytes_max;
-        // The log has a little room for names and encryption.
-        if bytes > bytes_max + CALL_EXTRA_BYTES_MAX / 2 {
-            return Err(Rejection::invalid(format!(
-                "the arguments of job {} have {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: pass \
-                 large data by reference, because the log keeps arguments forever",
-                submit.name
-            ))
-            .into());
-        }
+        let bytes = request.encoded_len() + optional.encoded_len();
+        check_arguments_size(&submit.name, bytes, limits.value_bytes_max)?;
         let (name, replace) = (take(&mut submit.name), take(&mut submit.replace));
-        let mut arguments = arguments.encode_to_vec();
-        let mut digest = digest(&arguments, &submit);
-        if !submit.cron.is_empty() {
-            digest = digest_for(&digest, &job.user, &context.origin.principal.name);
-        }
+        let mut arguments = request.encode_to_vec();
+        canonical::rewrite(request.parameters.values_mut());
+        let [digest, value_digest] = [&arguments, &request.encode_to_vec()].map(|arguments| {
+            let digest = digest(arguments, &submit);
+            match submit.cron.is_empty() {
+                true => digest,
+                false => digest_for(&digest, &job.user, &context.origin.principal.name),
+            }
+        });
         // Two encoded messages in a row are read as one.
         arguments.extend(optional.encode_to_vec());
-        Ok(SubmitJob {
+        let job = SubmitJob {
             name,
             replace: if replace {
                 Replace::Always
@@ -344,8 +343,54 @@ impl Replica {
             when_ended: submit.when_ended,
             cron: submit.cron,
             ..job
-        })
+        };
+        Ok((job, value_digest))
     }
+}
+
+/// Give jobs the digests of their values, unless an earlier release has stored the same job with that of its text.
+async fn choose_digests(
+    replica: &Replica,
+    context: &RequestContext,
+    session_id: &str,
+    mut jobs: Vec<(SubmitJob, Vec<u8>)>,
+) -> Result<Vec<SubmitJob>, Failure> {
+    let differs = |(job, by_value): &(SubmitJob, Vec<u8>)| job.digest != *by_value;
+    if jobs.iter().any(differs) && stores_value_digests(replica, context).await {
+        let keeper = match session_id {
+            "" => replica.enter_jobs(context, "").await?,
+            id => id.to_owned(),
+        };
+        for (job, by_value) in &mut jobs {
+            let stored = replica.state.rows().job(&keeper, &job.name)?;
+            if let Some(stored) = stored {
+                let by_text = replica.logged_digest(context, &keeper, job.digest.clone());
+                if submit_digest(&stored.digest) == by_text.await? {
+                    continue;
+                }
+            }
+            job.digest = take(by_value);
+        }
+    }
+    Ok(jobs.into_iter().map(|(job, _)| job).collect())
+}
+
+/// Fails if the arguments of a job have too many bytes for the log.
+pub(crate) fn check_arguments_size(
+    name: &str,
+    bytes: usize,
+    bytes_max: u64,
+) -> Result<(), Rejection> {
+    // The log has a little room for names and encryption.
+    if bytes as u64 <= bytes_max + CALL_EXTRA_BYTES_MAX / 2 {
+        return Ok(());
+    }
+    Err(Rejection::invalid(format!(
+        "the arguments of job {name} have {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: pass \
+         large data by reference, because the log keeps arguments forever"
+    ))
+    .because(Reason::TooLarge)
+    .with_limit("value_bytes_max"))
 }
 
 fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
@@ -366,7 +411,8 @@ fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
         )),
         Some(ms) if ms > ttl_max_ms => Err(Rejection::invalid(format!(
             "the job's timeout is {ms} ms, the limit ttl_max_ms is {ttl_max_ms}; hint: use a shorter one"
-        ))),
+        ))
+        .with_limit("ttl_max_ms")),
         _ => Ok(()),
     }
 }

@@ -39,7 +39,7 @@ impl Replica {
         if request.wait_ms > 0 && read.0.state().is_open() {
             context.check_may_wait()?;
             // Waiting requests must not use up the permits of those that would let their jobs end.
-            let _permit = self.watch_permit()?;
+            let _permit = self.watch_permit(context)?;
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);

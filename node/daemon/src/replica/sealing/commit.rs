@@ -108,7 +108,7 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
 /// Encrypt items.
 fn seal_items(key: &Key, session_id: &str, name: &str, items: ListItems) -> ListItems {
     let aad = item_aad(session_id, name);
-    let sealed = items.json.iter().map(|text| Sealed {
+    let sealed = items.json.into_iter().map(|text| Sealed {
         key_id: key.id().to_string(),
         data: key.seal(&aad, text.as_bytes()),
     });

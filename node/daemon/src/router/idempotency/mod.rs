@@ -69,9 +69,9 @@ fn request_key(key: &str) -> String {
 
 /// The failure of a call whose idempotency key belongs to a different one.
 pub(super) fn key_reused() -> Failure {
-    Failure::Invalid(
+    Failure::key_reused(
         "the idempotency key was already used for a call with another tool or other arguments; hint: use a unique key \
-         for each call".into(),
+         for each call",
     )
 }
 

@@ -10,8 +10,9 @@ use snakepit_proto::session::Submit;
 use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, invalid_data};
+use crate::json::canonical;
 use crate::replica::history::event_at;
-use crate::replica::{JOBS_PREFIX, RequestContext, lasting_hash, submit_of};
+use crate::replica::{JOBS_PREFIX, RequestContext, lasting_hash, stores_value_digests, submit_of};
 use crate::router::Router;
 use crate::router::idempotency::key_reused;
 use crate::router::journal::start_id;
@@ -65,11 +66,11 @@ impl Router {
         context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         context.check_may_wait()?;
-        let _permit = self.replica.watch_permit()?;
+        let _permit = self.replica.watch_permit(context)?;
         let session_id = call.session_id().to_owned();
         let mut submit = submit_of(std::mem::take(&mut call.request), "");
         submit.pool.clone_from(&call.pool);
-        let lasting_name = self.lasting_name(&call, &session_id, &mut submit, context);
+        let lasting_name = self.lasting_name(&call, &session_id, &submit, context);
         let lasting_name = lasting_name.await?;
         let may_exist = lasting_name.is_some();
         let name = lasting_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
@@ -126,7 +127,7 @@ impl Router {
         &self,
         call: &ToolCall,
         session_id: &str,
-        submit: &mut Submit,
+        submit: &Submit,
         context: &RequestContext,
     ) -> Result<Option<String>, Failure> {
         if !call.idempotency_key.is_empty() {
@@ -135,16 +136,27 @@ impl Router {
         if call.request_id.is_empty() {
             return Ok(None);
         }
+        let mut same = submit.clone();
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE];
-        let ids = ids.map(|key| submit.metadata.remove_entry(key));
-        let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
-        submit.metadata.extend(ids.into_iter().flatten());
-        // Names are never sealed, and must not let others test guesses about arguments.
-        let digest = self.replica.logged_digest(context, session_id, digest);
-        let (principal, id) = (&call.principal.name, &call.request_id);
-        let digest = digest.await?;
-        let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
-        Ok(Some(lasting_hash(&parts)))
+        same.metadata.retain(|key, _| !ids.contains(&key.as_str()));
+        let name_of = async |submit: &Submit| {
+            let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
+            // Names are never sealed, and must not let others test guesses about arguments.
+            let digest = self.replica.logged_digest(context, session_id, digest);
+            let (principal, id) = (&call.principal.name, &call.request_id);
+            let digest = digest.await?;
+            let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
+            Ok::<_, Failure>(lasting_hash(&parts))
+        };
+        let by_text = name_of(&same).await?;
+        if self.has_job(call, session_id, &by_text)?
+            || !stores_value_digests(&self.replica, context).await
+        {
+            return Ok(Some(by_text));
+        }
+        canonical::rewrite(same.parameters.values_mut());
+        canonical::rewrite(same.parameters_if_declared.values_mut());
+        name_of(&same).await.map(Some)
     }
 
     /// Runs a call with an idempotency key whose tool may be durable. It does not wait for the tool first, because the log

@@ -341,7 +341,7 @@ fn backoff_ms(first_ms: u64, failures: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use prost_types::Any;
-    use snakepit_machine::wording::NO_SPACE;
+    use snakepit_machine::Reason;
     use snakepit_proto::bridge::ToolError;
 
     use super::*;
@@ -357,8 +357,8 @@ mod tests {
 
     #[test]
     fn full_disks_do_not_replace_a_result() {
-        let refusal = |message| refusal_of_end(&Rejection::exhausted(message).into());
-        assert!(refusal(NO_SPACE).is_none() && refusal("too many jobs").is_some());
+        let refusal = |reason| refusal_of_end(&Rejection::exhausted("").because(reason).into());
+        assert!(refusal(Reason::DiskFull).is_none() && refusal(Reason::Full).is_some());
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl CallRecorder {
             tool_version: clip(tool_version),
             principal: shortened(&call.principal.name),
             request_id: call.request_id.clone(),
-            arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call)),
+            arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call, false)),
             started_ms: started.map_or(0, |since| since.as_millis() as u64),
             ..CallRecord::default()
         };

@@ -40,7 +40,7 @@ pub(super) use self::recorded::{lost, other_attempt};
 pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
 use crate::failure::{ErrorKind, Failure};
 use crate::locks::Locked as _;
-use crate::replica::Replica;
+use crate::replica::{Replica, stores_value_digests};
 
 /// How long a node tries to log the end of a call with an idempotency key, for example while there is no leader. Without
 /// its end, the call counts as lost.
@@ -151,6 +151,10 @@ impl CallJournal {
             deadline.saturating_duration_since(Instant::now())
         });
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
+        let mut context = self.replica.internal_context(&call.principal)?;
+        // Only calls with a key are ever compared.
+        let by_value =
+            !call.idempotency_key.is_empty() && stores_value_digests(&self.replica, &context).await;
         let start = StartCall {
             session_id: call.session_id().to_owned(),
             of_session: call.session_id().to_owned(),
@@ -160,11 +164,10 @@ impl CallJournal {
             tool_version: clip(tool_version),
             idempotency_key: call.idempotency_key.clone(),
             arguments: arguments.unwrap_or_default(),
-            arguments_digest: arguments_digest(call),
+            arguments_digest: arguments_digest(call, by_value),
             deadline_ms: remaining.as_millis() as u64,
             attempt,
         };
-        let mut context = self.replica.internal_context(&call.principal)?;
         let origin = Arc::make_mut(&mut context.origin);
         request_id.clone_into(&mut origin.request_id);
         // This tells `lost_calls` that the start is not of an earlier release.

@@ -78,7 +78,7 @@ async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmen
 }
 
 async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
-    let permit = row_streams::allow(&scope.node)?;
+    let permit = row_streams::allow(&scope)?;
     let (rows, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tokio::task::spawn_blocking(move || {
         // Until the last row is sent, the stream counts as a request and as a reader of rows.

@@ -1,4 +1,4 @@
-use snakepit_machine::{Rejection, RowsExt};
+use snakepit_machine::{Reason, Rejection, RowsExt};
 use snakepit_proto::bridge::{BatchGetVariablesRequest, BatchGetVariablesResponse};
 use snakepit_storage::StateView;
 
@@ -18,7 +18,9 @@ pub(crate) async fn handle(
         return Err(Failure::Rejected(Rejection::invalid(format!(
             "the batch names {} variables, the limit batch_variables_max is {limit}; hint: use several batches",
             request.variable_identifiers.len()
-        ))));
+        ))
+        .because(Reason::TooLarge)
+        .with_limit("batch_variables_max")));
     }
     let session_id = request.session_id.clone();
     replica.use_cache(&mut scope.context, &session_id, request.bypass_cache);
@@ -78,7 +80,7 @@ fn read(
                 "the response has more than {} bytes, the limit message_bytes_max; hint: request less at once",
                 view.message_bytes_max
             );
-            return Err(Failure::Exhausted(message, Some("message_bytes_max")));
+            return Err(Failure::response_too_large(message));
         }
     }
     Ok(response)

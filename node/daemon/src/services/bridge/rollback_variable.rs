@@ -1,8 +1,8 @@
 use snakepit_machine::access::Action;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Commit, ListChange, ListItems, Payload, Rejection, RejectionKind,
-    RollbackVariable, SeenVariable, Value, VariableChange, VariableRow,
+    Answer, Body, ChangeAction, Commit, ListChange, ListItems, Payload, Reason, Rejection,
+    RejectionKind, RollbackVariable, SeenVariable, Value, VariableChange, VariableRow,
 };
 use snakepit_proto::bridge::{self, RollbackVariableRequest, RollbackVariableResponse};
 use snakepit_proto::times;
@@ -154,6 +154,8 @@ impl Reader<'_> {
                 "the rollback of list {} would write more than the limit change_bytes_max, {change_bytes_max} bytes; hint: raise the limit, or fork the session at that point instead",
                 row.name
             ))
+            .because(Reason::TooLarge)
+            .with_limit("change_bytes_max")
         })?;
         Ok(Restore::ListEnd(ListChange {
             remove_last: length - kept,

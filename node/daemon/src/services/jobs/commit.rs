@@ -5,7 +5,7 @@ use snakepit_proto::session::{CommitJobsResponse, CommitRequest};
 
 use crate::failure::Failure;
 use crate::messages::requests;
-use crate::replica::{MarkedSubmit, Serial};
+use crate::replica::{MarkedSubmit, Serial, check_arguments_size};
 use crate::services::sessions::commit::respond;
 use crate::services::{Reply, Scope};
 
@@ -19,6 +19,11 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
         return Err(Failure::Invalid(
             "a request without a session can only submit jobs; hint: name the session, or send only submits".into(),
         ));
+    }
+    for submit in &submits {
+        // Before they are copied.
+        let bytes = submit.parameters.values().map(|any| any.value.len()).sum();
+        check_arguments_size(&submit.name, bytes, replica.settings.limits.value_bytes_max)?;
     }
     replica.check_own_name(context, &session_id, &submits, false)?;
     let marked = scope.node.router.mark_submits(submits.clone(), has_session);

@@ -53,7 +53,7 @@ pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply
     let session_id = request.session_id.clone();
     let list_changes = request.list_changes;
     // Subscribe before reading, so that no change in between is missed.
-    let subscription = Hub::subscribe(&scope.node, &session_id)?;
+    let subscription = Hub::subscribe(&scope, &session_id)?;
     let filter = BTreeSet::from_iter(request.variable_identifiers.iter().cloned());
     let read = scope.read_session(&session_id, move |state, session, view| {
         let (initial, position) = if request.after_position == 0 && request.after_index == 0 {

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::{OwnedSemaphorePermit, broadcast};
+use tokio::sync::broadcast;
 
 use super::change::{self, Change};
 use crate::config::LimitSettings;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
-use crate::services::Node;
+use crate::services::{Node, Scope};
+use crate::shares::Share;
 
 /// Maximum number and total size of the events in one read.
 const READ_EVENTS: usize = 1_024;
@@ -38,7 +39,7 @@ pub(super) struct Subscription {
     /// the log.
     pub(super) changes: broadcast::Receiver<Arc<Change>>,
     /// Held because the number of watches is limited.
-    _permit: OwnedSemaphorePermit,
+    _permit: Share,
 }
 
 impl Drop for Subscription {
@@ -66,9 +67,10 @@ impl Hub {
     }
 
     /// Receive the changes of a session.
-    pub(super) fn subscribe(node: &Arc<Node>, session_id: &str) -> Result<Subscription, Failure> {
+    pub(super) fn subscribe(scope: &Scope, session_id: &str) -> Result<Subscription, Failure> {
+        let node = &scope.node;
         let hub = &node.watches;
-        let permit = node.replica.watch_permit()?;
+        let permit = node.replica.watch_permit(&scope.context)?;
         metrics::gauge!(WATCHES).increment(1);
         let mut inner = hub.inner.locked();
         if !inner.running {

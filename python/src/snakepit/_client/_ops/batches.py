@@ -106,7 +106,9 @@ def read_together(
 
 
 def _too_large(problem: str) -> Exhausted:
-    return Exhausted(f"{problem}; the limit is message_bytes_max", hint="read fewer variables at once")
+    error = Exhausted(f"{problem}; the limit is message_bytes_max", hint="read fewer variables at once")
+    error.reason, error.limit = "too_large", "message_bytes_max"
+    return error
 
 
 def update(

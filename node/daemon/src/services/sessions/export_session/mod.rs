@@ -32,7 +32,7 @@ pub(crate) async fn handle(scope: Scope, request: ExportSessionRequest) -> Reply
         let message = format!(
             "the session does not fit into one message, message_bytes_max is {bytes_max}; hint: use `snakepit session export`"
         );
-        Err(Failure::Exhausted(message, Some("message_bytes_max")))
+        Err(Failure::response_too_large(message))
     };
     let parts = Parts {
         bytes_max,

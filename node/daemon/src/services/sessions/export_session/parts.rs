@@ -19,7 +19,7 @@ pub(crate) async fn handle(
     request: ExportSessionRequest,
 ) -> Reply<ResponseStream<SessionExport>> {
     scope.context.check_session(&request.session_id)?;
-    let permit = row_streams::allow(&scope.node)?;
+    let permit = row_streams::allow(&scope)?;
     let (messages, outgoing) = mpsc::channel(PART_BUFFER);
     tokio::spawn(async move {
         let complete = messages.clone();

@@ -1,0 +1,82 @@
+//! Keeps commands that are too large out of the log. The state machine decides them here instead, on the latest rows and
+//! with the limits of the leader, so their callers get the same outcome as from the log.
+
+use snakepit_machine::{
+    Body, Command, Limits, LogPoint, Origin, Overlay, Stamp, TouchSession, step,
+};
+use snakepit_raft::{Consistency, ProposeError, Proposed};
+
+use crate::failure::Failure;
+use crate::replica::{Replica, RequestContext};
+
+/// What becomes of a command.
+#[allow(clippy::large_enum_variant, reason = "nearly all are the large one")]
+pub(super) enum Screened {
+    /// It goes to the log.
+    Propose(Command),
+    /// It would change nothing, and this is its outcome.
+    Decided(Proposed),
+}
+
+/// Whether a command fits, as far as this node can tell without asking the leader.
+pub(super) fn seems_to_fit(replica: &Replica, body: &Body) -> bool {
+    let own = || replica.settings.limits.machine_limits();
+    body.fits(&replica.group.leader_limits().unwrap_or_else(own))
+}
+
+/// Wait for the latest rows. Returns the cluster's time, and the limits of the leader unless it has just changed.
+pub(super) async fn catch_up(
+    replica: &Replica,
+    context: &RequestContext,
+) -> Result<(u64, Option<Limits>), Failure> {
+    let (group, deadline) = (&replica.group, context.deadline);
+    // Callers that retry a write by themselves expect the errors of a write.
+    let no_leader = || ProposeError::NoLeader { leader: None };
+    let barrier = group.barrier(Consistency::Linearizable, deadline).await;
+    let time_ms = barrier.map_err(|_| no_leader())?.time_ms;
+    if group.leader_limits().is_none() {
+        // Each proposal has the limits. This one changes nothing.
+        let command = Command {
+            origin: Origin::default(),
+            body: Body::TouchSession(TouchSession {
+                session_id: String::new(),
+            }),
+        };
+        let proposed = group.propose(command, deadline).await;
+        let applied = replica.wait_until_applied(context, proposed.map_err(|_| no_leader())?.index);
+        applied.await.map_err(|_| no_leader())?;
+    }
+    Ok((time_ms, group.leader_limits()))
+}
+
+/// Decide a prepared command that does not seem to fit. It still goes to the log if a part of it succeeds.
+pub(super) async fn screen(
+    replica: &Replica,
+    context: &RequestContext,
+    command: Command,
+) -> Result<Screened, Failure> {
+    let (time_ms, limits) = catch_up(replica, context).await?;
+    let Some(limits) = limits.filter(|limits| !command.body.fits(limits)) else {
+        return Ok(Screened::Propose(command));
+    };
+    let version = replica.machine_version().max(command.body.since());
+    let decide = replica.read_blocking(move |state| {
+        let stamp = Stamp {
+            time_ms,
+            version,
+            limits: &limits,
+        };
+        let point = LogPoint { index: 0, term: 0 };
+        let stepped = state.with_view(|rows| step(&mut Overlay::new(rows), point, stamp, &command));
+        Ok(stepped.map(|stepped| (stepped, command)))
+    });
+    let (stepped, command) = decide.await??;
+    Ok(match stepped.events.is_empty() {
+        true => Screened::Decided(Proposed {
+            index: replica.group.applied_index().get(),
+            outcome: stepped.outcome,
+            is_stored: stepped.is_stored,
+        }),
+        false => Screened::Propose(command),
+    })
+}

@@ -177,7 +177,14 @@ impl Caller {
     ) -> Result<T> {
         self.client.headers.remove(headers::CONSISTENCY);
         let (prefix, handle) = (&format!("http:{}", self.unique_name()), &handle);
-        let content = |_| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+        let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
+        let content = |_| {
+            let of = |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+            [
+                of(&message),
+                of(&request_id::by_value(&message, value_bytes_max)),
+            ]
+        };
         let content = &self.key.as_ref().map(content);
         let checked = move |mut scope: Scope, message| async move {
             let id = match content {

@@ -2,7 +2,6 @@
 //!
 //! Ids and names are in the query. In a path, clients and proxies would change those with slashes and dots.
 
-mod array;
 mod caller;
 mod condition;
 mod etag;

@@ -13,7 +13,8 @@ use snakepit_proto::times;
 use snakepit_proto::values::{TYPE_URL_PREFIX, is_raw, without_raw};
 
 use super::problem::Problem;
-use super::{Result, array};
+use super::Result;
+use crate::json::array;
 use crate::failure::{ErrorKind, Failure};
 use crate::json::arguments::parameter;
 use crate::json::blocks::without_markers;

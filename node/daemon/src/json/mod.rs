@@ -1,7 +1,9 @@
 //! The arguments and results of tools as plain JSON, for MCP and the HTTP API.
 
 pub(crate) mod arguments;
+pub(crate) mod array;
 pub(crate) mod blocks;
+pub(crate) mod canonical;
 pub(crate) mod checkers;
 mod digits;
 mod markers;

@@ -26,7 +26,7 @@ use tonic::transport::server::Connected as _;
 use tower::ServiceExt as _;
 
 use super::connection::Connection;
-use super::limit::{Limit, Place};
+use super::limit::Limit;
 use super::{Caller, IDLE_MAX, Remote, STALL_MAX};
 
 /// Time that a client without requests has to confirm the end of its connection. Many read only during a request.
@@ -75,36 +75,28 @@ impl Http2 {
         }
     }
 
-    /// Find a place for a request. `None` if there is none.
+    /// Find a place for a request.
     fn admit(
         &self,
         request: &Request<Incoming>,
         connection: &Remote,
         count: &watch::Sender<usize>,
-    ) -> Option<Running> {
+    ) -> Running {
         let mut remote = connection.clone();
         let is_known = !matches!(remote.caller, Caller::Stranger(_));
         if !is_known && !request.headers().contains_key(header::AUTHORIZATION) {
             // It is answered at once. The place of the connection must go to a token, or the connection is not kept.
             let count = None;
-            return Some(Running { remote, count });
+            return Running { remote, count };
         }
         if *count.borrow() > 0 {
-            remote.place = Arc::new(another_place(&self.limit, is_known)?);
+            // The gate keeps it for its user, or rejects the request.
+            remote.place = Arc::new(self.limit.enter());
         }
         count.send_modify(|count| *count += 1);
         let count = Some(count.clone());
-        Some(Running { remote, count })
+        Running { remote, count }
     }
-}
-
-/// The place that a new connection of this caller would get, if any.
-fn another_place(limit: &Arc<Limit>, is_known: bool) -> Option<Place> {
-    let place = limit.enter()?;
-    if is_known {
-        place.keep();
-    }
-    Some(place)
 }
 
 /// A request, until its response is sent.
@@ -137,10 +129,8 @@ async fn idle(count: &watch::Sender<usize>, time: Duration) {
 async fn respond(
     router: Router,
     mut request: Request<Incoming>,
-    running: Option<Running>,
+    running: Running,
 ) -> Result<Response, h2::Error> {
-    // This tells the client that nothing has happened.
-    let running = running.ok_or(Reason::REFUSED_STREAM)?;
     // HTTP/2 has the host in the URI, but the guards against foreign pages read the header.
     let host = request.uri().authority();
     if let Some(Ok(host)) = host.map(|host| HeaderValue::from_str(host.as_str())) {
@@ -203,7 +193,7 @@ mod tests {
         let send = |stall_max| {
             let (caller, place) = (
                 Caller::Anybody,
-                Arc::new(another_place(&limit, true).unwrap()),
+                Arc::new(limit.enter()),
             );
             count.send_replace(1);
             let (remote, count) = (Remote { caller, place }, Some(count.clone()));
@@ -211,11 +201,10 @@ mod tests {
             in_pieces(body, Running { remote, count }, stall_max)
         };
         let read = send(STALL_MAX);
-        assert!(another_place(&limit, true).is_none());
+        assert_eq!(*count.borrow(), 1);
         assert_eq!(to_bytes(read, 1 << 20).await.unwrap(), vec![7_u8; 1 << 20]);
         let unread = send(Duration::from_millis(1));
         idle(&count, Duration::ZERO).await;
-        assert!(another_place(&limit, true).is_some());
         assert!(to_bytes(unread, 1 << 20).await.is_err());
     }
 }

@@ -12,7 +12,11 @@ use snakepit_proto::session::{self, Change, CommitRequest, Seen, change::Change 
 use snakepit_proto::values;
 
 use crate::failure::Failure;
+use crate::json::array;
+use crate::json::text::Text;
 
+/// Larger arrays in JSON are converted in batches.
+const TREE_BYTES_MAX: usize = 256 << 10;
 /// Maximum length of the line of a program that errors name, in bytes. Longer ones keep their end, which has the number.
 const WRITTEN_AT_BYTES_MAX: usize = 512;
 
@@ -20,7 +24,22 @@ const WRITTEN_AT_BYTES_MAX: usize = 512;
 pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
     let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
     let any = any.ok_or_else(missing)?;
-    values::decode(any, payload).map_err(|error| Rejection::invalid(error.0))
+    match large_array(any).filter(|_| payload.is_empty()) {
+        // No setting allows a larger value.
+        Some(text) => array::parse(text, None, &mut (32 << 20)).map(Value::Array),
+        None => values::decode(any, payload).map_err(|error| Rejection::invalid(error.0)),
+    }
+}
+
+/// The JSON of a tensor or an embedding that is too large to be read as a tree.
+fn large_array(any: &Any) -> Option<Text<'_>> {
+    let opening = match any.type_url.rsplit(['/', '.']).next()? {
+        "tensor" => b'{',
+        "embedding" => b'[',
+        _ => return None,
+    };
+    let is_large = any.value.len() > TREE_BYTES_MAX && any.value[0] == opening;
+    is_large.then(|| Text::parse(&any.value).ok())?
 }
 
 /// Check that a number in a request is not negative.
@@ -111,10 +130,10 @@ fn change(change: Change) -> Result<VariableChange, Rejection> {
     let action = match change.change {
         Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set),
         Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add),
-        Some(Requested::List(list)) => change_list(&list).map(ChangeAction::List),
+        Some(Requested::List(list)) => change_list(list).map(ChangeAction::List),
         Some(Requested::TrimmedList(trimmed)) => {
             let keep_last = trimmed.keep_last;
-            let list = change_list(&trimmed.list.unwrap_or_default());
+            let list = change_list(trimmed.list.unwrap_or_default());
             list.map(|list| ChangeAction::TrimmedList { list, keep_last })
         }
         Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
@@ -150,9 +169,9 @@ fn add(amount: Value) -> Result<ChangeAction, Rejection> {
     }
 }
 
-fn change_list(change: &session::ListChange) -> Result<ListChange, Rejection> {
-    let items = change.items.iter().map(|any| {
-        let value = decode_value(Some(any), &[])?;
+fn change_list(change: session::ListChange) -> Result<ListChange, Rejection> {
+    let items = change.items.into_iter().map(|any| {
+        let value = decode_value(Some(&any), &[])?;
         values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))
     });
     Ok(ListChange {

@@ -29,7 +29,6 @@ use hyper::HeaderMap;
 use snakepit_pool::CallContext;
 use snakepit_pool::Pools;
 use snakepit_proto::headers;
-use tokio::sync::Semaphore;
 
 pub(crate) use self::serve::{Reply, Scope};
 
@@ -40,6 +39,7 @@ use crate::replica::{
     Archive, Capacity, Jobs, Replica, RequestContext, RequestOptions, Subjects, VerifiedUser,
 };
 use crate::router::Router;
+use crate::shares::Shares;
 
 /// Implements all gRPC services.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub struct Node {
     /// Whether the node is stopping, and waits for its calls and jobs.
     pub(crate) is_draining: AtomicBool,
     /// Limits the number of streams that read many rows.
-    row_readers: Arc<Semaphore>,
+    row_readers: Arc<Shares>,
     /// Sends changes of variables to clients.
     watches: watch::Hub,
     activity: activity::Activity,
@@ -83,7 +83,7 @@ impl Node {
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
-            row_readers: Arc::new(Semaphore::new(row_streams::STREAMS_MAX)),
+            row_readers: Shares::new(row_streams::STREAMS_MAX),
             watches,
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use self::ends::JobEnds;
 pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::read::job_state;
-pub(crate) use self::submit::{MarkedSubmit, Serial, submit_of};
+pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};
 pub(crate) use self::wait::response_of;
 use crate::replica::Replica;
 

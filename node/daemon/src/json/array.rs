@@ -1,11 +1,11 @@
-//! Converts an embedding or a tensor in JSON to a raw array. The services would build a tree of all elements first, which
-//! needs thirty times the size of their text.
+//! Converts an embedding or a tensor in JSON to an array. A tree of all elements would need thirty times the size of their
+//! text.
 
 use bytes::Bytes;
 use jsonschema::JsonType;
 use prost_types::Any;
 use serde_json::json;
-use snakepit_machine::{Array, Dtype, Rejection, json};
+use snakepit_machine::{Array, Dtype, Reason, Rejection, json};
 use snakepit_proto::values::TYPE_URL_PREFIX;
 
 use crate::json::text::Text;
@@ -15,12 +15,19 @@ const BATCH: usize = 4_096;
 /// Maximum size of the text of a shape, in bytes.
 const SHAPE_BYTES_MAX: usize = 4_096;
 
-/// A list or a map with `shape` and `data`, and its payload. `room` is what remains of `change_bytes_max`.
-pub(super) fn raw(
-    value: Text<'_>,
-    dtype: Option<&str>,
-    room: &mut u64,
-) -> Result<(Any, Bytes), Rejection> {
+/// Like [`parse`], but returns a raw value and its payload.
+pub(crate) fn raw(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<(Any, Bytes), Rejection> {
+    let Array { dtype, shape, data } = parse(value, dtype, room)?;
+    let description = json!({"binary_format": "raw", "dtype": dtype.name(), "shape": shape});
+    let any = Any {
+        type_url: format!("{TYPE_URL_PREFIX}tensor.binary"),
+        value: description.to_string().into_bytes(),
+    };
+    Ok((any, data.into()))
+}
+
+/// Read a list, or a map with `shape` and `data`. `room` is what remains of `change_bytes_max`.
+pub(crate) fn parse(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<Array, Rejection> {
     let invalid = |problem: &str| {
         Rejection::invalid(format!(
             "the array is not valid: {problem:.200}; hint: send value, type and dtype as a read returned them"
@@ -59,6 +66,8 @@ pub(super) fn raw(
         Rejection::invalid(
             "the arrays in the request are larger than limits.change_bytes_max; hint: send less",
         )
+        .because(Reason::TooLarge)
+        .with_limit("change_bytes_max")
     })?;
     let (mut payload, name) = (Vec::with_capacity(bytes), dtype.name());
     while payload.len() < bytes {
@@ -73,12 +82,7 @@ pub(super) fn raw(
     }
     let shape: Vec<u64> =
         serde_json::from_str(&shape).map_err(|_| invalid("its shape is not a list of lengths"))?;
-    let description = json!({"binary_format": "raw", "dtype": name, "shape": shape});
-    let any = Any {
-        type_url: format!("{TYPE_URL_PREFIX}tensor.binary"),
-        value: description.to_string().into_bytes(),
-    };
-    Ok((any, payload.into()))
+    Array::new(dtype, shape, payload).map_err(|problem| invalid(&problem))
 }
 
 #[cfg(test)]

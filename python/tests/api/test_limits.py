@@ -74,7 +74,8 @@ LARGE = {
 }
 
 
-@pytest.mark.parametrize("session", ["s", "sealed:s"])
+# Later cases can reuse memory that the node has freed, so the most expensive one comes first.
+@pytest.mark.parametrize("session", ["sealed:s", "s"])
 @pytest.mark.parametrize("name", LARGE)
 def test_a_large_request_is_rejected_first(capped, name, session):
     line, make, limit = LARGE[name]

@@ -153,7 +153,9 @@ fn add(amount: Value) -> Result<ChangeAction, Rejection> {
 fn change_list(change: session::ListChange) -> Result<ListChange, Rejection> {
     let items = change.items.into_iter().map(|any| {
         let value = decode_value(Some(&any), &[])?;
-        values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))
+        let text = values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))?;
+        // Its buffer can be twice as large, which adds up over many items.
+        Ok(String::from(text.as_str()))
     });
     Ok(ListChange {
         remove_last: change.remove_last,

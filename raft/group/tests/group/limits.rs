@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use snakepit_machine::{Body, DeleteSession, RejectionKind};
+use snakepit_machine::{Body, DeleteSession, Reason, RejectionKind};
 use snakepit_raft::{ProposeError, RaftOptions};
 
 use crate::cluster::*;
@@ -78,4 +78,15 @@ async fn full_disks_refuse_no_deletion() {
         is_over.store(true, Ordering::Relaxed);
     };
     futures_util::future::join(writers, deletions).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_gets_the_reason_of_a_rejection() {
+    let cluster = Cluster::form(options()).await;
+    let follower = cluster.follower().await;
+    // The text names no setting, so the reason cannot come from there.
+    let long = command("", create(&"s".repeat(300)));
+    let proposed = cluster.propose(follower, long).await.unwrap();
+    let details = proposed.outcome.unwrap_err().details();
+    assert_eq!(details.reason, Some(Reason::TooLarge));
 }

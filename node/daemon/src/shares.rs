@@ -36,6 +36,11 @@ impl Shares {
         Self::with_reserve(max, max.div_ceil(8))
     }
 
+    /// The number of places that all users hold.
+    pub(crate) fn held(&self) -> usize {
+        self.held.locked().total
+    }
+
     pub(crate) fn with_reserve(max: usize, reserve: usize) -> Arc<Self> {
         let held = Mutex::default();
         Arc::new(Self { max, reserve, held })

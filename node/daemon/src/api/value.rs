@@ -12,11 +12,11 @@ use snakepit_machine::special_number;
 use snakepit_proto::times;
 use snakepit_proto::values::{TYPE_URL_PREFIX, is_raw, without_raw};
 
-use super::problem::Problem;
 use super::Result;
-use crate::json::array;
+use super::problem::Problem;
 use crate::failure::{ErrorKind, Failure};
 use crate::json::arguments::parameter;
+use crate::json::array;
 use crate::json::blocks::without_markers;
 use crate::json::results::value_text;
 use crate::json::text::Text;

@@ -16,7 +16,11 @@ const BATCH: usize = 4_096;
 const SHAPE_BYTES_MAX: usize = 4_096;
 
 /// Like [`parse`], but returns a raw value and its payload.
-pub(crate) fn raw(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<(Any, Bytes), Rejection> {
+pub(crate) fn raw(
+    value: Text<'_>,
+    dtype: Option<&str>,
+    room: &mut u64,
+) -> Result<(Any, Bytes), Rejection> {
     let Array { dtype, shape, data } = parse(value, dtype, room)?;
     let description = json!({"binary_format": "raw", "dtype": dtype.name(), "shape": shape});
     let any = Any {
@@ -27,7 +31,11 @@ pub(crate) fn raw(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Resul
 }
 
 /// Read a list, or a map with `shape` and `data`. `room` is what remains of `change_bytes_max`.
-pub(crate) fn parse(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<Array, Rejection> {
+pub(crate) fn parse(
+    value: Text<'_>,
+    dtype: Option<&str>,
+    room: &mut u64,
+) -> Result<Array, Rejection> {
     let invalid = |problem: &str| {
         Rejection::invalid(format!(
             "the array is not valid: {problem:.200}; hint: send value, type and dtype as a read returned them"

@@ -26,12 +26,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// `keeps_place`: the caller needs no token, so the connection need not make room for another one.
-    pub(super) fn new(
-        stream: Socket,
-        caller: Caller,
-        place: Place,
-        keeps_place: bool,
-    ) -> Self {
+    pub(super) fn new(stream: Socket, caller: Caller, place: Place, keeps_place: bool) -> Self {
         if keeps_place {
             // If there are too many, the gate tries again with the first request, which may have a token.
             place.keep("");

@@ -191,10 +191,7 @@ mod tests {
     async fn a_response_that_is_not_read_breaks_and_frees_its_place() {
         let (limit, count) = (Limit::new(1), watch::Sender::new(0));
         let send = |stall_max| {
-            let (caller, place) = (
-                Caller::Anybody,
-                Arc::new(limit.enter()),
-            );
+            let (caller, place) = (Caller::Anybody, Arc::new(limit.enter()));
             count.send_replace(1);
             let (remote, count) = (Remote { caller, place }, Some(count.clone()));
             let body = Body::from(vec![7_u8; 1 << 20]);

@@ -66,7 +66,7 @@ impl Capacity {
         let limits = &replica.settings.limits;
         let nodes = replica.group.status().members.len();
         let jobs = self.sample.locked().session_jobs;
-        let watches = limits.watches_max - replica.watch_permits.available_permits();
+        let watches = replica.watch_permits.held();
         let all = [
             ("sessions", head.sessions, limits.sessions_max),
             ("subjects", head.subjects, limits.subjects_max),

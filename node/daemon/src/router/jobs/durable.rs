@@ -150,12 +150,13 @@ impl DurableCalls {
         }
         let mut same = submit.clone();
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE];
-        same.metadata.retain(|key, _| !ids.contains(&key.as_str()) && !key.starts_with("dtypes:"));
+        same.metadata
+            .retain(|key, _| !ids.contains(&key.as_str()) && !key.starts_with("dtypes:"));
         let name_of = async |submit: &Submit| {
             let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
             // Names are never sealed, and must not let others test guesses about arguments.
             let sealer = self.replica.sealer();
-let digest = sealer.logged_digest(context, session_id, digest);
+            let digest = sealer.logged_digest(context, session_id, digest);
             let (principal, id) = (&call.principal.name, &call.request_id);
             let digest = digest.await?;
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];

@@ -27,7 +27,11 @@ pub(crate) async fn handle(scope: Scope, mut request: CommitRequest) -> Reply<Co
         check_arguments_size(&submit.name, bytes, replica.settings.limits.value_bytes_max)?;
     }
     jobs.check_own_name(context, &session_id, &submits, false)?;
-    let marked = scope.node.router.job_tools.mark_submits(submits.clone(), has_session);
+    let marked = scope
+        .node
+        .router
+        .job_tools
+        .mark_submits(submits.clone(), has_session);
     let submits = match marked.await {
         Ok(marked) => marked,
         Err(refusal) => {

@@ -23,11 +23,12 @@ struct Held {
     by_user: BTreeMap<String, usize>,
 }
 
-/// One place, until it is dropped.
+/// Places of one user, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
     shares: Arc<Shares>,
     pub(crate) user: String,
+    places: usize,
 }
 
 impl Shares {
@@ -43,24 +44,42 @@ impl Shares {
 
     /// A place for a user, if there is one. All callers without a user share the empty name.
     pub(crate) fn take(self: &Arc<Self>, user: &str) -> Option<Share> {
-        let mut held = self.held.locked();
-        let own = held.by_user.get(user).copied().unwrap_or(0);
-        if held.total >= self.max && held.total + own >= self.max + self.reserve {
-            return None;
+        let mut share = self.empty_share(user);
+        share.grow(1).then_some(share)
+    }
+
+    pub(crate) fn empty_share(self: &Arc<Self>, user: &str) -> Share {
+        Share {
+            shares: self.clone(),
+            user: user.to_owned(),
+            places: 0,
         }
-        held.total += 1;
-        held.by_user.insert(user.to_owned(), own + 1);
-        let (shares, user) = (self.clone(), user.to_owned());
-        Some(Share { shares, user })
+    }
+}
+
+impl Share {
+    /// Take more places. Returns false if the user cannot have them all.
+    pub(crate) fn grow(&mut self, places: usize) -> bool {
+        let Shares { max, reserve, held } = &*self.shares;
+        let mut held = held.locked();
+        let own = held.by_user.get(&self.user).copied().unwrap_or(0);
+        let total = held.total + places;
+        if total > *max && total + own > max + reserve {
+            return false;
+        }
+        held.total = total;
+        held.by_user.insert(self.user.clone(), own + places);
+        self.places += places;
+        true
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
         let mut held = self.shares.held.locked();
-        held.total -= 1;
+        held.total -= self.places;
         match held.by_user.get_mut(&self.user) {
-            Some(own @ 2..) => *own -= 1,
+            Some(own) if *own > self.places => *own -= self.places,
             _ => _ = held.by_user.remove(&self.user),
         }
     }
@@ -82,5 +101,7 @@ mod tests {
         assert!(shares.held.locked().by_user.is_empty());
         assert_eq!(take_all("bob").len(), 64);
         assert!(Shares::new(0).take("ann").is_none());
+        let [mut ann, mut bob] = ["ann", "bob"].map(|user| shares.empty_share(user));
+        assert!(!ann.grow(73) && ann.grow(60) && !ann.grow(5) && bob.grow(5));
     }
 }

@@ -203,6 +203,16 @@ impl Gate {
         }
     }
 
+    /// Count the body of a request for its user, until it is received.
+    fn count(&self, request: Request<Body>, user: &str) -> Request<Body> {
+        match &self.receive_limit {
+            Some(limit) if !REQUEST_STREAMS.contains(&request.uri().path()) => {
+                request.map(|body| limit.count(body, user))
+            }
+            _ => request,
+        }
+    }
+
     fn refuse(&self, path: &str, status: Status) -> Response<Body> {
         self.refusals.report(path, &status);
         status.into_http()
@@ -280,12 +290,6 @@ where
                 return Either::Left(Either::Left(ready(Ok(response))));
             }
         };
-        let mut request = match &gate.receive_limit {
-            Some(limit) if !REQUEST_STREAMS.contains(&request.uri().path()) => {
-                request.map(|body| limit.count(body))
-            }
-            _ => request,
-        };
         if token.is_none() && gate.users.is_some() && has_node_key(&request) {
             request.extensions_mut().insert(NODE_KEY_USER.clone());
         }
@@ -298,7 +302,7 @@ where
                 let served = serve_user(gate.clone(), users, inner, request, (token, permission));
                 Either::Right(Box::pin(served))
             }
-            _ => Either::Left(Either::Right(self.inner.call(request))),
+            _ => Either::Left(Either::Right(self.inner.call(gate.count(request, "")))),
         }
     }
 }
@@ -342,6 +346,7 @@ where
     {
         return Ok(no_grpc_connection().into_http());
     }
+    request = gate.count(request, &user.name);
     let mut end = users.end(token, permission, user.clone());
     if REQUEST_STREAMS.contains(&request.uri().path()) {
         // Otherwise, the caller could send more after its response has ended.

@@ -3,7 +3,6 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use http_body::{Frame, SizeHint};
@@ -12,36 +11,37 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 
 use crate::failure::Failure;
+use crate::shares::{Share, Shares};
 
 /// The total size of all bodies that are being received, and its limit.
 #[derive(Debug)]
 pub(super) struct ReceiveLimit {
-    bytes: AtomicUsize,
+    bytes: Arc<Shares>,
     bytes_max: usize,
 }
 
 impl ReceiveLimit {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            bytes: AtomicUsize::new(0),
+            bytes: Shares::new(bytes_max),
             bytes_max,
         })
     }
 
     /// Count a body until it is dropped: when its message is complete, or when the caller has disconnected.
-    pub(super) fn count(self: &Arc<Self>, body: Body) -> Body {
+    pub(super) fn count(&self, body: Body, user: &str) -> Body {
         Body::new(CountedBody {
             body,
-            bytes: 0,
-            limit: self.clone(),
+            bytes: self.bytes.empty_share(user),
+            bytes_max: self.bytes_max,
         })
     }
 }
 
 struct CountedBody {
     body: Body,
-    bytes: usize,
-    limit: Arc<ReceiveLimit>,
+    bytes: Share,
+    bytes_max: usize,
 }
 
 impl http_body::Body for CountedBody {
@@ -55,17 +55,14 @@ impl http_body::Body for CountedBody {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
+            && !self.bytes.grow(data.len())
         {
-            self.bytes += data.len();
-            let before = self.limit.bytes.fetch_add(data.len(), Ordering::Relaxed);
-            if before + data.len() > self.limit.bytes_max {
-                let message = format!(
-                    "incomplete requests exceed limits.received_bytes_max, {} bytes; hint: back off and retry",
-                    self.limit.bytes_max
-                );
-                let failure = Failure::Exhausted(message, Some("received_bytes_max"));
-                return Poll::Ready(Some(Err(failure.into_status())));
-            }
+            let message = format!(
+                "incomplete requests exceed limits.received_bytes_max, {} bytes; hint: back off and retry",
+                self.bytes_max
+            );
+            let failure = Failure::Exhausted(message, Some("received_bytes_max"));
+            return Poll::Ready(Some(Err(failure.into_status())));
         }
         Poll::Ready(frame)
     }
@@ -76,11 +73,5 @@ impl http_body::Body for CountedBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-impl Drop for CountedBody {
-    fn drop(&mut self) {
-        self.limit.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

@@ -128,7 +128,7 @@ impl WebGate {
 
     /// Count a body as being received, until it is dropped.
     pub(super) fn count(&self, body: axum::body::Body) -> axum::body::Body {
-        axum::body::Body::new(self.receive_limit.count(Body::new(body)))
+        axum::body::Body::new(self.receive_limit.count(Body::new(body), ""))
     }
 }
 

@@ -80,10 +80,11 @@ impl Api {
             added.insert(headers::HISTORY, history);
         }
         let (route, query) = route::find(&ROUTES, &head, added)?;
+        let user = visitor.name().to_owned();
         let client = WebClient::new(self.node.clone(), visitor, &head.headers);
         let admission = client.admit(route.method).await?;
         route.check_headers(&head.headers)?;
-        let body = self.gate.read_body(body, &replica.settings.limits).await;
+        let body = self.gate.read_body(body, &user, &replica.settings.limits).await;
         let body = body.map_err(|(code, status)| Problem::from(status).with_status(code))?;
         let caller = Caller::new(self, client, admission.user, route.method, head)?;
         route.serve(caller, &query, body, admission.end)?.await

@@ -43,7 +43,8 @@ pub(crate) struct Visitor(Proof);
 enum Proof {
     /// The connection says that the sender may do everything.
     Connection(Option<Arc<VerifiedUser>>),
-    Token(Arc<Users>, TokenHash),
+    /// With the name of its user.
+    Token(Arc<Users>, TokenHash, String),
 }
 
 /// The permission to use a method.
@@ -107,7 +108,7 @@ impl WebGate {
             let user = users.find(token, Permission::Nothing).await?;
             let end = users.end(token, Permission::Nothing, user.clone());
             keep_connection(remote, &user.name, end)?;
-            return Ok(Visitor(Proof::Token(users.clone(), token)));
+            return Ok(Visitor(Proof::Token(users.clone(), token, user.name.clone())));
         }
         if let Some(reason) = foreign_pages::sign(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));
@@ -127,8 +128,8 @@ impl WebGate {
     }
 
     /// Count a body as being received, until it is dropped.
-    pub(super) fn count(&self, body: axum::body::Body) -> axum::body::Body {
-        axum::body::Body::new(self.receive_limit.count(Body::new(body), ""))
+    pub(super) fn count(&self, body: axum::body::Body, user: &str) -> axum::body::Body {
+        axum::body::Body::new(self.receive_limit.count(Body::new(body), user))
     }
 }
 
@@ -146,6 +147,14 @@ fn keep_connection(
 }
 
 impl Visitor {
+    /// The user whose share of the node's limits the request takes; empty without a token.
+    pub(crate) fn name(&self) -> &str {
+        match &self.0 {
+            Proof::Token(_, _, name) => name,
+            Proof::Connection(_) => "",
+        }
+    }
+
     /// Whether the sender may do everything without a token.
     pub(crate) fn is_trusted(&self) -> bool {
         matches!(self.0, Proof::Connection(_))
@@ -162,7 +171,7 @@ impl Visitor {
                 let (user, end) = (user.clone(), Box::pin(pending()));
                 return Ok(Admission { user, end });
             }
-            Proof::Token(users, token) => (users, *token),
+            Proof::Token(users, token, _) => (users, *token),
         };
         let path = format!("/{service}/{method}");
         let permission = required_permission(&path);

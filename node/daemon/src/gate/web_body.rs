@@ -24,6 +24,7 @@ impl WebGate {
     pub(crate) async fn read_body(
         &self,
         body: Body,
+        user: &str,
         limits: &LimitSettings,
     ) -> Result<Bytes, Refusal> {
         let bytes_max = limits.message_bytes_max;
@@ -31,7 +32,7 @@ impl WebGate {
             return Err(too_large(bytes_max));
         }
         let silence_max = Duration::from_millis(limits.request_timeout_ms);
-        read(self.count(body), bytes_max, silence_max).await
+        read(self.count(body, user), bytes_max, silence_max).await
     }
 }
 
@@ -108,7 +109,7 @@ mod tests {
             Ok::<_, Infallible>(vec![b' '; bytes])
         });
         let gate = WebGate::new(settings, None);
-        let read = gate.read_body(Body::from_stream(body), &settings.limits);
+        let read = gate.read_body(Body::from_stream(body), "", &settings.limits);
         read.await.map_or_else(|(code, _)| code, |_| StatusCode::OK)
     }
 

@@ -12,7 +12,7 @@ use crate::locks::Locked as _;
 use crate::shares::{Share, Shares};
 
 /// A listener can exceed its limit by an eighth, but at most by this, for other users, and again for unknown callers.
-pub(crate) const RESERVE_MAX: usize = 64;
+const RESERVE_MAX: usize = 64;
 
 /// Counts the connections of a listener.
 #[derive(Debug)]

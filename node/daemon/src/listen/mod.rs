@@ -22,7 +22,6 @@ use std::time::Duration;
 pub(crate) use caller::{Caller, Remote, Stranger};
 pub(crate) use certificates::Certificates;
 pub(crate) use http::serve_http;
-pub(crate) use limit::RESERVE_MAX;
 pub(crate) use listener::{Listener, Listeners};
 pub use local_user::user_of_own_connection;
 pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};

@@ -84,7 +84,7 @@ impl Endpoint {
     }
 
     /// Read the body of a request that has passed the gate.
-    async fn receive(&self, head: &Parts, body: Body) -> Result<Bytes, Fault> {
+    async fn receive(&self, head: &Parts, body: Body, user: &str) -> Result<Bytes, Fault> {
         let content_type = head.headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok()?.split(';').next());
         if !content_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
@@ -93,7 +93,7 @@ impl Endpoint {
             return Err(Fault::request(StatusCode::FORBIDDEN, reason));
         }
         let limits = &self.node.replica.settings.limits;
-        let body = self.gate.read_body(body, limits).await;
+        let body = self.gate.read_body(body, user, limits).await;
         body.map_err(|(code, status)| Fault::request(code, status.message()))
     }
 
@@ -249,7 +249,7 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
             };
         }
     };
-    let received = endpoint.receive(&head, body).await;
+    let received = endpoint.receive(&head, body, visitor.name()).await;
     match received.and_then(|body| Messages::parse(&body, &head.headers)) {
         Ok(Messages::One(message)) => endpoint.serve_one(&head.headers, visitor, *message).await,
         Ok(Messages::Batch(messages)) => {

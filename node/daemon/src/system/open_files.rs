@@ -4,10 +4,10 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Settings;
-use crate::listen::RESERVE_MAX;
 
 /// Files that a node needs itself: tables and logs of RocksDB, archived events, workers, and connections to other nodes.
-/// If the limit is low, the node keeps half of the files.
+/// If the limit is low, the node keeps half of the files. That covers the reserves of the listeners too, which take an eighth at
+/// most, because RocksDB takes only a quarter.
 const OWN_FILES: usize = 2_048;
 /// The HTTP listener gets this part of the files for connections.
 const HTTP_DIVISOR: usize = 8;
@@ -33,8 +33,6 @@ pub(crate) fn raise_limit() -> usize {
 pub(crate) fn limit_connections(settings: &mut Settings, files_max: usize) {
     let limits = &mut settings.limits;
     let available = files_max - OWN_FILES.min(files_max / 2);
-    // Three listeners have two reserves each, of an eighth of their limits at most.
-    let available = available - (6 * RESERVE_MAX).min(available / 5);
     let http = limits.http_connections_max.min(available / HTTP_DIVISOR);
     limits.web_connections_max = limits.web_connections_max.min(available / WEB_DIVISOR);
     let web = settings

@@ -84,7 +84,10 @@ impl Api {
         let client = WebClient::new(self.node.clone(), visitor, &head.headers);
         let admission = client.admit(route.method).await?;
         route.check_headers(&head.headers)?;
-        let body = self.gate.read_body(body, &user, &replica.settings.limits).await;
+        let body = self
+            .gate
+            .read_body(body, &user, &replica.settings.limits)
+            .await;
         let body = body.map_err(|(code, status)| Problem::from(status).with_status(code))?;
         let caller = Caller::new(self, client, admission.user, route.method, head)?;
         route.serve(caller, &query, body, admission.end)?.await

@@ -108,7 +108,11 @@ impl WebGate {
             let user = users.find(token, Permission::Nothing).await?;
             let end = users.end(token, Permission::Nothing, user.clone());
             keep_connection(remote, &user.name, end)?;
-            return Ok(Visitor(Proof::Token(users.clone(), token, user.name.clone())));
+            return Ok(Visitor(Proof::Token(
+                users.clone(),
+                token,
+                user.name.clone(),
+            )));
         }
         if let Some(reason) = foreign_pages::sign(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));

@@ -10,7 +10,7 @@ use snakepit_pool::{Affinity, Busy, Load, ToolCall};
 pub(crate) const BOUNCES_MAX: usize = 2;
 
 /// About the time that the way to another node and back takes under load.
-const HOP: Duration = Duration::from_millis(2);
+pub(super) const HOP: Duration = Duration::from_millis(2);
 
 /// The earlier attempts of a call.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn node(load: &Load) -> Self {
+    pub(super) fn node(load: &Load) -> Self {
         Self {
             node: Some(load.node),
             pool: load.pool.clone(),
@@ -244,7 +244,7 @@ fn node_of_unknown_pool(directory: &impl WorkerDirectory, pool: &str) -> Option<
 }
 
 /// Lets the call return from a node where it would wait while another node seems to have a free slot.
-fn allow_return(mut target: Target, loads: &[Load], history: &History) -> Target {
+pub(super) fn allow_return(mut target: Target, loads: &[Load], history: &History) -> Target {
     let may_bounce = history.bounces < BOUNCES_MAX;
     let has_several_nodes = || loads.iter().any(|load| load.node != loads[0].node);
     target.may_move = may_bounce || (!history.is_overdue && has_several_nodes());
@@ -274,7 +274,7 @@ fn compare_room(one: &Load, other: &Load) -> Ordering {
         .then_with(|| waiting(other).cmp(&waiting(one)))
 }
 
-fn weight(session_id: &str, worker: &str) -> u64 {
+pub(super) fn weight(session_id: &str, worker: &str) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(session_id.len() as u64).to_le_bytes());
     hasher.update(session_id.as_bytes());

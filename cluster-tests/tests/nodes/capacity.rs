@@ -59,9 +59,9 @@ async fn a_limit_is_reported_before_it_is_reached() {
     assert_eq!(nodes[0]["limits"]["sessions"], sessions);
     assert!(nodes[0]["disk_used_bytes"]["events"].as_u64().unwrap() > 0);
 
-    // The remedy in the hint.
+    // The remedy in the hint. It spares the sessions with jobs.
     fail(cluster.command(&["session", "rm", "a", "--idle", "1h"]), 2);
-    for (idle, deleted) in [("1h", json!([])), ("1ms", json!(["a", "b", "c", "d"]))] {
+    for (idle, deleted) in [("1h", json!([])), ("1ms", json!(["c", "d"]))] {
         let (result, _) = cluster.succeed(&["session", "rm", "--matching", "*", "--idle", idle]);
         assert_eq!(result["deleted"], deleted);
     }

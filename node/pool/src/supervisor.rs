@@ -70,10 +70,8 @@ enum WorkerExit {
     Replaced(Box<RunningWorker>),
     /// Drained or killed on request. The next worker starts at once.
     Deliberate,
-    /// Ended unexpectedly, after this uptime.
-    Crashed(Duration),
-    /// Ended unexpectedly during a job. Lost jobs back off themselves, so calls need not wait for the next worker.
-    CrashedInJob,
+    /// Ended unexpectedly.
+    Crashed { uptime: Duration, had_jobs: bool },
 }
 
 impl Pool {
@@ -94,8 +92,8 @@ impl Pool {
             let mut pause = Duration::ZERO;
             match self.serve(&child, worker, &replaced).await {
                 WorkerExit::Replaced(worker) => successor = Some(worker),
-                WorkerExit::Deliberate | WorkerExit::CrashedInJob => crashes = 0,
-                WorkerExit::Crashed(uptime) => {
+                WorkerExit::Deliberate => crashes = 0,
+                WorkerExit::Crashed { uptime, had_jobs } => {
                     let settings = self.settings();
                     let backoff_max = Duration::from_millis(settings.backoff_max_ms);
                     let was_stable = uptime >= backoff_max.min(STABLE_UPTIME);
@@ -105,6 +103,10 @@ impl Pool {
                         crashes.saturating_add(1)
                     };
                     pause = pause_after(crashes, &settings);
+                    if had_jobs {
+                        // Lost jobs back off themselves, and calls must not wait for them.
+                        pause = pause.min(STABLE_UPTIME);
+                    }
                 }
             }
             if child.stop.is_cancelled() {
@@ -303,10 +305,7 @@ impl Pool {
                 tracing::warn!(worker = id, pool, "worker crashed: {problem}");
                 events::worker_crash(pool, calls_lost, id, &problem.reason);
                 self.record_crash(child, id, reason);
-                match had_jobs {
-                    true => WorkerExit::CrashedInJob,
-                    false => WorkerExit::Crashed(uptime),
-                }
+                WorkerExit::Crashed { uptime, had_jobs }
             }
             _ => WorkerExit::Deliberate,
         };

@@ -40,7 +40,7 @@ impl Pool {
     fn kill_silent(&self) {
         let mut state = self.state();
         for (worker, silence) in state.silent_workers(Instant::now()) {
-            if worker.has_stuck_call() {
+            if worker.is_frozen {
                 worker.connection.kill(KillReason::Stuck);
                 continue;
             }

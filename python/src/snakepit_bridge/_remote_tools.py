@@ -12,6 +12,7 @@ from snakepit._values import _argument_types
 from snakepit_bridge import _calls, _errors, _wire
 
 # Metadata that applies only to the caller's own call, and not to the calls that its tool makes.
+_ARGUMENT_NOTES = ("binary_format:", _argument_types.PREFIX, _argument_types.DTYPES_PREFIX)
 _CALL_ONLY: Final = frozenset(("timeout_ms", "thread_sensitive", "idempotent"))
 CORRELATION_ID: Final = "correlation_id"
 
@@ -49,7 +50,7 @@ class RemoteTools(Mapping[str, RemoteTool]):
         self._metadata = {
             key: value
             for key, value in request_metadata.items()
-            if key not in _CALL_ONLY and not key.startswith(("binary_format:", _argument_types.PREFIX))
+            if key not in _CALL_ONLY and not key.startswith(_ARGUMENT_NOTES)
         }
         self._cached: dict[str, RemoteTool] | None = None
 

@@ -1,5 +1,5 @@
 //! One spelling for equal JSON, so that the digests of two requests are equal if their values are: no white space, sorted
-//! keys, and only the necessary escapes. Numbers keep their text, because tools tell `1` from `1.0`.
+//! keys, only the necessary escapes, and one notation for floats. Integers stay, because tools tell `1` from `1.0`.
 //!
 //! The log keeps such digests, so this form must stay the same in all releases.
 
@@ -66,9 +66,18 @@ fn write(value: Text<'_>, depth: usize, output: &mut Vec<u8>) -> Option<()> {
         JsonType::String if value.as_str().contains('\\') => {
             serde_json::to_writer(output, &value.string()?).ok()?;
         }
-        _ => output.extend_from_slice(value.as_str().as_bytes()),
+        _ => match float(value.as_str()) {
+            Some(number) => output.extend(format!("{number:e}").bytes()),
+            None => output.extend_from_slice(value.as_str().as_bytes()),
+        },
     }
     Some(())
+}
+
+/// The value of a number with a fraction or an exponent.
+fn float(text: &str) -> Option<f64> {
+    let number: f64 = text.parse().ok()?;
+    (text.contains(['.', 'e', 'E']) && number.is_finite()).then_some(number)
 }
 
 #[cfg(test)]
@@ -77,8 +86,8 @@ mod tests {
 
     #[test]
     fn equal_json_has_one_form_in_all_releases() {
-        let canonical = r#"{"":[],"a":[1,1.0,{"x":null,"y":"é/😀\n\u0001\""}],"b":{}}"#;
-        let other = r#" { "\u0062": { }, "a": [ 1, 1.0,
+        let canonical = r#"{"":[],"a":[1,1e0,1.5e-7,{"x":null,"y":"é/😀\n\u0001\""}],"b":{}}"#;
+        let other = r#" { "\u0062": { }, "a": [ 1, 1.0, 0.000000150,
             {"y": "\u00e9\/\ud83d\ude00\u000A\u0001\u0022", "x": null} ], "": [ ] } "#;
         for json in [canonical, other] {
             assert_eq!(text(json.as_bytes()).unwrap(), canonical.as_bytes());

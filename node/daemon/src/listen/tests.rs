@@ -232,9 +232,11 @@ async fn http2_has_the_host_the_limit_and_the_stop_of_http1() {
         let (response, body) = client.send_request(request, false).unwrap();
         response.await.map(|response| (response, body))
     };
-    let running = [send().await.unwrap(), send().await.unwrap()];
-    let refused = send().await.unwrap_err();
-    assert_eq!(refused.reason(), Some(h2::Reason::REFUSED_STREAM));
+    let first = send().await.unwrap();
+    // No gate keeps the places of further requests here, so the oldest one makes room when the limit is reached.
+    let (mut oldest, _body) = send().await.unwrap();
+    let running = [first, send().await.unwrap()];
+    assert!(oldest.body_mut().data().await.unwrap().is_err());
     stop.cancel();
     for (mut response, mut body) in running {
         assert_eq!(response.headers()["host"], "page.example:1");

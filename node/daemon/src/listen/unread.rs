@@ -12,11 +12,14 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http_body::{Body as _, Frame, SizeHint};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Maximum time for discarding one body, and maximum silence during it.
 const DISCARD_MAX: Duration = Duration::from_secs(30);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Limits the number of bodies that are being discarded. One HTTP/2 connection of a stranger can have many.
+static DISCARDS: Semaphore = Semaphore::const_new(1_024);
 
 /// The same request, with a body that is read to its end after it is dropped.
 pub(super) async fn discard_later(request: Request) -> Request {
@@ -54,10 +57,12 @@ impl http_body::Body for Discarded {
 impl Drop for Discarded {
     fn drop(&mut self) {
         if self.is_arriving
+            && let Ok(permit) = DISCARDS.try_acquire()
             && let Ok(runtime) = Handle::try_current()
         {
             let mut rest = std::mem::take(&mut self.body).into_data_stream();
             let discard = async move {
+                let _permit = permit;
                 while let Ok(Some(Ok(_))) = timeout(SILENCE_MAX, rest.next()).await {}
             };
             runtime.spawn(async move { timeout(DISCARD_MAX, discard).await });

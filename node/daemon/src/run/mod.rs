@@ -10,6 +10,8 @@ mod joining;
 mod servers;
 
 use std::fmt::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -318,7 +320,11 @@ fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
-    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::None {
+    // An archive on another disk would free nothing here, and other nodes may be writing to it.
+    let device = |path: &Path| std::fs::metadata(path).map(|it| it.dev()).ok();
+    let is_elsewhere =
+        device(&settings.audit.archive_dir).is_some_and(|it| Some(it) != device(dir));
+    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::None && !is_elsewhere {
         StateStore::delete_unfinished_segments(dir)?;
     }
     if let (DiskSpace::None, free_bytes) = DiskSpace::measure(dir, reserve_bytes) {

@@ -17,6 +17,9 @@ use crate::stream::connection::WorkerKey;
 /// What a worker did with a call that could not run elsewhere.
 const RETURNED: &str = "returned the call";
 
+/// Workers with an earlier revision of the protocol can end a stream with a value that its generator has not returned.
+const STREAM_RESULTS_SINCE: u32 = 4;
+
 impl State {
     /// Process a worker's results in order.
     pub(crate) fn handle_results(
@@ -64,6 +67,9 @@ impl State {
             return self.end_cancelled(running.ticket);
         }
         let worker_id = worker.id.clone();
+        if worker.hello.revision < STREAM_RESULTS_SINCE && running.ticket.is_stream() {
+            result.value = None;
+        }
         if worker.hello.revision == 0 {
             mark_deadline(&mut result, &running.ticket, now);
         }
@@ -149,7 +155,8 @@ impl State {
         let Some(worker) = self.worker_mut(key) else {
             return;
         };
-        if !(beat.loop_blocked && worker.has_stuck_call()) {
+        worker.is_frozen = beat.loop_blocked && worker.has_stuck_call();
+        if !worker.is_frozen {
             worker.last_message = now;
         }
         worker.rss_bytes = beat.rss_bytes;
@@ -216,8 +223,7 @@ impl State {
         let workers = self.workers.iter().filter(|worker| !worker.reconnecting);
         let mut workers: Vec<_> = workers.map(|worker| (worker, silence(worker))).collect();
         workers.retain(|(worker, silence)| {
-            // A tool may hold the GIL for long, but not after it was cancelled.
-            let is_busy = worker.running() > 0 && !worker.has_stuck_call();
+            let is_busy = worker.running() > 0 && !worker.is_frozen;
             let misses_max = self.settings.misses_max(is_busy);
             *silence > worker.connection.settings.heartbeat_interval() * misses_max
         });

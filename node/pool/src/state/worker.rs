@@ -162,6 +162,8 @@ pub(crate) struct Worker {
     /// Whether the worker was told to send telemetry.
     pub(super) telemetry_enabled: bool,
     pub(crate) last_message: Instant,
+    /// Whether a stuck call blocked its event loop at its last heartbeat. Such a heartbeat does not count.
+    pub(crate) is_frozen: bool,
     connected_at: Instant,
     /// Increases the maximum age, so that workers that started together are not replaced together.
     age_factor: f64,
@@ -211,6 +213,7 @@ impl Worker {
             tainted_until: None,
             telemetry_enabled: false,
             last_message: now,
+            is_frozen: false,
             connected_at: now,
             age_factor: 1.0 + 0.1 * rand::random::<f64>(),
             calls: 0,
@@ -256,7 +259,7 @@ impl Worker {
     }
 
     /// Whether a call has not ended in time after it was cancelled.
-    pub(crate) fn has_stuck_call(&self) -> bool {
+    pub(super) fn has_stuck_call(&self) -> bool {
         self.running.values().any(|held| held.overdue)
     }
 

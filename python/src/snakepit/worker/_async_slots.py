@@ -6,7 +6,7 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.worker import _outcome
@@ -55,18 +55,25 @@ class AsyncSlots:
         """Cancel a running call. Its `stop_reason` must be set before. Can be called from any thread."""
         self._tools.post(_cancel, invocation)
 
-    def is_blocked(self, invocations: list[Invocation]) -> bool:
-        """Whether a cancelled call has blocked the loop since the last check. For the connection's loop."""
+    def blocker(self, invocations: list[Invocation]) -> Literal["cancelled", "unknown"] | None:
+        """What has blocked the loop since the last check, while a cancellation is pending.
+
+        None if the loop runs, or a healthy call blocks it. For the connection's loop.
+        """
         if all(invocation.stop_reason is None for invocation in invocations):
             self._probe = None
-            return False
+            return None
         if self._probe is None or self._probe.is_set():
             self._probe = threading.Event()
             self._tools.post(self._probe.set)
-            return False
-        # A healthy call may block the loop too, and the cancelled one then only waits for it.
-        task = asyncio.current_task(self._tools.loop)
-        return task is not None and not any(it.task is task and it.stop_reason is None for it in invocations)
+            return None
+        if (task := asyncio.current_task(self._tools.loop)) is None:
+            return None
+        owner = next((it for it in invocations if it.task is task), None)
+        if owner is None:
+            # Any of the calls may have started this task.
+            return "unknown"
+        return None if owner.stop_reason is None else "cancelled"
 
     def _add(self, invocation: Invocation) -> None:
         self._waiting.append(invocation)

@@ -165,13 +165,16 @@ async def _send_heartbeats(
     while True:
         number += 1
         rss_bytes = _rss_bytes()
+        blocker = dispatcher.loop_blocker()
         heartbeat = Heartbeat(
             number=number,
             running=dispatcher.running,
             rss_bytes=rss_bytes,
-            loop_blocked=dispatcher.is_loop_blocked(),
+            loop_blocked=blocker == "cancelled",
         )
-        outbox.send(FromWorker(heartbeat=heartbeat))
+        # If the culprit is unknown, the worker gets as much time as one whose tool holds the GIL.
+        if blocker != "unknown":
+            outbox.send(FromWorker(heartbeat=heartbeat))
         telemetry.memory(rss_bytes)
         await asyncio.sleep(interval_s)
 

@@ -8,7 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Literal
 
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, FromWorker, Goodbye, Result, Results, ToWorker
 from snakepit._transport import _wording
@@ -156,11 +156,11 @@ class Dispatcher:
         """The number of calls that are running."""
         return len(self._invocations) - len(self._unstarted)
 
-    def is_loop_blocked(self) -> bool:
-        """Whether a cancelled async tool has blocked the tools' loop since the previous check."""
+    def loop_blocker(self) -> Literal["cancelled", "unknown"] | None:
+        """See `AsyncSlots.blocker`."""
         with self._lock:
             on_loop = [it for it in self._invocations.values() if it.executor == ON_LOOP]
-        return self._async.is_blocked(on_loop)
+        return self._async.blocker(on_loop)
 
     def accept(self, calls: Iterable[Call]) -> None:
         """Accept calls from the node. Calls that cannot run are answered with an error."""

@@ -2,6 +2,7 @@
 
 mod rollback;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ pub(crate) enum Verb {
     Rm {
         #[command(flatten)]
         targets: Targets,
-        /// With --matching: only sessions that have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
+        /// With --matching: only sessions that have no open jobs and have been idle for this long. Every write counts as a use, but reads count at most once per 10% of the TTL
         #[arg(long, value_parser = duration, value_name = "TIME", requires = "matching", conflicts_with = "names")]
         idle: Option<Duration>,
         /// Delete sessions even if an optimization has locked one of their variables
@@ -173,7 +174,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 };
                 client.find_sessions(&query, size, token).await
             };
-            let ids = targets.resolve(fetch, |session| session.id).await?;
+            let mut ids = targets.resolve(fetch, |session| session.id).await?;
+            if idle.is_some() {
+                ids = without_open_jobs(&client, ids).await?;
+            }
             remove(context, &client, &ids, force).await
         }
         Verb::Export { id, out } => export(context, &id, out.as_deref()).await,
@@ -219,15 +223,27 @@ async fn list(context: &Context, args: List) -> Result {
 /// Nodes of earlier releases, which report no limits, list a session with a long TTL as idle although it is being written.
 async fn check_knows_idle(client: &Client) -> Result {
     let nodes = snakepit_admin::status::fetch(client, &[], false).await;
-    let mut statuses = nodes.iter().flat_map(|node| &node.status);
-    match statuses.find(|status| status.limits.is_empty()) {
-        Some(old) => Err(failed!(
-            "node {} cannot tell which sessions are idle, so nothing was deleted",
-            old.node_id
-        )
-        .hint("upgrade all nodes first")),
-        None => Ok(()),
+    let mut statuses = nodes.iter().map(|node| node.status.as_ref());
+    if statuses.all(|status| status.is_some_and(|status| !status.limits.is_empty())) {
+        return Ok(());
     }
+    Err(
+        failed!("a node is down or cannot tell which sessions are idle, so nothing was deleted")
+            .hint("start and upgrade all nodes first"),
+    )
+}
+
+/// A session with an open job is in use, even if nothing has been written for a long time.
+async fn without_open_jobs(client: &Client, ids: Vec<String>) -> Result<Vec<String>> {
+    let jobs = client
+        .list_jobs(&JobQuery::in_states(&Job::OPEN), usize::MAX)
+        .await?;
+    let busy: BTreeSet<_> = jobs.iter().map(|job| &job.session_id).collect();
+    let (kept, idle): (Vec<_>, _) = ids.into_iter().partition(|id| busy.contains(id));
+    for id in kept {
+        note!("kept session {id}, because it has open jobs");
+    }
+    Ok(idle)
 }
 
 async fn remove(context: &Context, client: &Client, ids: &[String], force: bool) -> Result {

@@ -261,7 +261,7 @@ impl Jobs {
         MarkedSubmit { mut submit, serial }: MarkedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
-    ) -> Result<(SubmitJob, Vec<u8>), Failure> {
+    ) -> Result<(SubmitJob, OtherDigests), Failure> {
         let limits = &self.replica.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
@@ -274,28 +274,29 @@ impl Jobs {
         if serial == Serial::Guessed && self.replica.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
-        // Earlier clients send no dtypes of nested arrays, and their submits must stay equal to those of later ones.
-        let (dtypes, metadata) = take(&mut submit.metadata)
-            .into_iter()
-            .partition(|(key, _)| key.starts_with("dtypes:"));
         let mut request = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
-            metadata,
+            metadata: take(&mut submit.metadata),
             ..ExecuteToolRequest::default()
         };
         // These only repeat options, and depend on how a client has spelt them. So they are not part of the digest.
         let optional = ExecuteToolRequest {
             parameters_if_declared: take(&mut submit.parameters_if_declared),
-            metadata: dtypes,
             ..ExecuteToolRequest::default()
         };
         let bytes = request.encoded_len() + optional.encoded_len();
         check_arguments_size(&submit.name, bytes, limits.value_bytes_max)?;
         let (name, replace) = (take(&mut submit.name), take(&mut submit.replace));
         let mut arguments = request.encode_to_vec();
+        // Earlier clients send no dtypes of nested arrays, and their submits must stay equal to those of later ones.
+        request
+            .metadata
+            .retain(|key, _| !key.starts_with("dtypes:"));
+        let without_dtypes = request.encode_to_vec();
         canonical::rewrite(request.parameters.values_mut());
-        let [digest, value_digest] = [&arguments, &request.encode_to_vec()].map(|arguments| {
+        let spellings = [&arguments, &without_dtypes, &request.encode_to_vec()];
+        let [digest, without_dtypes, by_value] = spellings.map(|arguments| {
             let digest = digest(arguments, &submit);
             match submit.cron.is_empty() {
                 true => digest,
@@ -332,7 +333,13 @@ impl Jobs {
             cron: submit.cron,
             ..job
         };
-        Ok((job, value_digest))
+        Ok((
+            job,
+            OtherDigests {
+                without_dtypes,
+                by_value,
+            },
+        ))
     }
 }
 
@@ -364,29 +371,38 @@ impl Replica {
     }
 }
 
+/// A new job has the digest of its text, as all releases compute it. These are the alternatives.
+struct OtherDigests {
+    without_dtypes: Vec<u8>,
+    by_value: Vec<u8>,
+}
+
 /// Give jobs the digests of their values, unless an earlier release has stored the same job with that of its text.
 async fn choose_digests(
     owner: &Jobs,
     context: &RequestContext,
     session_id: &str,
-    mut jobs: Vec<(SubmitJob, Vec<u8>)>,
+    mut jobs: Vec<(SubmitJob, OtherDigests)>,
 ) -> Result<Vec<SubmitJob>, Failure> {
     let (replica, sealer) = (&*owner.replica, owner.replica.sealer());
-    let differs = |(job, by_value): &(SubmitJob, Vec<u8>)| job.digest != *by_value;
+    let differs = |(job, other): &(SubmitJob, OtherDigests)| job.digest != other.by_value;
     if jobs.iter().any(differs) && stores_value_digests(replica, context).await {
         let keeper = match session_id {
             "" => owner.enter_jobs(context, "").await?,
             id => id.to_owned(),
         };
-        for (job, by_value) in &mut jobs {
-            let stored = replica.state.rows().job(&keeper, &job.name)?;
-            if let Some(stored) = stored {
-                let by_text = sealer.logged_digest(context, &keeper, job.digest.clone());
-                if submit_digest(&stored.digest) == by_text.await? {
-                    continue;
+        for (job, other) in &mut jobs {
+            let texts = [take(&mut job.digest), take(&mut other.without_dtypes)];
+            job.digest = take(&mut other.by_value);
+            let Some(stored) = replica.state.rows().job(&keeper, &job.name)? else {
+                continue;
+            };
+            for text in texts {
+                let logged = sealer.logged_digest(context, &keeper, text.clone()).await?;
+                if submit_digest(&stored.digest) == logged {
+                    job.digest = text;
                 }
             }
-            job.digest = take(by_value);
         }
     }
     Ok(jobs.into_iter().map(|(job, _)| job).collect())

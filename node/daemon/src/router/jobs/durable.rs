@@ -150,8 +150,7 @@ impl DurableCalls {
         }
         let mut same = submit.clone();
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE];
-        same.metadata
-            .retain(|key, _| !ids.contains(&key.as_str()) && !key.starts_with("dtypes:"));
+        same.metadata.retain(|key, _| !ids.contains(&key.as_str()));
         let name_of = async |submit: &Submit| {
             let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
             // Names are never sealed, and must not let others test guesses about arguments.

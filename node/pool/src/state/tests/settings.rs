@@ -67,7 +67,10 @@ fn a_stuck_call_may_not_freeze_its_worker() {
         });
         rounds[5] == 1
     };
-    assert!(silent_after_12_s(true, None), "it holds the GIL");
+    assert!(
+        !silent_after_12_s(true, None),
+        "another call may hold the GIL"
+    );
     assert!(silent_after_12_s(true, Some(true)), "it blocks the loop");
     assert!(!silent_after_12_s(true, Some(false)));
     assert!(!silent_after_12_s(false, None) && !silent_after_12_s(false, Some(true)));

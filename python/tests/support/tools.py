@@ -329,6 +329,15 @@ def break_off() -> Iterator[int]:
     raise RuntimeError("half way")
 
 
+@tool(supports_streaming=True)
+async def prepare_stream(sendable: bool) -> Iterator[int]:
+    def items() -> Any:
+        yield 1
+        return "done" if sendable else object()
+
+    return items()
+
+
 @tool
 def put(session: Session, name: str, value: Any) -> str:
     session[name] = value

@@ -59,6 +59,7 @@ IMAGE = np.ones((2, 2), np.uint8)
 
 class Batch(TypedDict):
     vectors: list[Vector]
+    size: int
 
 
 @dataclass
@@ -85,8 +86,31 @@ def test_an_array_gets_the_dtype_of_its_annotation(hint: Any, value: Any, pick: 
     assert pick(received(hint, value)).dtype == np.float32
 
 
-def test_an_array_keeps_values_that_the_dtype_cannot_hold() -> None:
-    assert received(NDArray[np.uint8], [1.5, 300]).tolist() == [1.5, 300]
+@pytest.mark.parametrize(
+    ("dtype", "items"),
+    [
+        (np.uint8, [1.5, 300]),
+        (np.float16, [70000, np.inf]),
+        (np.float32, [1e300]),
+        (np.datetime64, [1, 2]),
+        (np.timedelta64, [1e12]),
+        (np.str_, [1, 2]),
+    ],
+)
+def test_an_array_keeps_values_that_the_dtype_cannot_hold(dtype: Any, items: Any) -> None:
+    assert repr(received(NDArray[dtype], items)) == repr(np.array(items))
+
+
+def test_an_infinity_is_no_overflow() -> None:
+    assert received(Vector, [np.inf, np.nan, 0.1]).dtype == np.float32
+
+
+def test_only_the_arrays_of_unconverted_types_are_converted() -> None:
+    batch = received(Batch, {"vectors": [[1]], "size": "007"})
+    assert (batch["vectors"][0].dtype, batch["size"]) == (np.float32, "007")
+    (scan,) = received(Page[Scan], {"items": [{"image": [1]}]}).items
+    assert type(scan["image"]) is np.ndarray
+    assert received(TypeAliasType("Embedding", Vector), np.ones(1)).dtype == np.float32
 
 
 def test_nested_arrays_keep_the_dtypes_of_their_sender() -> None:

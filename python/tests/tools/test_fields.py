@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from datetime import date, datetime
+from decimal import Decimal
 from typing import Annotated, Any
 
 import numpy as np
+import pydantic
 import pytest
 from pydantic import Field, PositiveInt
 
@@ -13,7 +17,7 @@ from snakepit._offers.source import create_host
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._interface import convert
-from tests.support.arguments import parameter_readers
+from tests.support.arguments import parameter_readers, received
 
 
 @tool
@@ -66,3 +70,32 @@ def test_description_of_the_tool() -> None:
     ]
     assert _encoding.decode(specs["limit"].default_value) == 10
     assert specs["limit"].type == "integer"
+
+
+@dataclass
+class Count:
+    checked: Annotated[int, Field(gt=0)]
+    unchecked: int = Field(1, gt=0)
+
+
+@pydantic.dataclasses.dataclass
+class Sale:
+    count: Count
+    when: date | datetime | None = None
+    price: float | Decimal = 0.0
+
+
+def test_a_standard_dataclass_does_not_check_its_defaults() -> None:
+    assert received(Count, {"checked": 1, "unchecked": 0}).unchecked == 0
+
+
+def test_a_dataclass_of_pydantic_loses_nothing() -> None:
+    when, price = "2020-01-01T00:00:00+05:00", "0.12345678901234567890123"
+    sale = received(Sale, {"count": {"checked": 1}, "when": when, "price": price})
+    assert (sale.when, sale.price) == (datetime.fromisoformat(when), Decimal(price))
+
+
+def test_limits_apply_inside_and_after_a_dataclass_of_pydantic() -> None:
+    for counts in ((0, 1), (1, 0)):
+        with pytest.raises(Invalid, match="greater than 0"):
+            received(tuple[Sale, Count], [{"count": {"checked": counts[0]}}, {"checked": counts[1]}])

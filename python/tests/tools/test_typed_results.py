@@ -8,12 +8,14 @@ from decimal import Decimal
 from typing import Any
 
 import numpy as np
+import pydantic
 import pytest
 from numpy.typing import NDArray
-from pydantic import Base64Bytes, BaseModel, RootModel, create_model
+from pydantic import Base64Bytes, BaseModel, RootModel, computed_field, create_model
 
 from snakepit import errors, testing, tool
 from snakepit._offers.source import create_host
+from snakepit._values import _encoding
 from tests.bridge.adapters import OldTools
 from tests.support import models as m
 from tests.support.arguments import received
@@ -130,6 +132,7 @@ def test_a_result_has_the_json_of_its_annotation(hint: Any, value: Any, sent: An
         (m.Row, {}, "its result is not a valid Row: it lacks day"),
         (m.Point, "secret value", "its result is of type str, and not a valid"),
         (NDArray[np.int8], np.array([0.5]), "its result is not a valid int8"),
+        (NDArray[np.float16], np.array([7e4]), "its result is not a valid float16"),
     ],
 )
 def test_a_wrong_result_is_an_error(hint: Any, value: Any, message: str) -> None:
@@ -154,12 +157,34 @@ def test_streams_and_jobs_are_typed() -> None:
         assert list(client.stream(steps)) == [m.User(userId=1)]
 
 
+class Album(BaseModel):
+    photos: list[m.Photo]
+    covers: dict[str, Base64Bytes | None] = {"front": b"hi"}
+
+    @computed_field
+    def digest(self) -> bytes:
+        return b"abc"
+
+
+ALBUM = Album(photos=[m.Photo(raw=b"aGk=", preview=b"aGk=", shutter=timedelta(0), taken=DAY)])
+
+
 @BOTH
-def test_base64_is_encoded_once(typed: bool) -> None:
-    photo = m.Photo(raw=b"aGk=", preview=b"aGk=", shutter=timedelta(0), taken=DAY)
-    assert result(m.Upload, m.Upload(data=b"aGk="), typed=typed) == {"data": "aGk="}
-    sent = result(list[m.Photo], [photo], typed=typed)[0]
-    assert (sent["raw"], sent["preview"]) == (b"aGk=", "aGk=")
+def test_base64_is_text_if_http_may_read_it(typed: bool) -> None:
+    with testing.connect([returning(Album, ALBUM)], typed_results=typed) as client:
+        for sent in (client.submit("get").result(), client.call("get", idempotency_key="k").value):
+            assert (sent["photos"][0]["raw"], sent["photos"][0]["preview"]) == (b"aGk=", "aGk=")
+            assert (sent["covers"], sent["digest"]) == ({"front": "aGk="}, b"abc")
+
+
+def test_base64_stays_bytes_for_python() -> None:
+    upload, sent = m.Upload(data=b"aGk="), {"data": b"aGk="}
+    get = tool(supports_streaming=True)(returning(m.Upload, upload))
+    with testing.connect([get]) as client:
+        assert [client.call("get").value, *client.stream("get")] == [sent, sent]
+        assert client.call(get).value == client.submit(get).result() == upload
+    # Arguments and variables.
+    assert _encoding.decode(*_encoding.encode(upload)) == sent
 
 
 def test_base64_is_decoded_once() -> None:
@@ -168,7 +193,7 @@ def test_base64_is_decoded_once() -> None:
 
 @BOTH
 @pytest.mark.parametrize(
-    ("hint", "argument"),
+    ("hint", "given"),
     [
         (m.Visit, {"day": "2030-01-31", "pair": [1, 2], "level": 2}),
         (list[m.Visit | m.Cat], [{"day": "2030-01-31"}]),
@@ -179,9 +204,9 @@ def test_base64_is_decoded_once() -> None:
         (dict[m.Level, int], {"1": 1}),
     ],
 )
-def test_json_can_call_a_tool(hint: Any, argument: Any, typed: bool) -> None:
+def test_json_can_call_a_tool(hint: Any, given: Any, typed: bool) -> None:
     with testing.connect([echo_of(hint)], typed_results=typed) as client:
-        first = client.call("echo", x=argument).value
+        first = client.call("echo", x=given).value
         assert str(client.call("echo", x=first).value) == str(first)
 
 
@@ -236,9 +261,74 @@ def test_the_schema_of_a_result_is_reported_if_it_is_true() -> None:
         assert bool(output_schema(returning(list[m.Order], None), typed=typed)) is typed
 
 
-def test_an_unknown_annotation_is_reported(caplog: pytest.LogCaptureFixture) -> None:
-    assert result("Unknown", 1) == 1
-    assert "are not checked against Unknown" in caplog.text
+def test_an_unknown_annotation_is_refused() -> None:
+    with pytest.raises(errors.Invalid, match="Unknown in its return annotation is not known at run time"):
+        result(list["Unknown"], [])  # noqa: F821
+    assert result("Unknown", 1, typed=False) == 1
+    assert result(pydantic.JsonValue, [1]) == [1]
+
+
+def test_an_undeclared_return_value_is_not_sent() -> None:
+    def users() -> Iterator[m.User]:
+        yield STORED
+        return STORED
+
+    with testing.connect([users], typed_results=True) as client:
+        stream = client.stream("users")
+        assert (list(stream), stream.result) == ([USER], None)
+        assert client.submit("users").result() == USER
+
+
+def test_the_warning_looks_only_at_samples(caplog: pytest.LogCaptureFixture) -> None:
+    points = [m.Point(1.0)] * 10 + [m.Located(1.0)]
+    with testing.connect([returning(list[m.Point], points)]) as client:
+        for _ in range(10):
+            client.call("get")
+        points.reverse()
+        client.call("get")
+    assert not caplog.messages
+
+
+def argument(hint: Any, value: Any, *, typed: bool = True) -> Any:
+    got = []
+
+    def take(x: Any) -> None:
+        got.append(x)
+
+    take.__annotations__["x"] = hint
+    with testing.connect([take], typed_results=typed) as client:
+        client.call("take", x=value)
+    return got[0]
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        *[(NDArray[np.uint8], items) for items in ([1, 256], [1.5], ["a"], np.array([-1]))],
+        (NDArray[np.float16] | None, [70000]),
+        (Iterable[NDArray[np.uint8]], [[256]]),
+        (m.Page[NDArray[np.uint8]], {"items": [[256]]}),
+        (pydantic.HttpUrl, "nowhere"),
+        (list[pydantic.IPvAnyAddress], ["1.2.3"]),
+        (pydantic.PastDate | None, "2999-01-01"),
+        (pydantic.AwareDatetime, "2030-01-31T00:00:00"),
+    ],
+)
+def test_only_a_typed_pool_rejects_an_argument(hint: Any, value: Any) -> None:
+    argument(hint, value, typed=False)
+    with pytest.raises(errors.ToolError, match=r"argument x.* is not a valid") as raised:
+        argument(hint, value)
+    assert not raised.value.maybe_done
+
+
+def test_only_a_typed_pool_converts_the_types_of_pydantic() -> None:
+    assert argument(pydantic.SecretStr, "a").get_secret_value() == "a"
+    assert argument(pydantic.PastDate, "2020-01-31") == date(2020, 1, 31)
+    assert argument(pydantic.SecretStr, "a", typed=False) == "a"
+
+
+def test_an_array_gets_the_first_dtype_that_fits() -> None:
+    assert argument(Iterable[NDArray[np.uint8] | NDArray[np.float32]], [[0.5]])[0].dtype == np.float32
 
 
 def test_an_adapter_with_its_own_encoding_is_refused() -> None:

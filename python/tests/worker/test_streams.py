@@ -48,6 +48,12 @@ def test_waiting_stream_is_cancelled(link: Link, tool: str) -> None:
         assert link.ask("ran") == ["closed"]
 
 
+@pytest.mark.parametrize(("sendable", "returned"), [(True, b'"done"'), (False, b"null")])
+def test_async_tool_ends_its_stream_whatever_it_returns(link: Link, sendable: bool, returned: bytes) -> None:
+    result = link.result(link.call("prepare_stream", sendable=sendable, stream=True))
+    assert (result.success, result.value.value) == (True, returned)
+
+
 def test_error_ends_a_stream(link: Link) -> None:
     stream = link.call("break_off", stream=True)
     error = link.error(stream)

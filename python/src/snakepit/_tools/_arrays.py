@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from snakepit._tools._conversion import Reader, checked, map_parts
+from snakepit._tools._conversion import Reader, checked, first_of, map_parts
 from snakepit._tools._types import Type, parse
 from snakepit._values._argument_types import EACH, TypedList
 from snakepit._values._arrays import DTYPES
@@ -39,13 +39,35 @@ def dtype_of(parsed: Type) -> Any:
 
 
 def cast(array: Any, dtype: Any) -> Any:
-    """An array with this dtype. Floats are rounded, but other changes of a value raise ValueError."""
+    """An array with this dtype. Raises ValueError if it has whole numbers or truth values that differ."""
     numpy = sys.modules["numpy"]
     if dtype is numpy.timedelta64 and array.dtype.kind != "m":
         return _durations(array)
     with numpy.errstate(all="ignore"):
         typed = array.astype(dtype, copy=False)
     if typed is not array and typed.dtype.kind in "biu" and not numpy.array_equal(typed, array):
+        raise ValueError("a value would change")
+    return typed
+
+
+def cast_exactly(array: Any, dtype: Any) -> Any:
+    """Like `cast`. Floats are rounded and texts are parsed, but other changes of a value raise ValueError."""
+    numpy, typed = sys.modules["numpy"], cast(array, dtype)
+    old, new = array.dtype.kind, typed.dtype.kind
+    if typed is array or not array.size:
+        return typed
+    if new in "fc":
+        overflows = (infinite := numpy.isinf(typed)).any() and not numpy.isinf(
+            array[infinite].astype(complex)
+        ).all()
+        has_changed = overflows or old in "mM"
+    elif new == "m":
+        has_changed = old != "m" and (numpy.isnat(typed) != numpy.isnan(array.astype(float))).any()
+    elif new == "M":
+        has_changed = numpy.datetime_data(typed.dtype)[0] == "generic" and not numpy.isnat(typed).all()
+    else:
+        has_changed = new in "SU" and old not in "SU" and typed.tolist() != array.tolist()
+    if has_changed:
         raise ValueError("a value would change")
     return typed
 
@@ -64,12 +86,17 @@ def at_arrays(
     def convert_part(outer: Type, key: int | str, item: Any) -> Any:
         return at_arrays(outer.at(key), item, convert, known.get(str(key), known.get(EACH)))
 
+    def convert_as(array: Type, items: list[Any]) -> Any:
+        return convert(array, items, dtypes)
+
     for choice in parsed.choices:
         if choice.kind == "array" and isinstance(value, list):
             is_list = any(
                 other.kind in ("list", "any") and "array" not in other.kinds for other in parsed.choices
             )
-            return value if is_list else convert(choice, value, dtypes)
+            arrays = [one for one in parsed.choices if one.kind == "array"]
+            readers = (functools.partial(convert_as, one) for one in arrays)
+            return value if is_list else first_of(*readers)(value)
         if choice.root is not None:
             return at_arrays(choice.root, value, convert, dtypes)
         value = map_parts(value, functools.partial(convert_part, choice))

@@ -35,9 +35,9 @@ _CONSTRUCTED: Final = (UUID, PurePath, IPv4Address, IPv6Address)
 _CONVERTED: Final = (list, abc.Sequence, tuple, set, frozenset, deque, dict, abc.Mapping)
 
 
-def parameter_readers(signature: Signature, *, basic: bool = False) -> dict[str, Reader]:
+def parameter_readers(signature: Signature, *, basic: bool = False, typed: bool = False) -> dict[str, Reader]:
     """The lenient readers of the arguments of a tool, by name. Omits those that stay unchanged."""
-    builder, readers = Readers(basic=basic), {}
+    builder, readers = Readers(basic=basic, typed=typed), {}
     for name, field in signature.fields.items():
         reader = builder.field(field)
         reader = reader if field.info is None else _pydantic_fields.FieldReader(reader, field.info)
@@ -46,9 +46,9 @@ def parameter_readers(signature: Signature, *, basic: bool = False) -> dict[str,
     return readers
 
 
-def strict_reader(parsed: Type, *, limits: bool = False) -> Reader:
+def strict_reader(parsed: Type, *, limits: bool = False, typed: bool = False) -> Reader:
     """The strict reader of a type. Raises MisfitError if there is none."""
-    return Readers(strict=True, limits=limits).reader(parsed) or unchanged
+    return Readers(strict=True, limits=limits, typed=typed).reader(parsed) or unchanged
 
 
 class Readers:
@@ -56,11 +56,16 @@ class Readers:
 
     - `limits`: check those inside `Annotated`, as tools expect for their arguments.
     - `basic`: convert only what the workers of all releases convert.
+    - `typed`: the pool has `typed_results`, so check dtypes and pydantic's own types too.
     """
 
-    def __init__(self, *, strict: bool = False, limits: bool = True, basic: bool = False) -> None:
-        self._strict, self._limits, self._basic = strict, limits, basic
-        self._known: dict[Type, Reader] = {}
+    def __init__(
+        self, *, strict: bool = False, limits: bool = True, basic: bool = False, typed: bool = False
+    ) -> None:
+        self._strict, self._wants_limits, self._basic, self._typed = strict, limits, basic, typed
+        # Whether limits are checked in the class whose readers are being made.
+        self._limits = limits
+        self._known: dict[tuple[Type, bool], Reader] = {}
 
     def reader(self, parsed: Type) -> Reader | None:
         """The function that converts a value to this type; None if every value stays unchanged."""
@@ -70,8 +75,7 @@ class Readers:
         if self._strict or not (is_other_container or parsed.kind == "alias" or parsed.is_typed_dict):
             return self._reader(parsed)
         # Tools rely on getting the JSON of these types as it is, whatever it is. Arrays are the exception.
-        reader = self._reader(parsed) if self._has_arrays(parsed) else None
-        return reader and first_of(reader, unchanged)
+        return self._only_arrays(parsed)
 
     def _reader(self, parsed: Type) -> Reader | None:
         match parsed.kind:
@@ -93,20 +97,41 @@ class Readers:
                 return self._array(parsed)
             case "class" | "map":
                 return self._class(parsed)
-        if parsed not in self._known:
-            self._known[parsed] = lambda value: self._known[parsed](value)  # noqa: PLW0108
-            self._known[parsed] = self._named(parsed) or unchanged
-        return self._known[parsed]
+        if (key := (parsed, self._limits)) not in self._known:
+            self._known[key] = lambda value: self._known[key](value)  # noqa: PLW0108
+            self._known[key] = self._named(parsed) or unchanged
+        return self._known[key]
 
     def field(self, field: Field) -> Reader | None:
         """The same for a parameter or field. As in `limit: int = None`, its default can allow None."""
-        reader = self.reader(field.type if self._strict or self._has_arrays(field.type) else field.declared)
+        reader = self.reader(field.type if self._strict else field.declared)
+        # A type variable can stand for arrays.
+        if (
+            not self._strict
+            and field.type is not field.declared
+            and (arrays := self._only_arrays(field.type))
+        ):
+            rest = reader or unchanged
+            reader = lambda value: rest(arrays(value))  # noqa: E731
         if reader is None or field.default is not None:
             return reader
         return lambda value: None if value is None else reader(value)
 
-    def _has_arrays(self, parsed: Type) -> bool:
-        return not self._basic and any(one.kind == "array" for one in parsed.within(skipping="model"))
+    def _only_arrays(self, parsed: Type) -> Reader | None:
+        """The reader that converts the arrays in a value, and nothing else."""
+        if self._basic or not any(one.kind == "array" for one in parsed.within(skipping="model")):
+            return None
+        readers = {one: self._array(one) for one in parsed.within() if one.kind == "array"}
+        if not self._typed:
+            readers = {one: first_of(reader, unchanged) for one, reader in readers.items()}
+        whole = [readers[one] for one in parsed.choices if one in readers]
+
+        def read(value: Any) -> Any:
+            if whole and hasattr(value, "dtype"):
+                return first_of(*whole)(value)
+            return _arrays.at_arrays(parsed, value, lambda one, items, _: readers[one](items))
+
+        return read
 
     def _validator(self, parsed: Type, owner: Any, **options: Any) -> _validators.Validator:
         return _validators.Validator(parsed, owner, None if self._basic else self._array, **options)
@@ -189,12 +214,10 @@ class Readers:
 
     def _array(self, parsed: Type) -> Reader:
         make, dtype = _arrays.maker_of(parsed) or unchanged, _arrays.dtype_of(parsed)
-        cast = (
-            checked(dtype, lambda array: _arrays.cast(array, dtype))
-            if dtype and not self._basic
-            else unchanged
-        )
-        if self._strict:
+        # Typed calls cannot pass on an array with another dtype, and have always accepted what numpy makes.
+        convert = _arrays.cast if self._strict and not self._typed else _arrays.cast_exactly
+        cast = checked(dtype, lambda array: convert(array, dtype)) if dtype and not self._basic else unchanged
+        if self._strict or (self._typed and dtype):
             return lambda value: cast(_require(make(value), parsed.origin))
         # As a fraction does for an `int`, an array stays as it is if its dtype cannot hold its values.
         try_cast = first_of(cast, unchanged)
@@ -202,6 +225,9 @@ class Readers:
 
     def _class(self, parsed: Type) -> Reader | None:
         kind = parsed.origin
+        is_pydantic = parsed.name.startswith("pydantic") and hasattr(kind, "__get_pydantic_core_schema__")
+        if is_pydantic and self._typed and self._limits:
+            return self._validator(parsed, sys.modules["pydantic"].TypeAdapter(parsed.hint)).read
         if not self._strict:
             return _scalars.READERS.get(kind) or self._constructor(parsed)
         if kind in _PLAIN:
@@ -252,13 +278,14 @@ class Readers:
             return self._model(parsed, kind)
         if not self._strict and hasattr(kind, "model_validate"):
             return self._constructor(parsed)
-        if not parsed.is_pydantic or self._basic:
-            return self._record(parsed)
-        # A dataclass of pydantic checks its limits itself. Its fields can have types that only we can read.
-        own = self._model(parsed, sys.modules["pydantic"].TypeAdapter(kind))
-        limits, self._limits = self._limits, False
-        by_fields, self._limits = self._record(parsed), limits
-        return first_of(by_fields, own) if self._strict else first_of(own, by_fields)
+        # A dataclass of pydantic checks its limits itself, but not those of the other classes in it.
+        is_validated = parsed.is_pydantic and not self._basic
+        outer, self._limits = self._limits, self._wants_limits and not is_validated
+        by_fields, self._limits = self._record(parsed), outer
+        if not is_validated:
+            return by_fields
+        # Our readers come first, because pydantic would select a member of a union that loses data.
+        return first_of(by_fields, self._model(parsed, sys.modules["pydantic"].TypeAdapter(kind)))
 
     def _model(self, parsed: Type, owner: Any) -> Reader:
         if not self._strict:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import itertools
 import logging
 from collections import abc
 from typing import Any, Final
@@ -28,6 +29,8 @@ ITERABLES: Final = (abc.Iterable, abc.AsyncIterable)
 _WITH_FIELDS: Final = frozenset(("record", "model", "struct"))
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 _MISSING: Final = object()
+# The warning must cost little, so it looks only at the first values of a tool, and at their first items.
+_SAMPLES_MAX: Final = 10
 
 
 def awaited(parsed: Type) -> Type:
@@ -49,6 +52,8 @@ class Results:
     def __init__(self, name: str, signature: Signature, *, typed: bool) -> None:
         self.typed = typed
         self._name = name
+        # Whether the annotation describes only items, so that a generator's return value must not be sent.
+        self.hides_returned = False
         whole, self.is_stream = awaited(signature.result), is_stream(signature.function)
         if streams := [one for one in whole.choices if one.origin in (*STREAMS, *ITERABLES)]:
             others = [one for one in whole.choices if one not in streams]
@@ -57,30 +62,33 @@ class Results:
             returned = [one.args[2] for one in streams if len(one.args) == 3]
             self.item = union_of([*map(item_of, streams), *others])
             self.result = union_of([*others, *returned])
+            self.hides_returned = typed and not (others or returned) and any(one.inner for one in streams)
         else:
             # A call can read a single value as a stream. For a generator, such an annotation says nothing.
             self.item = self.result = ANY if self.is_stream else whole
         self._writer = _Writer()
-        self._may_warn = any(
+        may_warn = any(
             one.kind in _WITH_FIELDS for t in (self.item, self.result) for one in t.within(skipping="model")
         )
+        self._samples_left = _SAMPLES_MAX if may_warn else 0
         if typed and (unresolved := _unresolved(self.item) or _unresolved(self.result)):
-            logger.warning(
-                "the results of the tool %s are not checked against %s, which is not known at run time; "
-                "hint: import it outside of `if TYPE_CHECKING`",
-                *(name, unresolved),
+            raise Invalid(
+                f"the results of the tool {name} cannot be typed, because {unresolved} in its return "
+                "annotation is not known at run time",
+                hint="import it outside of `if TYPE_CHECKING`, or write Any in its place",
             )
 
     @property
     def is_idle(self) -> bool:
         """Whether `apply` has nothing to do."""
-        return not self.typed and not self._may_warn
+        return not self.typed and self._samples_left <= 0
 
     def apply(self, value: Any, *, item: bool = False) -> Any:
         """The value to send. Raises Invalid if results are typed, and it does not match its annotation."""
-        parsed = self.item if item else self.result
+        # The result of a job is one of its items, unless the annotation says otherwise.
+        parsed = self.item if item or self.hides_returned else self.result
         if not self.typed:
-            if self._may_warn:
+            if self._samples_left > 0 and type(value) not in _SCALARS:
                 self._warn(parsed, value)
             return value
         try:
@@ -100,8 +108,8 @@ class Results:
         # This is only advice. The encoder reports what is wrong with the value.
         with contextlib.suppress(Exception):
             exposed = _exposed(parsed, value)
-        if exposed and self._may_warn:
-            self._may_warn = False
+        left, self._samples_left = self._samples_left, 0 if exposed else self._samples_left - 1
+        if exposed and left > 0:
             logger.warning(
                 "the tool %s sends its callers more than its return annotation declares: %s; "
                 "hint: set typed_results = true in its pool to send only the declared fields",
@@ -110,8 +118,12 @@ class Results:
 
 
 def _unresolved(parsed: Type) -> str:
-    names = (getattr(one.origin, "__forward_arg__", one.origin) for one in parsed.within(skipping="model"))
-    return next((name for name in names if isinstance(name, str)), "")
+    within = list(parsed.within(skipping="model"))
+    names = (getattr(one.origin, "__forward_arg__", one.origin) for one in within)
+    # An alias such as pydantic's `JsonValue` refers to itself by name, and has no fields to hide.
+    aliases = (one for one in within if one.kind == "alias" and not one.kinds & _WITH_FIELDS)
+    known = {getattr(one.origin, "__name__", "") for one in aliases}
+    return next((name for name in names if isinstance(name, str) and name not in known), "")
 
 
 def _exposed(parsed: Type, value: Any) -> str:
@@ -142,22 +154,11 @@ def _exposed_by(parsed: Type, value: Any) -> str | None:
         if names or not parsed.is_open:
             given, declared = type(value).__name__, parsed.origin.__name__
             return f"a {given} has {names or 'keys'} that {declared} does not declare"
-    if parsed.kind == "list" and _are_exact(parsed.args[0].plain, parts):
-        return ""
-    for key, item in parts.items() if isinstance(parts, dict) else enumerate(parts):
+    pairs = parts.items() if isinstance(parts, dict) else enumerate(parts)
+    for key, item in itertools.islice(pairs, _SAMPLES_MAX if parsed.kind in ("list", "map") else None):
         if type(item) not in _SCALARS and (text := _exposed(parsed.at(key if is_list else str(key)), item)):
             return text
     return ""
-
-
-def _are_exact(parsed: Type, items: Any) -> bool:
-    """Whether it is certain that no item exposes anything. This is faster than to visit each of them."""
-    if parsed.sent is None or not {parsed.cls}.issuperset(map(type, items)):
-        return False
-    is_flat = all(field.is_sent and not field.type.kinds & _WITH_FIELDS for field in parsed.fields)
-    return parsed.kind == "model" or (
-        is_flat and (parsed.cls is not dict or set().union(*items) <= parsed.sent_keys)
-    )
 
 
 def _attribute_names(kind: type) -> set[str]:
@@ -279,7 +280,7 @@ class _Writer:
     def _leaf(self, parsed: Type) -> Reader:
         """Converts a value as if it had been sent to a parameter with this type."""
         try:
-            strict = _readers.strict_reader(parsed)
+            strict = _readers.strict_reader(parsed, typed=True)
         except MisfitError:
             return unchanged  # Only the class itself knows its form.
         kind = parsed.origin

@@ -90,6 +90,9 @@ def _compare(sent: Any, converted: Any, *, any_order: bool = False) -> None:
     # pydantic does not convert defaults, so the sender can have 0 for a Decimal.
     elif sent is converted or is_sent_as(converted, sent) or str(sent) == str(converted):
         return None
+    # A field such as `Base64Bytes` can be sent as bytes or as text.
+    elif isinstance(sent, str) and isinstance(converted, bytes):
+        return _compare(sent.encode(), converted)
     else:
         hint = "let its validators and __post_init__ leave valid values as they are"
         raise MisfitError("changes when its class is created again", hint)

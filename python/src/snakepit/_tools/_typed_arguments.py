@@ -38,8 +38,8 @@ _REFUSED: Final = object()
 class Parameters:
     """The readers of typed calls. They are made at first use, because most calls do not need them."""
 
-    def __init__(self, signature: Signature) -> None:
-        self._signature = signature
+    def __init__(self, signature: Signature, *, typed: bool = False) -> None:
+        self._signature, self._typed = signature, typed
         self._strict: dict[str, Reader] = {}
 
     @functools.cached_property
@@ -55,7 +55,7 @@ class Parameters:
 
     def _read_strictly(self, name: str, value: Any) -> Any:
         if name not in self._strict:
-            self._strict[name] = _readers.strict_reader(self._types[name], limits=True)
+            self._strict[name] = _readers.strict_reader(self._types[name], limits=True, typed=self._typed)
         return self._strict[name](value)
 
     def may_need_note(self, name: str, value: Any) -> bool:

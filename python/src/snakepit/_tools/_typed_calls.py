@@ -122,11 +122,6 @@ def _read_as(parsed: Type, value: Any) -> Any:
     return _reader(parsed)(value)
 
 
-def _read_as(hint: Any, value: Any) -> Any:
-    """An ambiguous type fails here too, and not before the call, because most callers want only the items."""
-    return _reader(hint)(value)
-
-
 def positional_error(name: str) -> TypeError:
     """The error for arguments by position in a call by name."""
     return TypeError(f"the arguments of {name!r} must be keywords, because the tool is called by name")

@@ -70,6 +70,8 @@ class Field:
     is_sent: bool = True
     # Its `Field` of pydantic, if that has the default.
     info: Any = None
+    # For the schema of a class: `declared` with the limits of such a default. Only pydantic checks them.
+    described: Type | None = None
 
     @property
     def keys(self) -> set[str]:
@@ -188,8 +190,9 @@ class Type:
             attribute = details.get("attribute", name)
             declared = details.pop("hint", None) or hints.get(attribute, Any)
             field = self._parser.field(name, declared, default)
-            if filled.get(attribute, declared) != declared:
-                details["type"] = self._parser.field(name, filled[attribute], default).type
+            own, whole = self._parser.parse(declared), filled.get(attribute, declared)
+            details |= {"described": field.declared, "declared": own}
+            details["type"] = self._parser.parse(whole) if whole != declared else own
             if name in infos:
                 details |= {"info": infos[name], "is_sent": not infos[name].exclude}
             fields.append(dataclasses.replace(field, **{"attribute": name, "argument": name, **details}))

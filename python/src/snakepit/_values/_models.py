@@ -7,7 +7,10 @@ import functools
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Literal
+from contextvars import ContextVar
+from typing import Any, Final, Literal, TypeVar
+
+T = TypeVar("T")
 
 # What a model has at any depth:
 # - `strict`, `closed`: it refuses values of other types, or unknown keys.
@@ -22,24 +25,41 @@ _SCALARS: Final = frozenset((type(None), bool, int, float, str))
 _JSON_SETTINGS: Final = ("ser_json_bytes", "ser_json_temporal", "serialize_by_alias")
 
 
+# Whether `python_form` makes text of fields such as `Base64Bytes`. See `with_text`.
+_as_text: Final = ContextVar("snakepit_encoded_as_text", default=False)
+
+
 @functools.lru_cache(maxsize=4096)
 def traits(owner: Any) -> frozenset[Trait]:
     """What the core schema of a class or `TypeAdapter` says."""
+    return frozenset(trait for node, _ in _nodes(owner) for trait in _own_traits(node))
+
+
+@functools.lru_cache(maxsize=4096)
+def _encoded_keys(owner: Any) -> frozenset[str | None]:
+    """The names and aliases of the fields with an encoder, at any depth. None is for one outside a field."""
+    encoded = (keys for node, keys in _nodes(owner) if "encoded" in _own_traits(node))
+    return frozenset(key for keys in encoded for key in keys)
+
+
+def _nodes(owner: Any) -> Iterator[tuple[dict[str, Any], tuple[str | None, ...]]]:
+    """The parts of a core schema, each with the keys of the field that it belongs to."""
     schema = getattr(owner, "__pydantic_core_schema__", None) or getattr(owner, "core_schema", {})
-    found: set[Trait] = set()
-    waiting: list[Any] = [dict(schema)]
-    seen: set[int] = set()
+    waiting: list[tuple[Any, Any, tuple[str | None, ...]]] = [(None, dict(schema), (None,))]
+    seen: set[Any] = set()
     while waiting:
-        node = waiting.pop()
-        if id(node) in seen or not isinstance(node, (dict, list, tuple)):
+        place, node, keys = waiting.pop()
+        if (id(node), keys) in seen or not isinstance(node, (dict, list, tuple)):
             continue
-        seen.add(id(node))
+        seen.add((id(node), keys))
+        parts: Any = node.items() if isinstance(node, dict) else enumerate(node)
         if isinstance(node, dict) and isinstance(node.get("type"), str):
-            found.update(_own_traits(node))
-            waiting += [part for key, part in node.items() if key not in ("default", "metadata")]
-        else:
-            waiting += node.values() if isinstance(node, dict) else node
-    return frozenset(found)
+            if node["type"].endswith("-field"):
+                names = map(node.get, ("name", "property_name", "alias", "serialization_alias"))
+                keys = tuple(name for name in (place, *names) if isinstance(name, str))
+            yield node, keys
+            parts = [(key, part) for key, part in parts if key not in ("default", "metadata")]
+        waiting += [(key, part, keys) for key, part in parts]
 
 
 def _own_traits(node: dict[str, Any]) -> Iterator[Trait]:
@@ -64,10 +84,20 @@ def is_encoder(item: object) -> bool:
     return module is not None and isinstance(item, module.EncodedBytes)
 
 
+def with_text(encode: Callable[[Any], T], value: Any) -> T:
+    """Encode a value with text for fields such as `Base64Bytes`. HTTP would encode their bytes again."""
+    token = _as_text.set(True)
+    try:
+        return encode(value)
+    finally:
+        _as_text.reset(token)
+
+
 def python_form(model: Any) -> Any:
-    """The result of `model_dump`, with text for fields such as `Base64Bytes`, which it has encoded."""
+    """The result of `model_dump`."""
     dumped, kind = model.model_dump(), model.__class__
-    return _with_leaves(dumped, model, lambda leaf: leaf) if "encoded" in traits(kind) else dumped
+    has_text = _as_text.get() and "encoded" in traits(kind)
+    return _with_leaves(kind, dumped, model, lambda leaf: leaf) if has_text else dumped
 
 
 def json_form(kind: Any, model: Any, fallback: Callable[[Any], Any]) -> Any:
@@ -82,7 +112,7 @@ def json_form(kind: Any, model: Any, fallback: Callable[[Any], Any]) -> Any:
     if not binary:
         return dump(mode="json", fallback=fallback)
     convert = functools.partial(sys.modules["pydantic_core"].to_jsonable_python, fallback=fallback)
-    dumped = _with_leaves(dump(), model, convert)
+    dumped = _with_leaves(kind, dump(), model, convert)
     if getattr(kind, "__pydantic_root_model__", False) or kind.__pydantic_decorators__.model_serializers:
         return dumped
     # The other fields can have serializers that apply only to JSON.
@@ -117,21 +147,21 @@ def _binaries(value: Any) -> Iterator[Any]:
                 yield from _binaries(item)
 
 
-def _with_leaves(dumped: Any, model: Any, convert: Callable[[Any], Any]) -> Any:
-    """A dump with converted leaves. Bytes that the model does not hold are text from a serializer."""
-    held = set(map(id, _binaries(model)))
+def _with_leaves(kind: Any, dumped: Any, model: Any, convert: Callable[[Any], Any]) -> Any:
+    """A dump with converted leaves. The bytes that an encoder has made become text."""
+    held, keys = set(map(id, _binaries(model))), _encoded_keys(kind)
 
-    def visit(value: Any) -> Any:
+    def visit(value: Any, is_encoded: bool) -> Any:
         if type(value) in _SCALARS:
             return value
         if isinstance(value, dict):
-            return {key: visit(item) for key, item in value.items()}
+            return {key: visit(item, is_encoded or key in keys) for key, item in value.items()}
         if isinstance(value, (list, tuple, deque)):
-            return list(map(visit, value))
+            return [visit(item, is_encoded) for item in value]
         if isinstance(value, (set, frozenset)) and any(map(_is_binary, value)):
-            return set(map(visit, value))
-        if isinstance(value, bytes) and id(value) not in held and value.isascii():
+            return {visit(item, is_encoded) for item in value}
+        if is_encoded and isinstance(value, bytes) and id(value) not in held and value.isascii():
             return value.decode()
         return value if _is_binary(value) else convert(value)
 
-    return visit(dumped)
+    return visit(dumped, None in keys)

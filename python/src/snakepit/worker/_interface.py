@@ -19,7 +19,8 @@ from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._tools import _arrays, _typed_arguments
 from snakepit._tools._conversion import Reader
 from snakepit._tools._pydantic_fields import FieldReader
-from snakepit._values import _argument_types, _chunks, _encoding, _tool_values
+from snakepit._tools._results import Results
+from snakepit._values import _argument_types, _chunks, _encoding, _models, _tool_values
 from snakepit._values._forms import MisfitError
 from snakepit.errors import Invalid
 from snakepit.worker._entries import Entry
@@ -79,25 +80,33 @@ class Interface:
     ) -> Callable[[Any], tuple[WireAny, bytes | None]]:
         """The function that encodes the result of a call, or an item of a job. It raises Invalid."""
         results, call = invocation.entry.results, invocation.call
-        if results is None or results.is_idle:
+        if results is None:
             return self.encode
 
         def encode(value: Any) -> tuple[WireAny, bytes | None]:
+            if call.stream and results.hides_returned:
+                value = None
             # A stream need not return anything.
             if value is not None or item or not (call.stream or results.is_stream):
                 value = results.apply(value, item=item)
             return _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
 
-        return encode
+        chosen = self.encode if results.is_idle else encode
+        return functools.partial(_models.with_text, chosen) if _wants_text(call, results) else chosen
 
     def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
         """Like `encode_chunk`, for a value that this call has yielded."""
-        results = invocation.entry.results
-        if results is None or results.is_idle:
+        results, call = invocation.entry.results, invocation.call
+        if results is None:
             return self.encode_chunk(yielded)
-        data, is_final = _chunks.parts(yielded)
-        chunk = _chunks.StreamChunk(results.apply(data, item=True), is_final)
-        return _chunks.encode_chunk(chunk, arrays=results.typed and invocation.call.nested_arrays)
+
+        def encode(value: Any) -> tuple[bytes, bool, dict[str, str]]:
+            data, is_final = _chunks.parts(value)
+            chunk = _chunks.StreamChunk(results.apply(data, item=True), is_final)
+            return _chunks.encode_chunk(chunk, arrays=results.typed and call.nested_arrays)
+
+        chosen = self.encode_chunk if results.is_idle else encode
+        return _models.with_text(chosen, yielded) if _wants_text(call, results) else chosen(yielded)
 
     def encode(self, value: Any) -> tuple[WireAny, bytes | None]:
         """Encode a result. Raises Invalid if it contains an object that cannot be converted."""
@@ -133,6 +142,12 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
             is_refusal = isinstance(cause, (ValueError, TypeError))
             raise error.as_invalid(f"argument {name}") from None if is_refusal else cause
     return arguments
+
+
+def _wants_text(call: Call, results: Results) -> bool:
+    """Whether fields such as `Base64Bytes` are sent as text, because HTTP or MCP may read the result."""
+    # Only Python asks for nested arrays, and only for results that nobody else can read.
+    return results.typed or not call.nested_arrays
 
 
 def _decode(call: Call, entry: Entry) -> dict[str, Any]:

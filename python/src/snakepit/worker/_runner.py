@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, Final, TypeVar
 
 from snakepit._client._sent_values import Sent
@@ -253,12 +254,25 @@ class Runner:
             return await self._stream_async(invocation, value)
         if isinstance(value, Iterator):
             results: list[Any] = []
-            items = _jobs.keep_result(value, results)
+            # The wrapper would not close other iterators at their end, such as files.
+            may_return = invocation.job is not None or isinstance(value, Generator)
+            items = _jobs.keep_result(value, results) if may_return else value
             last = await self._stream_async(invocation, _iterate_in_thread(items, self._to_thread))
-            return results[0] if results else last
+            return self._returned(invocation, results[0]) if results else last
         if invocation.call.stream:
             return await self._stream_async(invocation, _iterate_in_thread(iter((value,)), self._to_thread))
         return value
+
+    def _returned(self, invocation: Invocation, value: Any) -> Any:
+        """What the generator of an async tool has returned. If it cannot be sent, a stream drops it."""
+        results = invocation.entry.results
+        if invocation.job is not None or (results is not None and results.typed):
+            return value
+        with contextlib.suppress(Exception):
+            encoded, payload = self._interface.encoder(invocation)(value)
+            if len(encoded.value) + len(payload or b"") <= self._bytes_max - _outcome.FRAME_BYTES:
+                return _jobs.Encoded(encoded, payload)
+        return None
 
     async def _stream_async(self, invocation: Invocation, items: AsyncIterator[Any]) -> Any:
         if invocation.job is not None:

@@ -109,7 +109,7 @@ class _Builder:
 
     def _field(self, field: Field) -> Schema:
         # Arguments with type variables are not converted, so they are not checked either.
-        schema = self._type(field.type if self._is_result else field.declared)
+        schema = self._type(field.type if self._is_result else field.described or field.declared)
         if field.default is None:
             # As in `limit: int = None`.
             schema = _any_of([schema, _NULL])

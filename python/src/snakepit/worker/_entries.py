@@ -215,12 +215,12 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         list_arguments=frozenset(
             name for name, field in signature.fields.items() if type_name(field.type) == "list"
         ),
-        readers=parameter_readers(signature),
+        readers=parameter_readers(signature, typed=results.typed),
         places=places_of(function),
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
-        parameters=Parameters(signature),
+        parameters=Parameters(signature, typed=results.typed),
         signature=signature,
         results=results,
     )

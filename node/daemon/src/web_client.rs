@@ -159,6 +159,11 @@ impl WebClient {
     ) -> Result<T, Status> {
         let deadline = Instant::now() + self.retry_time;
         let (mut is_repeat, mut of_job) = (false, None);
+        let handle = &handle;
+        let handle = move |mut scope: Scope, message| {
+            scope.context.reads_json = true;
+            handle(scope, message)
+        };
         loop {
             let mut extensions = Extensions::new();
             if let Some(user) = user {
@@ -169,7 +174,7 @@ impl WebClient {
                 headers::insert_text(&mut metadata, headers::REPEAT, "yes");
             }
             let request = Request::from_parts(metadata, extensions, message.clone());
-            let status = match self.node.serve(method, request, &handle).await {
+            let status = match self.node.serve(method, request, handle).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };

@@ -12,7 +12,7 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit._values import _chunks, _tool_values
+from snakepit._values import _argument_types, _chunks, _tool_values
 from snakepit.worker._entries import Entry
 from snakepit.worker._interface import Interface
 from snakepit.worker._invocation import Invocation
@@ -40,6 +40,7 @@ class BridgeInterface(Interface):
         call = invocation.call
         invocation.correlation_id = invocation.correlation_id or call.call_id
         metadata = {CORRELATION_ID: call.call_id, **call.metadata}
+        metadata.pop(_argument_types.READS_JSON, None)
         context = SessionContext(
             TransportStub(invocation.transport), call.session_id, request_metadata=metadata
         )

@@ -36,6 +36,11 @@ def embed(images: list[np.ndarray]) -> dict:
 
 
 @tool
+def same_file(file: m.Upload) -> m.Upload:
+    return file
+
+
+@tool
 def same_day(day: date) -> date:
     return day
 
@@ -58,6 +63,15 @@ def test_models_have_the_json_of_their_annotations(cluster):
     visit = {"day": "2030-01-31", "pair": [1, 2], "level": 2}
     result = Api.of(cluster)("POST call/me", {"photo": photo, "visit": visit})["result"]
     assert result == [{"userId": 1, "name": "ann"}, photo, visit]
+
+
+def test_base64_is_encoded_once_without_the_setting():
+    with local_cluster(adapter=__name__, workers=1) as cluster, cluster.connect() as client:
+        api, file = Api.of(cluster), {"data": "aGk="}
+        assert api("POST call/same_file", {"file": file})["result"] == file
+        job = api("POST submit/same_file", {"file": file})
+        assert api("GET job", **job, wait_ms=30_000)["result"] == file
+        assert client.submit("same_file", file=file).result() == {"data": b"aGk="}
 
 
 def test_only_python_gets_nested_arrays(cluster):

@@ -170,18 +170,19 @@ ALBUM = Album(photos=[m.Photo(raw=b"aGk=", preview=b"aGk=", shutter=timedelta(0)
 
 
 @BOTH
-def test_base64_is_text_if_http_may_read_it(typed: bool) -> None:
+def test_base64_is_text_for_http_and_with_the_setting(typed: bool) -> None:
+    metadata = {} if typed else {"snakepit_reads_json": ""}
     with testing.connect([returning(Album, ALBUM)], typed_results=typed) as client:
-        for sent in (client.submit("get").result(), client.call("get", idempotency_key="k").value):
-            assert (sent["photos"][0]["raw"], sent["photos"][0]["preview"]) == (b"aGk=", "aGk=")
-            assert (sent["covers"], sent["digest"]) == ({"front": "aGk="}, b"abc")
+        sent = client.call("get", metadata=metadata).value
+    assert (sent["photos"][0]["raw"], sent["photos"][0]["preview"]) == (b"aGk=", "aGk=")
+    assert (sent["covers"], sent["digest"]) == ({"front": "aGk="}, b"abc")
 
 
 def test_base64_stays_bytes_for_python() -> None:
     upload, sent = m.Upload(data=b"aGk="), {"data": b"aGk="}
     get = tool(supports_streaming=True)(returning(m.Upload, upload))
     with testing.connect([get]) as client:
-        assert [client.call("get").value, *client.stream("get")] == [sent, sent]
+        assert [client.call("get").value, *client.stream("get"), client.submit("get").result()] == [sent] * 3
         assert client.call(get).value == client.submit(get).result() == upload
     # Arguments and variables.
     assert _encoding.decode(*_encoding.encode(upload)) == sent

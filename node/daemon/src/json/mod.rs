@@ -12,3 +12,6 @@ pub(crate) mod random_tests;
 pub(crate) mod results;
 pub(crate) mod schema;
 pub(crate) mod text;
+
+/// The key in the metadata of a call or job that tells its worker that the caller reads plain JSON. It is in no digest.
+pub(crate) const READS_JSON: &str = "snakepit_reads_json";

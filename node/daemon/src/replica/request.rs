@@ -57,6 +57,8 @@ pub struct RequestContext {
     pub(super) own_jobs: OnceLock<String>,
     /// Whether a read extends the life of its session.
     pub(crate) is_use: bool,
+    /// Whether it came over HTTP or MCP, whose callers read results as plain JSON.
+    pub(crate) reads_json: bool,
     /// The variables in the response, if a tool call sent the request and its journal lists them.
     pub(crate) shown: Option<ShownVariables>,
     /// Decrypts sealed values.
@@ -138,6 +140,7 @@ impl Replica {
             call_token: options.call_token,
             own_jobs: OnceLock::new(),
             is_use: !options.is_no_use,
+            reads_json: false,
             message_bytes_max: self.settings.limits.message_bytes_max,
             decryptor: self.sealer().decryptor(),
             value_bytes_max: self.settings.limits.value_bytes_max,

@@ -9,6 +9,7 @@ use snakepit_proto::peer;
 use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, check_length};
+use crate::json::READS_JSON;
 use crate::replica::RequestContext;
 use crate::router::Router;
 use crate::telemetry::correlation;
@@ -57,6 +58,9 @@ impl Router {
             "" => metadata_id(&request, IDEMPOTENCY_KEY, ID_BYTES_MAX)?,
             key => key.to_owned(),
         };
+        if context.reads_json {
+            request.metadata.insert(READS_JSON.into(), String::new());
+        }
         let mut call = ToolCall {
             request,
             call_id: new_call_id(&context.origin.call_id),

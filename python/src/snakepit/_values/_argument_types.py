@@ -20,6 +20,8 @@ from snakepit.errors import Invalid
 PREFIX: Final = "types:"
 # The same for the result of `dtypes_in`. Earlier workers would misread it under the other key.
 DTYPES_PREFIX: Final = "dtypes:"
+# Nodes add this key for callers that use HTTP or MCP.
+READS_JSON: Final = "snakepit_reads_json"
 # Stands for all keys or indexes.
 EACH: Final = "*"
 

@@ -145,9 +145,8 @@ def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[st
 
 
 def _wants_text(call: Call, results: Results) -> bool:
-    """Whether fields such as `Base64Bytes` are sent as text, because HTTP or MCP may read the result."""
-    # Only Python asks for nested arrays, and only for results that nobody else can read.
-    return results.typed or not call.nested_arrays
+    """Whether fields such as `Base64Bytes` are sent as text, which HTTP and MCP don't encode again."""
+    return results.typed or _argument_types.READS_JSON in call.metadata
 
 
 def _decode(call: Call, entry: Entry) -> dict[str, Any]:

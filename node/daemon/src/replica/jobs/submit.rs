@@ -17,7 +17,7 @@ use super::Jobs;
 use super::cron;
 use super::rights::id_is_taken;
 use crate::failure::{Failure, request_id_reused};
-use crate::json::canonical;
+use crate::json::{READS_JSON, canonical};
 use crate::replica::options::{JOBS_CONFIG, has_jobs_mark};
 use crate::replica::{Replica, RequestContext, stores_value_digests};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
@@ -49,6 +49,7 @@ pub(crate) enum Serial {
 /// The job for the call of a durable tool. It lacks what can differ if the call is repeated.
 pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
     let mut metadata = request.metadata;
+    metadata.remove(READS_JSON);
     metadata.remove("timeout_ms");
     metadata.remove("idempotency_key");
     let idempotent = metadata.remove("idempotent");
@@ -281,7 +282,11 @@ impl Jobs {
             ..ExecuteToolRequest::default()
         };
         // These only repeat options, and depend on how a client has spelt them. So they are not part of the digest.
+        let reads_json = context
+            .reads_json
+            .then(|| (READS_JSON.into(), String::new()));
         let optional = ExecuteToolRequest {
+            metadata: reads_json.into_iter().collect(),
             parameters_if_declared: take(&mut submit.parameters_if_declared),
             ..ExecuteToolRequest::default()
         };

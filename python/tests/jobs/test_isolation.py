@@ -62,7 +62,8 @@ def test_cancellations_cost_one_slot_each(client: Client, outside: Outside) -> N
 
 
 def test_a_cancelled_job_may_not_block_the_event_loop(outside: Outside) -> None:
-    with running(1, isolation_tools, 1, concurrency="asyncio", slots=8, heartbeat_interval_ms=500) as nodes:
+    heartbeats = {"heartbeat_interval_ms": 500, "heartbeat_misses_max": 10}
+    with running(1, isolation_tools, 1, concurrency="asyncio", slots=8, **heartbeats) as nodes:
         healthy = nodes.client.submit("hold_async", outside=outside.path, idempotent=True)
         wait_until(outside.visits)
         assert state_at_end(nodes.client.submit("block_loop", timeout_s=1)) == "failed"

@@ -54,6 +54,7 @@ nav:
       - When to use Snakepit: docs/start/choosing.md
   - Guides:
       - Python package: python/README.md
+      - Projects: docs/guides/projects.md
       - Sessions: docs/guides/sessions.md
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md

@@ -371,7 +371,7 @@ async fn an_invalid_pool_is_refused_without_effect() {
     for (field, settings) in [
         ("sizes", json!({"sizes": 3})),
         ("size", json!({"size": 100_000})),
-        ("slots", json!({"slots": 4})),
+        ("slots", json!({"slots": 4, "concurrency": "process"})),
         ("concurrency", json!({"concurrency": "magic"})),
         ("affinity", json!({"affinity": "strict"})),
         ("journal", json!({"journal": "all"})),

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
-use snakepit_client::{Client, Pool};
+use snakepit_client::{Client, Pool, Worker};
 use snakepit_evidence::format::human_ms;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_machine::wording::is_kill_by_node;
 use tokio::time::{Instant, sleep};
 
 /// Origin of a pool that `snakepit pool add` created. Other pools come from a node's settings file, or from a process
@@ -180,6 +181,49 @@ pub async fn wait_for_workers(
     }
 }
 
+/// What has become of restarted workers.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// All new workers are ready.
+    Replaced,
+    /// This number of new workers is not ready yet.
+    Starting(usize),
+    /// A new worker has failed for this reason. The old ones continue.
+    Failed(String),
+}
+
+impl Replacement {
+    /// The outcome, from the workers that are in the places of the `old` ones, `elapsed` after the restart.
+    pub fn of<'a>(
+        old: &[String],
+        workers: impl Iterator<Item = &'a Worker>,
+        elapsed: Duration,
+    ) -> Self {
+        let mut starting = 0;
+        for worker in workers {
+            if !old.contains(&worker.id) && is_serving(worker) {
+                continue;
+            }
+            let age = Duration::from_millis(worker.problem_age_ms);
+            // Nodes kill only workers that were ready, so this is no failed start.
+            let was_killed = is_kill_by_node(&worker.problem);
+            if !worker.problem.is_empty() && !was_killed && age < elapsed {
+                return Self::Failed(worker.problem.clone());
+            }
+            starting += 1;
+        }
+        match starting {
+            0 => Self::Replaced,
+            starting => Self::Starting(starting),
+        }
+    }
+}
+
+/// Whether a worker accepts calls. A tainted one does, although its predecessors crashed.
+pub fn is_serving(worker: &Worker) -> bool {
+    matches!(worker.state.as_str(), "ready" | "busy" | "tainted")
+}
+
 /// The error of a pool without workers. `remedy` is added to the hint of `reason`.
 pub fn broken_pool(pool: &str, reason: &str, remedy: &str) -> Error {
     failed!("pool {pool} has no worker: {reason}").further_hint(remedy)
@@ -247,6 +291,33 @@ mod tests {
         assert_eq!((pool.version, &pool.definition["size"]), (3, &json!(4)));
         assert_eq!(pool.sum(|pool| pool.desired), 5);
         assert_eq!(pool.nodes[0].node_id, 1);
+    }
+
+    #[test]
+    fn only_new_problems_and_new_workers_count() {
+        let outcome = |id: &str, state: &str, problem: &str, problem_age_ms| {
+            let worker = Worker {
+                id: id.into(),
+                state: state.into(),
+                problem: problem.into(),
+                problem_age_ms,
+                ..Default::default()
+            };
+            Replacement::of(
+                &["old".into()],
+                [&worker].into_iter(),
+                Duration::from_secs(1),
+            )
+        };
+        assert_eq!(outcome("new", "ready", "", 0), Replacement::Replaced);
+        assert_eq!(outcome("new", "tainted", "x", 10), Replacement::Replaced);
+        assert_eq!(outcome("old", "ready", "", 0), Replacement::Starting(1));
+        assert_eq!(outcome("new", "starting", "", 0), Replacement::Starting(1));
+        assert_eq!(outcome("old", "busy", "x", 5_000), Replacement::Starting(1));
+        assert_eq!(
+            outcome("old", "busy", "x", 10),
+            Replacement::Failed("x".into())
+        );
     }
 
     #[test]

@@ -3,9 +3,11 @@
 pub mod check;
 mod layout;
 mod process;
+pub mod project;
 pub mod python;
 mod record;
 pub mod settings;
+pub mod sources;
 pub mod spawn;
 pub mod stop;
 

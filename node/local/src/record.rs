@@ -83,6 +83,9 @@ pub struct PoolSpec {
     /// The folder with the adapter, if the cluster was started there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cwd: Option<String>,
+    /// The number of concurrent calls of each worker, if the user has chosen one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots: Option<u32>,
 }
 
 /// Raft settings. `None` is the node's default.

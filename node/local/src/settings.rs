@@ -199,6 +199,10 @@ python = {python}
         if let Some(cwd) = &pool.cwd {
             text += &format!("cwd = {}\n", quoted(cwd));
         }
+        if let Some(slots) = pool.slots.filter(|slots| *slots > 1) {
+            // Earlier releases need both settings.
+            text += &format!("slots = {slots}\nconcurrency = \"thread\"\n");
+        }
     }
     Ok(text)
 }
@@ -245,6 +249,7 @@ mod tests {
             adapter: "a.b".into(),
             python: "py\"thon".into(),
             cwd: Some("/project".into()),
+            slots: Some(8),
         });
         let layout = Layout::new(Some(Path::new("/d"))).unwrap();
         let text = render(&layout, &record, &record.nodes[1]).unwrap();
@@ -276,6 +281,8 @@ adapter = "a.b"
 size = 2
 python = 'py"thon'
 cwd = "/project"
+slots = 8
+concurrency = "thread"
 "#;
         assert_eq!(text, expected);
         let dir = tempfile::tempdir().unwrap();

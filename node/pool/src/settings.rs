@@ -137,6 +137,8 @@ word! {
         Request = "request",
         /// Once per worker.
         Worker = "worker",
+        /// Once per worker, unless the class sets `instance = "request"`.
+        PreferWorker = "prefer_worker",
     }
 }
 
@@ -226,7 +228,8 @@ pool_settings! {
         /// Extra environment variables. Workers also inherit the node's environment, except for `SNAKEPIT_*` variables. See
         /// docs/operations/pools.md#environment-variables.
         env: BTreeMap<String, String> = BTreeMap::new();
-        /// Concurrency model of each worker. See docs/operations/pools.md#concurrency.
+        /// Concurrency model of each worker. See docs/operations/pools.md#concurrency. Default: `"process"`, or `"thread"` with
+        /// more than one slot.
         concurrency: Concurrency = Concurrency::default();
         /// How often the adapter class is instantiated.
         instance: Instance = Instance::default();
@@ -400,6 +403,13 @@ impl PoolSettings {
             }
         }
         problems
+    }
+
+    /// Use threads if there are several slots. Call this if the user has not set `concurrency`.
+    pub fn infer_concurrency(&mut self) {
+        if self.slots > 1 {
+            self.concurrency = Concurrency::Thread;
+        }
     }
 
     /// The Python interpreter of the workers.

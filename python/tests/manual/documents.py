@@ -8,15 +8,17 @@ import re
 import signal
 import subprocess
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from tests.manual import examples, page_interpreter
+from tests.support.waiting import eventually
 
 # They have tests of their own, because they begin without an installation.
 FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md", "docs/start/tutorial.md")
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
+_DEV = re.compile(r"^snakepit dev\b", re.MULTILINE)
 _END = page_interpreter.END
 _PAGE_S = 280.0
 
@@ -39,8 +41,9 @@ def _is_runnable(block: examples.Block) -> bool:
 class Page:
     """One page. All `sh` blocks share a shell, all `python` blocks an interpreter.
 
-    A block whose first line is a comment with a file name is written to this file, and not run. `enter` is
-    the beginning of the commands that start both.
+    A block whose first line is a comment with a file name is written to this file, and not run. A block with
+    `snakepit dev` keeps running, as in a second terminal. `enter` is the beginning of the commands that start
+    the shell and the interpreter.
     """
 
     def __init__(
@@ -56,6 +59,8 @@ class Page:
         self._environment = dict(environment)
         self._python = python
         self._enter = enter
+        # The output of `snakepit dev`, once it runs.
+        self._dev_output: Path | None = None
         self._shell = self._start("bash", "-e", "-o", "pipefail")
         # Started by the first block that needs it, because an earlier block may install it.
         self._interpreter: subprocess.Popen[str] | None = None
@@ -89,12 +94,36 @@ class Page:
             block, line = example.text, example.line
             file = _FILE.match(block)
             if file is not None:
-                (self._folder / file[1]).write_text(block)
+                # The shell may have changed its directory.
+                with self._until_served():
+                    Path(f"/proc/{self._shell.pid}/cwd", file[1]).write_text(block)
+            elif example.language in _SHELLS and _DEV.search(block):
+                self._dev_output = self._folder / "second-terminal"
+                self._dev_output.touch()
+                with self._until_served():
+                    command = f"({block}) > '{self._dev_output}' 2>&1 &"
+                    self._send(self._shell, f"{command}\necho {_END}\n", line)
             elif example.language in _SHELLS:
                 output.append(self._send(self._shell, f"{block}\necho {_END}\n", line))
             else:
                 output.append(self._send(self._interpret(), f"{block}\n{_END}\n", line))
         return "".join(output)
+
+    @contextlib.contextmanager
+    def _until_served(self) -> Iterator[None]:
+        """If `snakepit dev` runs, wait afterwards until it has loaded the project once more."""
+        output = self._dev_output
+        if output is None:
+            yield
+            return
+        before = output.read_text().count("\nserving ")
+        yield
+
+        def check() -> None:
+            text = output.read_text()
+            assert text.count("\nserving ") > before, text
+
+        eventually(check)
 
     def _interpret(self) -> subprocess.Popen[str]:
         if self._interpreter is None:

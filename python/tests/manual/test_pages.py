@@ -27,7 +27,13 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 ASSUMED = ("pip", "numpy", "cryptography", "duckdb", "pyarrow")
 INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
 # These pages start their own cluster, or need none.
-SELF_CONTAINED = ("docs/guides/http.md", "docs/guides/testing.md", "docs/guides/tools.md", "python/README.md")
+SELF_CONTAINED = (
+    "docs/guides/http.md",
+    "docs/guides/projects.md",
+    "docs/guides/testing.md",
+    "docs/guides/tools.md",
+    "python/README.md",
+)
 # Prerequisites of the other pages.
 MY_TOOLS = """
 from snakepit import tool
@@ -92,7 +98,7 @@ def user(tmp_path: Path, downloads: Path) -> Iterator[User]:
         user = User(tmp_path, variables, enter)
         yield user
         # The tutorial keeps its cluster in a folder of its own.
-        for options in ([], ["--dir", str(tmp_path / "cluster")]):
+        for options in ([], ["--dir", str(tmp_path / "my_tools/.snakepit")]):
             user.run(os.environ["SNAKEPIT_BIN"], "cluster", "down", *options, check=False)
 
 
@@ -130,6 +136,8 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     [wheel] = wheels[0].parent.glob("from-source/*.whl")
     user.environment["CLONE"] = str(wheel)
     output = user.follow(TUTORIAL, tmp_path / "snakepit-env/bin/python")
+    assert "3 passed" in output
+    assert "hello ada" in output
     assert '"best": 0.3' in output
     assert "'best': 0.4" in output
     assert re.search(r"^best .* bob .*rate.*99", output, re.MULTILINE)

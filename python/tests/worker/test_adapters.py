@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from snakepit import errors, tool
+from snakepit import Adapter, errors, tool
 from snakepit.worker import _host
 from tests.support import adapters
 from tests.support.fake_node import FakeNode, Link
@@ -145,3 +145,14 @@ def test_imported_object_with_every_attribute_is_not_a_tool() -> None:
     module = ModuleType("adapter")
     vars(module).update(func=Everything(), add=add)
     assert list(_host.Host(module, instance=None, slots=1).entries) == ["add"]
+
+
+def test_a_class_can_opt_out_of_the_preferred_instance_per_worker() -> None:
+    def per_worker(*bases: type, **attributes: object) -> bool:
+        source = type("Tools", bases, {"ping": tool(name="ping")(lambda self: 1), **attributes})
+        return _host.Host(source, instance="prefer_worker", slots=1).per_worker
+
+    assert per_worker()
+    assert per_worker(Adapter)
+    assert not per_worker(Adapter, instance="request")
+    assert not per_worker(type("Base", (Adapter,), {"instance": "request"}))

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
+use snakepit_evidence::format::counted;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_local::spawn::{self, Started, Unready};
 use snakepit_local::{
@@ -123,8 +124,9 @@ impl Members<'_> {
         detach: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Error>> {
-        let (count, dir) = (record.nodes.len(), layout.dir().display());
-        tell!(self.notes, "starting {count} nodes in {dir}");
+        let (count, dir) = (record.nodes.len() as u64, layout.dir().display());
+        let count = counted(count, "node");
+        tell!(self.notes, "starting {count} in {dir}");
         let mut nodes = Vec::new();
         let started = tokio::select! {
             started = self.start(layout, record, client, &mut nodes, detach) => started,

@@ -7,6 +7,7 @@ mod call;
 mod calls;
 mod cluster;
 mod console;
+mod dev;
 mod doctor;
 mod generate;
 mod job;
@@ -29,6 +30,13 @@ use crate::{Context, Result};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
+    /// Create a Python project with example tools and their tests
+    Init(generate::project::Args),
+    /// Run the project in the current directory on a local cluster, and reload it on save
+    ///
+    /// The command prints the output and the tracebacks of the tools until Ctrl-C. Sessions survive reloads and restarts,
+    /// because the cluster keeps its data in the project's `.snakepit` directory.
+    Dev(dev::Args),
     /// Run a local cluster, and manage the nodes of any cluster
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -94,6 +102,8 @@ pub(crate) enum Verb {
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     match verb {
+        Verb::Init(args) => generate::project::run(context, &args).await,
+        Verb::Dev(args) => dev::run(context, args).await,
         Verb::Cluster(verb) => cluster::run(context, verb).await,
         Verb::Node(args) => node::run(args).await,
         Verb::Session(verb) => session::run(context, verb).await,

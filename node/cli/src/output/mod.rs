@@ -6,9 +6,11 @@ pub(crate) mod changes;
 pub(crate) mod columns;
 pub(crate) mod difference;
 mod errors;
+pub(crate) mod local_cluster;
 mod reads;
 mod results;
 mod table;
+pub(crate) mod worker_output;
 
 use std::collections::BTreeMap;
 

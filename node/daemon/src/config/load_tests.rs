@@ -58,6 +58,19 @@ fn missing_settings_have_defaults() {
 }
 
 #[test]
+fn several_slots_mean_threads_unless_concurrency_is_set() {
+    let pool = |lines: &str| {
+        let text = format!("{MINIMAL}[[pool]]\nadapter = 'a'\n{lines}");
+        let settings = load(&text, &[], Flags::default());
+        settings.ok().map(|it| it.pools[0].concurrency.name())
+    };
+    assert_eq!(pool(""), Some("process"));
+    assert_eq!(pool("slots = 4"), Some("thread"));
+    assert_eq!(pool("slots = 4\nconcurrency = 'asyncio'"), Some("asyncio"));
+    assert_eq!(pool("slots = 4\nconcurrency = 'process'"), None);
+}
+
+#[test]
 fn a_list_with_commas_may_be_an_array() {
     let text = format!("{MINIMAL}join = []\n[listen]\nweb_origins = ['http://a', 'http://b']\n");
     let settings = load(&text, &[], Flags::default()).unwrap();

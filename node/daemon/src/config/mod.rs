@@ -25,6 +25,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use figment::Figment;
+use figment::value::Dict;
 use serde::{Deserialize, Serialize};
 use snakepit_pool::PoolSettings;
 use snakepit_storage::NodeAddress;
@@ -107,6 +108,12 @@ impl Settings {
             warnings,
             ..sources.extract()?
         };
+        let given: Vec<Dict> = sources.extract_inner("pool").unwrap_or_default();
+        for (pool, given) in settings.pools.iter_mut().zip(given) {
+            if !given.contains_key("concurrency") {
+                pool.infer_concurrency();
+            }
+        }
         settings.expand_home();
         let cluster_id = &settings.node.cluster_id;
         // A cluster cannot change its id, so such a node must still start.

@@ -71,12 +71,17 @@ fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
             "the definition names pool {given_name}, not {name}; hint: omit the name"
         ));
     }
-    let pool: PoolSettings = serde_json::from_value(fields.clone().into()).map_err(|error| {
-        format!(
-            "{}; hint: see docs/reference/settings.md",
-            field_errors(fields, &error)
-        )
-    })?;
+    let has_concurrency = fields.contains_key("concurrency");
+    let mut pool: PoolSettings =
+        serde_json::from_value(fields.clone().into()).map_err(|error| {
+            format!(
+                "{}; hint: see docs/reference/settings.md",
+                field_errors(fields, &error)
+            )
+        })?;
+    if !has_concurrency {
+        pool.infer_concurrency();
+    }
     let problems = pool.validate();
     if problems.is_empty() {
         Ok(pool)
@@ -155,7 +160,7 @@ impl ClusterPools {
         let pool = parse(&request.name, &request.definition_json)
             .map_err(|problem| Failure::Invalid(format!("pool {}: {problem}", request.name)))?;
         let body = Body::PutPool(PutPool {
-            definition_json: normalize(&request.definition_json)?,
+            definition_json: normalize(&request.definition_json, &pool)?,
             name: pool.name,
             expected_version: request.expected_version,
             create_only: request.create_only,
@@ -216,10 +221,14 @@ impl ClusterPools {
     }
 }
 
-/// The same JSON document without whitespace, and with sorted keys.
-fn normalize(definition: &str) -> Result<String, Failure> {
-    let value = json::read(definition)
+/// The same JSON document without whitespace, and with sorted keys. It names an inferred `concurrency`, because nodes of
+/// release 0.3 would not run the pool without it.
+fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
+    let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
+    if pool.slots > 1 {
+        value["concurrency"] = pool.concurrency.name().into();
+    }
     Ok(value.to_string())
 }
 

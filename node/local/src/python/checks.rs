@@ -37,6 +37,8 @@ struct Facts {
     hiding: Option<Hiding>,
     /// Whether pip refuses to install into this Python.
     is_managed: bool,
+    /// Environments that uv creates have no pip.
+    lacks_pip: bool,
 }
 
 /// A file of the user that was imported in place of a module with the same name.
@@ -109,7 +111,7 @@ fn interpreter(checks: &mut Checks, facts: &Facts) {
 fn package(checks: &mut Checks, facts: &Facts) {
     let (name, version) = ("package snakepit", &facts.package);
     let own = env!("CARGO_PKG_VERSION");
-    let remedy = installation(&facts.executable, facts.is_managed, checkout().as_deref());
+    let remedy = installation(facts, checkout().as_deref());
     if let Some(hiding @ Hiding { file, module, .. }) = &facts.hiding {
         let hidden = match hiding.is_package {
             true => "the package",
@@ -130,15 +132,17 @@ fn package(checks: &mut Checks, facts: &Facts) {
 }
 
 /// How to install the package. On PyPI, `snakepit` is the program of somebody else, and ours is not published.
-fn installation(python: &str, is_managed: bool, checkout: Option<&Path>) -> String {
+fn installation(facts: &Facts, checkout: Option<&Path>) -> String {
+    let python = &facts.executable;
     let source = match checkout {
         Some(checkout) => checkout.join("python").display().to_string(),
         None => "dist/*.whl".to_owned(),
     };
-    let command = match is_managed {
+    let command = match facts.is_managed {
         true => format!(
             "this is a system-managed Python, so use a virtual environment: {python} -m venv .venv && .venv/bin/python -m pip install {source}, then select it with --python .venv/bin/python"
         ),
+        false if facts.lacks_pip => format!("uv pip install --python {python} {source}"),
         false => format!("{python} -m pip install {source}"),
     };
     match checkout {
@@ -262,14 +266,22 @@ mod tests {
     #[test]
     fn hints_name_what_can_be_installed() {
         let checkout = Some(Path::new("/src"));
-        let plain = installation("python3", false, checkout);
+        let python = |is_managed, lacks_pip| Facts {
+            executable: "python3".into(),
+            is_managed,
+            lacks_pip,
+            ..Facts::default()
+        };
+        let of_uv = installation(&python(false, true), checkout);
+        assert_eq!(of_uv, "uv pip install --python python3 /src/python");
+        let plain = installation(&python(false, false), checkout);
         assert_eq!(plain, "python3 -m pip install /src/python");
-        let wheels = installation("python3", false, None);
+        let wheels = installation(&python(false, false), None);
         assert!(
             wheels.starts_with("python3 -m pip install dist/*.whl; "),
             "{wheels}"
         );
-        let managed = installation("python3", true, checkout);
+        let managed = installation(&python(true, false), checkout);
         assert!(
             managed
                 .contains("python3 -m venv .venv && .venv/bin/python -m pip install /src/python")

@@ -63,4 +63,5 @@ facts["free_threaded"] = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 # Debian and others mark their Python so that pip installs only into virtual environments.
 mark = os.path.join(sysconfig.get_path("stdlib"), "EXTERNALLY-MANAGED")
 facts["is_managed"] = sys.prefix == sys.base_prefix and os.path.exists(mark)
+facts["lacks_pip"] = not any(os.path.isdir(os.path.join(folder, "pip")) for folder in sys.path)
 print(json.dumps(facts))

@@ -2,7 +2,9 @@
 
 mod checks;
 
-use snakepit_evidence::{Result, failed};
+use std::path::Path;
+
+use snakepit_evidence::{Error, Result, failed};
 
 use self::checks::worker_problem;
 
@@ -27,15 +29,25 @@ fn own_environment() -> Option<String> {
     is_environment.then_some(python)
 }
 
+/// The virtual environment of the project in this folder, if it has one.
+pub fn environment_in(dir: &Path) -> Option<String> {
+    let venv = dir.join(".venv");
+    let path = venv.to_str().filter(|_| venv.join("pyvenv.cfg").exists());
+    path.map(str::to_owned)
+}
+
+/// Why the interpreter cannot run the workers of any adapter; `None` if it can.
+pub async fn unusable(python: &str) -> Option<Error> {
+    let (problem, remedy) = worker_problem(python).await?;
+    Some(failed!("{python} cannot run workers: {problem}").hint(remedy))
+}
+
 /// Check that the interpreter has the packages that every worker imports, in compatible versions.
 pub async fn check(python: &str) -> Result {
-    let Some((problem, remedy)) = worker_problem(python).await else {
-        return Ok(());
-    };
     let alternatives =
-        "choose a different Python with --python, or run without workers: --workers 0";
-    Err(failed!("{python} cannot run workers: {problem}")
-        .hint(format!("{remedy}; or {alternatives}")))
+        "or choose a different Python with --python, or run without workers: --workers 0";
+    let problem = unusable(python).await;
+    problem.map_or(Ok(()), |error| Err(error.further_hint(alternatives)))
 }
 
 /// The current directory, if the adapter's module is in it.

@@ -51,8 +51,7 @@ class Host:
         if isinstance(source, type):
             refuse_arguments(source)
         # A module exists once per process.
-        lifetime = instance or getattr(source, "instance", "request") if self.is_class else "worker"
-        self.per_worker = lifetime == "worker"
+        self.per_worker = not isinstance(source, type) or _is_per_worker(source, instance)
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
         if self.expects_context:
             self._ignore_result_types(typed_results)
@@ -206,6 +205,15 @@ def _suggest_tools(source: type | ModuleType) -> str:
         if isinstance(value, type) and value.__module__ == source.__name__ and has_tools(value):
             return f"its class {name} has tools: use {source.__name__}.{name} as adapter"
     return "decorate functions with @tool, or define execute_tool"
+
+
+def _is_per_worker(source: type, instance: Instance | None) -> bool:
+    """Whether one instance of the class serves all calls. `instance` is the setting of the pool."""
+    if instance != "prefer_worker":
+        return (instance or getattr(source, "instance", "request")) == "worker"
+    # The value in our base class is a default, not a choice of the user.
+    owners = (base for base in source.__mro__ if base is not Adapter and "instance" in vars(base))
+    return getattr(next(owners, None), "instance", None) != "request"
 
 
 def _expects_context(source: type | ModuleType, entries: dict[str, Entry]) -> bool:

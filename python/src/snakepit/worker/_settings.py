@@ -9,7 +9,7 @@ SNAKEPIT_WORKER_ADAPTER       `pkg.mod.Class` or `pkg.mod`; `--adapter` takes pr
 SNAKEPIT_WORKER_SLOTS         maximum number of parallel calls; 1
 SNAKEPIT_WORKER_CREDITS       maximum number of unanswered calls; twice the slots plus 64
 SNAKEPIT_WORKER_INSTANCE      lifetime of an adapter's instance, `request` or `worker`; by default the
-                              `instance` of its class, else `request`
+                              `instance` of its class, else `request`; with `prefer_worker`, else `worker`
 SNAKEPIT_WORKER_CONCURRENCY   how calls run in parallel: `process` (one slot), `thread` (one per slot; the
                               adapter must not have `__thread_safe__ = False`, and one for Snakepit must
                               have True) or `asyncio` (async tools together, sync ones in turn on one thread);
@@ -69,7 +69,8 @@ _WORKER_VARIABLES: Final = (
     "SNAKEPIT_LOG_LEVEL",
 )
 
-Instance = Literal["request", "worker"]
+Instance = Literal["request", "worker", "prefer_worker"]
+INSTANCES: Final[tuple[Instance, ...]] = ("request", "worker", "prefer_worker")
 Concurrency = Literal["process", "thread", "asyncio"]
 CONCURRENCIES: Final[tuple[Concurrency, ...]] = ("process", "thread", "asyncio")
 
@@ -107,8 +108,8 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
     """The settings of this process. Raises Invalid for a wrong value; unknown arguments are ignored."""
     slots = _integer(environment, "SNAKEPIT_WORKER_SLOTS", 1, 1, SLOTS_MAX)
     instance = environment.get("SNAKEPIT_WORKER_INSTANCE", "")
-    if instance not in ("", "request", "worker"):
-        raise Invalid(f"SNAKEPIT_WORKER_INSTANCE is {instance!r}; it must be 'request' or 'worker'")
+    if instance not in ("", *INSTANCES):
+        raise Invalid(f"SNAKEPIT_WORKER_INSTANCE is {instance!r}; it must be one of {', '.join(INSTANCES)}")
     level = environment.get("SNAKEPIT_LOG_LEVEL", "info").lower()
     if level not in LOG_LEVELS:
         raise Invalid(f"SNAKEPIT_LOG_LEVEL is {level!r}; it must be one of {', '.join(LOG_LEVELS)}")
@@ -122,7 +123,7 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
         credits=_integer(
             environment, "SNAKEPIT_WORKER_CREDITS", 2 * slots + EXTRA_CREDITS, slots, CREDITS_MAX
         ),
-        instance="worker" if instance == "worker" else "request" if instance else None,
+        instance=next((known for known in INSTANCES if known == instance), None),
         concurrency=_concurrency(environment, slots),
         frames=_required(environment, "SNAKEPIT_WORKER_FRAMES", _SET_BY_NODE),
         reconnect_ms=_integer(environment, "SNAKEPIT_WORKER_RECONNECT_MS", RECONNECT_MS, 0, RECONNECT_MS_MAX),

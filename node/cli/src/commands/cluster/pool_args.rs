@@ -13,6 +13,9 @@ pub(super) struct PoolArgs {
     /// Number of workers per node [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
     pub workers: Option<u32>,
+    /// Number of concurrent calls per worker; more than one run on threads [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024), value_name = "N")]
+    slots: Option<u32>,
     /// Adapter (Python module or class with tools) for the workers to load [default: snakepit.demo.showcase]
     #[arg(long, value_name = "PKG.MOD[.CLASS]")]
     adapter: Option<String>,
@@ -25,7 +28,10 @@ pub(super) struct PoolArgs {
 impl PoolArgs {
     /// Whether an option configures the workers.
     pub fn is_given(&self) -> bool {
-        self.workers.is_some() || self.adapter.is_some() || self.python.is_some()
+        self.workers.is_some()
+            || self.slots.is_some()
+            || self.adapter.is_some()
+            || self.python.is_some()
     }
 
     /// The workers of each node. Options that are not given keep their old values.
@@ -35,6 +41,7 @@ impl PoolArgs {
             adapter: ADAPTER.to_owned(),
             python: python::default(),
             cwd: None,
+            slots: None,
         });
         let cwd = match &self.adapter {
             Some(adapter) => folder_of(adapter),
@@ -42,6 +49,7 @@ impl PoolArgs {
         };
         let spec = PoolSpec {
             cwd,
+            slots: self.slots.or(old.slots),
             workers: self.workers.unwrap_or(old.workers),
             adapter: self.adapter.clone().unwrap_or(old.adapter),
             python: self.python.clone().unwrap_or(old.python),

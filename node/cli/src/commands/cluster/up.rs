@@ -17,7 +17,8 @@ use super::pool_args::PoolArgs;
 use super::status::COLUMNS;
 use super::{monitor, workers};
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::input::{ClusterDir, MomentArg, duration, login};
+use crate::input::{ClusterDir, MomentArg, duration};
+use crate::output::local_cluster::{note_addresses, stop_nodes};
 use crate::output::objects;
 use crate::{Context, Result, note};
 
@@ -127,14 +128,8 @@ pub(super) async fn run_until_stopped(
 ) -> Result {
     note!("press Ctrl-C to stop the cluster");
     monitor::until_stopped(layout, client, stop.clone()).await?;
-    note!("stopping the cluster; press Ctrl-C again to kill the nodes");
     // Other commands may have started nodes, too.
-    let record = Record::load(layout)?;
-    let members = context.members(Duration::ZERO);
-    for (id, result) in members.stop_all(&record, stop_requested(stop, 2)).await? {
-        note!("node {id} {result}");
-    }
-    Ok(())
+    stop_nodes(context, &Record::load(layout)?, stop).await
 }
 
 /// Print the nodes, and how to connect to them.
@@ -163,23 +158,6 @@ async fn print(
     } else {
         context.table_of(&TITLES, COLUMNS, &nodes)?;
     }
-    note!("\nto connect clients: export SNAKEPIT_ENDPOINTS={endpoints}");
-    if let Some(web) = nodes.iter().find_map(status::NodeStatus::web) {
-        note!("in a browser:       http://{web}/");
-        note!("the HTTP API:       http://{web}/v1/openapi.json");
-        let server = json!({"type": "http", "url": format!("http://{web}/mcp")});
-        note!(
-            "for MCP clients:    {}",
-            json!({"mcpServers": {"snakepit": server}})
-        );
-    }
-    if record.address.is_some() {
-        note!("to add other machines: snakepit cluster invite");
-    }
-    if login::exists() {
-        note!(
-            "warning: without this variable, commands connect to the cluster you are logged in to; `snakepit logout` removes the login"
-        );
-    }
+    note_addresses(record, &nodes);
     Ok(())
 }

@@ -26,6 +26,12 @@ const IMPORTED_MODULES: &[&str] = &[
     "typing",
 ];
 
+/// The templates of a module with plain functions, and of its tests.
+pub(super) const TOOLS: (&str, &str) = (
+    include_str!("templates/tools.py"),
+    include_str!("templates/test_tools.py"),
+);
+
 /// Form of an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Template {
@@ -52,10 +58,7 @@ pub(crate) struct Args {
 
 pub(super) fn run(context: &Context, args: &Args) -> Result {
     let (module, tests) = match args.kind {
-        Template::Tools => (
-            include_str!("templates/tools.py"),
-            include_str!("templates/test_tools.py"),
-        ),
+        Template::Tools => TOOLS,
         Template::Class => (
             include_str!("templates/class.py"),
             include_str!("templates/test_class.py"),
@@ -71,32 +74,33 @@ pub(super) fn run(context: &Context, args: &Args) -> Result {
             .replace("{{name}}", &args.name)
             .replace("{{class}}", &class_name(&args.name))
             .replace("{{adapter}}", &adapter)
+            .replace("{{options}}", "")
     };
     let files = [
         (args.dir.join(format!("{}.py", args.name)), fill(module)),
         (args.dir.join(format!("test_{}.py", args.name)), fill(tests)),
     ];
-    fs::create_dir_all(&args.dir).map_err(Error::file("create directory", &args.dir))?;
-    // Check all files before any is written.
-    if let Some((path, _)) = files
-        .iter()
-        .find(|(path, _)| path.symlink_metadata().is_ok())
-    {
-        return Err(failed!("{} already exists", path.display())
-            .hint("use a different name or a different --dir"));
-    }
-    for (path, text) in &files {
-        let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(Error::file("write", path))?;
-    }
-    let paths: Vec<_> = files
-        .iter()
-        .map(|(path, _)| path.display().to_string())
-        .collect();
+    let paths = write_new(&files, "use a different name or a different --dir")?;
     let json = json!({ "adapter": adapter, "files": paths });
     context.done(&format!("wrote {}", paths.join(" and ")), &json)?;
     note!("to run it in that directory: snakepit cluster up --adapter {adapter}");
     Ok(())
+}
+
+/// Write files and return their paths. If one of them exists, write none, and fail with this hint.
+pub(super) fn write_new(files: &[(PathBuf, String)], hint: &str) -> Result<Vec<String>> {
+    let paths = || files.iter().map(|(path, _)| path);
+    if let Some(path) = paths().find(|path| path.symlink_metadata().is_ok()) {
+        return Err(failed!("{} already exists", path.display()).hint(hint));
+    }
+    for dir in paths().filter_map(|path| path.parent()) {
+        fs::create_dir_all(dir).map_err(Error::file("create directory", dir))?;
+    }
+    for (path, text) in files {
+        let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(Error::file("write", path))?;
+    }
+    Ok(paths().map(|path| path.display().to_string()).collect())
 }
 
 /// Parse the name of a module.

@@ -1,7 +1,8 @@
-//! `snakepit gen`: generates adapters, shell completions and manual pages.
+//! `snakepit gen`: generates adapters, shell completions and manual pages. `snakepit init` shares its templates.
 
 mod adapter;
 mod commands;
+pub(super) mod project;
 
 use std::path::PathBuf;
 

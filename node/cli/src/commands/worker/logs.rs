@@ -4,14 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::json;
-use snakepit_client::{
-    Client, ClientError, Member, ReadWorkerLogsResponse, WorkerLogCursor, WorkerLogLine,
-};
+use snakepit_client::{Client, ClientError, Member, ReadWorkerLogsResponse, WorkerLogCursor};
 use snakepit_evidence::format::{counted, time};
 
 use crate::input::signals::stopped;
-use crate::output::{line, warn};
+use crate::output::{warn, worker_output};
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -83,7 +80,10 @@ impl Reader {
         }
         lines.sort_by_key(|(time_ms, ..)| *time_ms);
         let mut lines = lines.iter();
-        lines.try_for_each(|(_, node, line)| print(context, *node, line))
+        lines.try_for_each(|(_, node, line)| {
+            let prefix = format!("{} node {node} {}: ", time(line.time_ms), line.worker_id);
+            worker_output::print(context, *node, &prefix, line)
+        })
     }
 
     /// Move past a page, and report any gap before it.
@@ -115,47 +115,5 @@ async fn read(
             direct.worker_logs(member.node_id, after).await
         }
         result => result,
-    }
-}
-
-fn print(context: &Context, node: u64, entry: &WorkerLogLine) -> Result {
-    let WorkerLogLine {
-        time_ms,
-        pool,
-        worker_id,
-        text,
-    } = entry;
-    if context.is_json() {
-        return context.json_line(
-            &json!({ "time_ms": time_ms, "node": node, "pool": pool, "worker": worker_id, "text": text }),
-        );
-    }
-    let time = time(*time_ms);
-    let mut parts = unfolded(text).into_iter();
-    parts.try_for_each(|part| line(&format!("{time} node {node} {worker_id}: {part}")))
-}
-
-/// The worker runtime folds each of its log records into one line. Tracebacks are easier to read without that.
-fn unfolded(text: &str) -> Vec<&str> {
-    let logger = text.split(' ').nth(1).unwrap_or_default();
-    match logger.starts_with("snakepit.") {
-        true => text.split("\\n").collect(),
-        false => vec![text],
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_records_of_the_runtime_are_unfolded() {
-        let record = r"ERROR snakepit.worker: failed\n  File";
-        assert_eq!(
-            unfolded(record),
-            ["ERROR snakepit.worker: failed", "  File"]
-        );
-        let printed = r"INFO tool.open [c1]: C:\new";
-        assert_eq!(unfolded(printed), [printed]);
     }
 }

@@ -13,7 +13,7 @@ import {{name}}
 @pytest.fixture
 def client() -> Iterator[Client]:
     """Run the tools in this process, like a worker would, with in-memory sessions."""
-    with testing.connect({{name}}) as client:
+    with testing.connect({{name}}{{options}}) as client:
         yield client
 
 

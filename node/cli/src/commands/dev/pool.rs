@@ -1,0 +1,78 @@
+//! The pool that runs a project from its directory.
+
+use std::path::Path;
+
+use serde_json::{Value as Json, json};
+use snakepit_client::Client;
+use snakepit_local::project::{MANIFEST, Project};
+use snakepit_local::python;
+
+use crate::{Error, Result};
+
+/// Marks the pool, so that it can be removed after the project is renamed.
+const LABEL: &str = "snakepit.dev";
+
+/// Read the project, and add the settings for this machine. `python` is the interpreter from the command line.
+pub(super) fn read(dir: &Path, python: Option<&str>) -> Result<Project> {
+    let mut project = Project::read(dir)?;
+    let has_src = project.has_src_layout(dir);
+    let settings = &mut project.settings;
+    // This machine rarely has the labels of production nodes.
+    settings.remove("placement");
+    if let Some(python) = python {
+        settings.remove("venv");
+        settings.insert("python".into(), json!(python));
+    } else if !settings.contains_key("python") && !settings.contains_key("venv") {
+        match python::environment_in(dir) {
+            Some(venv) => settings.insert("venv".into(), json!(venv)),
+            None => settings.insert("python".into(), json!(python::default())),
+        };
+    }
+    settings
+        .entry("cwd")
+        .or_insert(json!(dir.to_string_lossy()));
+    // A single worker reloads fastest, and loads a model only once.
+    settings.entry("size").or_insert(json!(1));
+    if let Json::Object(labels) = settings.entry("labels").or_insert(json!({})) {
+        labels.insert(LABEL.into(), json!("true"));
+    }
+    if has_src && let Json::Object(env) = settings.entry("env").or_insert(json!({})) {
+        let given = env.get("PYTHONPATH").and_then(Json::as_str);
+        let others = given.map(str::to_owned);
+        let others = others.or_else(|| std::env::var("PYTHONPATH").ok());
+        let others = others.map_or(String::new(), |others| format!(":{others}"));
+        let path = format!("{}{others}", dir.join("src").display());
+        env.insert("PYTHONPATH".into(), json!(path));
+    }
+    Ok(project)
+}
+
+/// The interpreter of the workers. `None` if a custom command starts them.
+pub(super) fn interpreter(project: &Project) -> Option<String> {
+    let text = |name: &str| project.settings.get(name).and_then(Json::as_str);
+    let python = text("venv").map(|venv| format!("{venv}/bin/python"));
+    let python = python.or_else(|| text("python").map(str::to_owned));
+    python.filter(|_| !project.settings.contains_key("command"))
+}
+
+/// Give the cluster the project's settings, unless it has them.
+pub(super) async fn apply(client: &Client, project: &Project) -> Result {
+    let wanted = Json::Object(project.settings.clone());
+    let pools = client.list_pools().await?.value.into_iter();
+    let pools = pools.map(|pool| {
+        let settings: Json = serde_json::from_str(&pool.definition_json).unwrap_or_default();
+        (pool.name, settings)
+    });
+    let (own, others): (Vec<_>, Vec<_>) = pools.partition(|(name, _)| *name == project.name);
+    if own.iter().all(|(_, settings)| *settings != wanted) {
+        let definition = wanted.to_string();
+        let put = client.put_pool(&project.name, &definition, 0, false).await;
+        put.map_err(|error| Error::from(error).after(MANIFEST))?;
+    }
+    for (name, settings) in others {
+        if settings["labels"][LABEL].is_string() {
+            client.remove_pool(&name).await?;
+        }
+    }
+    Ok(())
+}

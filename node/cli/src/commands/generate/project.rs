@@ -1,0 +1,144 @@
+//! `snakepit init`: generates a Python project with an adapter and its tests.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::json;
+use snakepit_evidence::format::first_chars;
+use snakepit_local::project::MANIFEST;
+use snakepit_local::python;
+
+use super::adapter::{TOOLS, write_new};
+use crate::output::warn;
+use crate::{Context, Error, Result, note};
+
+/// Leaves room for a prefix in a pool name.
+const NAME_CHARS_MAX: usize = 60;
+/// Replaces the docstring of the template, which is about `cluster up`.
+const DOCSTRING: &str = r#""""Tools of {{project}}: plain functions, run by the workers of a Snakepit cluster.
+
+Start `snakepit dev` in this directory, and try them in another terminal:
+
+    snakepit call greet name=ada
+    snakepit session create demo
+    snakepit call add_up amount=2.5 --session demo
+    snakepit call count to=3
+""""#;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Project directory; created if it does not exist. The project is named after it
+    dir: PathBuf,
+}
+
+pub(crate) async fn run(context: &Context, args: &Args) -> Result {
+    let dir = &args.dir;
+    let absolute = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+    let absolute = absolute.map_err(Error::file("create directory", dir))?;
+    let (project, module) = names(&absolute.file_name().unwrap_or_default().to_string_lossy());
+    let (tools, tests) = TOOLS;
+    let (_, code) = tools.split_once("\n\"\"\"").unwrap_or_default();
+    let fill = |template: &str| {
+        template
+            .replace("{{project}}", &project)
+            .replace("{{name}}", &module)
+            .replace("{{options}}", ", typed_results=True")
+    };
+    let mut files = vec![
+        (
+            dir.join(MANIFEST),
+            fill(include_str!("templates/project.toml")),
+        ),
+        (
+            dir.join(format!("{module}.py")),
+            fill(&format!("{DOCSTRING}{code}")),
+        ),
+        (dir.join(format!("tests/test_{module}.py")), fill(tests)),
+    ];
+    let ignore = dir.join(".gitignore");
+    if ignore.symlink_metadata().is_err() {
+        files.push((ignore, "__pycache__/\n.venv/\n.env\n".into()));
+    }
+    let hint = format!(
+        "choose another directory; an existing project only needs the table [tool.snakepit] in its {MANIFEST}, with a line such as adapter = \"my_tools\""
+    );
+    let paths = write_new(&files, &hint)?;
+    let json = json!({ "name": project, "adapter": module, "files": paths });
+    context.done(&format!("wrote {}", paths.join(", ")), &json)?;
+    note_next_steps(dir, &absolute).await;
+    Ok(())
+}
+
+async fn note_next_steps(dir: &Path, absolute: &Path) {
+    let own = python::environment_in(absolute).map(|venv| format!("{venv}/bin/python"));
+    let python = own.unwrap_or_else(python::default);
+    if let Some(problem) = python::unusable(&python).await {
+        warn(&problem);
+    }
+    let has = |module: &str| {
+        let code =
+            format!("import importlib.util as u; raise SystemExit(not u.find_spec('{module}'))");
+        let output = Command::new(&python).args(["-c", &code]).output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    let word = quoted(&python);
+    note!("\nto test it, and then run it:");
+    if !has("pytest") {
+        match has("pip") {
+            true => note!("  {word} -m pip install pytest"),
+            false => note!("  uv pip install --python {word} pytest"),
+        }
+    }
+    // `cd` would take a leading dash for an option.
+    let is_option = dir.to_string_lossy().starts_with('-');
+    let dir = quoted(&if is_option { absolute } else { dir }.to_string_lossy());
+    note!("  cd {dir}\n  {word} -m pytest\n  snakepit dev");
+}
+
+/// The names of the project and of its module. The suffix of the module keeps it from shadowing another one, such as
+/// `email`, and from being a reserved word.
+fn names(folder: &str) -> (String, String) {
+    let folder = first_chars(folder, NAME_CHARS_MAX).to_ascii_lowercase();
+    let words = folder.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let mut words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    // Installing a project with the name of our package would replace that.
+    let is_usable = |word: &&str| word.starts_with(char::is_alphabetic) && *word != "snakepit";
+    if !words.first().is_some_and(is_usable) {
+        words.insert(0, "my");
+    }
+    let project = words.join("-");
+    if !project.ends_with("-tools") {
+        words.push("tools");
+    }
+    (project, words.join("_"))
+}
+
+/// A word for the shell.
+fn quoted(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+    match word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_folder_gives_a_project_and_a_module_name() {
+        for (folder, project, module) in [
+            ("email", "email", "email_tools"),
+            ("my_tools", "my-tools", "my_tools"),
+            ("My App (v1.2)", "my-app-v1-2", "my_app_v1_2_tools"),
+            ("2048", "my-2048", "my_2048_tools"),
+            ("snakepit", "my-snakepit", "my_snakepit_tools"),
+            ("聊天", "my", "my_tools"),
+        ] {
+            assert_eq!(names(folder), (project.into(), module.into()));
+        }
+        assert!(names(&"1".repeat(200)).0.len() <= 64);
+    }
+}

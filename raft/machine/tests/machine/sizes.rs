@@ -107,7 +107,8 @@ fn a_command_fits_until_the_state_machine_finds_it_too_large() {
         ..Limits::default()
     };
     // The largest size that is accepted, and the command for a size.
-    let cases: [(usize, fn(usize) -> Body); 11] = [
+    type Make = fn(usize) -> Body;
+    let cases: [(usize, Make); 11] = [
         (256, |bytes| create(&filled(bytes), TTL_MS)),
         (256, |bytes| register("s", &filled(bytes), "any", int(1))),
         (4_096, |bytes| {

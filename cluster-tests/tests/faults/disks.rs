@@ -291,8 +291,15 @@ async fn archiving_on_a_really_full_disk_does_not_stop_the_node() {
     .await;
 
     disk.fill("ballast", 150 * MIB);
-    let segments = client.archive_events(Moment::Position(end)).await;
-    assert!(segments.unwrap().len() > 2);
+    let archived = client.archive_events(Moment::Position(end)).await;
+    assert!(cluster.node(1).is_running());
+    std::fs::remove_file(disk.0.join("ballast")).unwrap();
+    // The room is smaller than a file of RocksDB, so how far the node gets depends on where those files end.
+    if let Err(error) = archived {
+        let refusal = "are archived, but node 1 has too little disk space";
+        assert!(error.to_string().contains(refusal), "{error}");
+        client.archive_events(Moment::Position(end)).await.unwrap();
+    }
     eventually("the events have moved", || async {
         let (_, segments) = client.segments().await.unwrap();
         let has_moved = segments.iter().all(|segment| segment.standing == "moved");
@@ -300,11 +307,8 @@ async fn archiving_on_a_really_full_disk_does_not_stop_the_node() {
     })
     .await;
 
-    assert!(cluster.node(1).is_running());
-
     // An unfinished segment does not prevent the start.
     cluster.kill(&[1]);
-    std::fs::remove_file(disk.0.join("ballast")).unwrap();
     disk.fill("archive/events-1.segment.0.tmp", 0);
     cluster.restart(&[1]).await;
     cluster.session("after the start").await;

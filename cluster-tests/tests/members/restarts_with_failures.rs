@@ -21,7 +21,10 @@ async fn read_streams(client: Client, path: PathBuf, stop: CancellationToken) ->
     let mut streams = 0;
     while !stop.is_cancelled() {
         let parameters = json!({"path": path, "count": CHUNKS, "ms": 50});
-        let stream = client.call_stream(call("count_again", parameters));
+        // Before its first chunk, a stream has no position to resume from, so only the caller can start it again.
+        let mut call = call("count_again", parameters);
+        call.idempotent = true;
+        let stream = client.call_stream(call);
         let chunks: Vec<Chunk> = stream.try_collect().await.expect("no stream fails");
         let numbers = chunks.iter().map(|chunk| chunk.number);
         assert!(numbers.eq(0..CHUNKS), "{chunks:?}");

@@ -42,6 +42,10 @@ pub const LIMIT: &str = "x-snakepit-limit";
 pub const RETRY_AFTER_MS: &str = "x-snakepit-retry-after-ms";
 /// On errors of the kind `fell_behind` of a watch: the position after which a new watch continues, in decimal.
 pub const AFTER_POSITION: &str = "x-snakepit-after-position";
+/// On errors of the kind `tool`: the type of the exception.
+pub const EXCEPTION: &str = "x-snakepit-exception";
+/// On the rejection of a TTL: the shortest and the longest one that the cluster allows, in seconds, with a comma.
+pub const TTL_LIMITS_S: &str = "x-snakepit-ttl-limits-s";
 /// On errors: `no` if the request definitely had no effect, `maybe` if it may have had one.
 pub const DONE: &str = "x-snakepit-done";
 /// Id of a tool call, so that a retry gets the response to the first attempt.

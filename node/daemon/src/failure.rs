@@ -6,7 +6,7 @@ use std::error::Error;
 use std::fmt::Display;
 use std::io;
 
-use snakepit_machine::{Details, Reason, Rejection, RejectionKind, wording};
+use snakepit_machine::{Details, Limits, Reason, Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
@@ -126,6 +126,21 @@ impl Failure {
         Self::Remote(status)
     }
 
+    /// The same failure, with the limits of TTLs if this one is outside them.
+    pub(crate) fn of_ttl(self, ttl_ms: u64, limits: &Limits) -> Self {
+        let (min, max) = (limits.ttl_min_ms, limits.ttl_max_ms);
+        let is_invalid = matches!(&self, Self::Rejected(it) if it.kind == RejectionKind::Invalid);
+        if !is_invalid || ttl_ms == 0 || (min..=max).contains(&ttl_ms) {
+            return self;
+        }
+        let (mut status, seconds) = (
+            self.into_status(),
+            format!("{},{}", min.div_ceil(1_000), max / 1_000),
+        );
+        headers::insert_text(status.metadata_mut(), headers::TTL_LIMITS_S, &seconds);
+        Self::Remote(status)
+    }
+
     /// Whether the request may have taken effect.
     pub(crate) fn maybe_done(&self) -> bool {
         match self {
@@ -166,6 +181,11 @@ impl Failure {
                 headers::RETRY_AFTER_MS,
                 (retry_after.as_millis() as u64).into(),
             );
+        }
+        if let Self::Call(CallError::ToolFailed { error }) = &self
+            && error.r#type.len() <= EXCEPTION_BYTES_MAX
+        {
+            headers::insert_text(status.metadata_mut(), headers::EXCEPTION, &error.r#type);
         }
         status
     }
@@ -293,6 +313,8 @@ fn with_disk_hint(message: String) -> String {
 /// Maximum length of a message in bytes, as it is encoded in its header. The clients of Python and C++ refuse some
 /// responses with more than 8 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 6_000;
+/// The same for the type of an exception.
+const EXCEPTION_BYTES_MAX: usize = 256;
 
 /// The length of a character in the header of a message. Most special characters are encoded as `%` and two digits for
 /// each byte.

@@ -12,6 +12,7 @@ from google.protobuf.any_pb2 import Any
 from snakepit import errors
 from snakepit._proto.session_v1_pb2 import Change, CommitRequest
 from snakepit._proto.session_v1_pb2_grpc import SessionsStub
+from snakepit._transport import _status, _wording
 from snakepit_bridge_pb2 import PingRequest
 from snakepit_bridge_pb2_grpc import BridgeServiceStub
 from tests.api.client import Api
@@ -117,6 +118,22 @@ def test_an_embedding_in_json_over_grpc_needs_no_tree(capped):
             set_embedding(SIZE // 6)
         set_embedding(100_000)
         assert list(client.session("s")["vector"][-2:]) == [0.125, 1]
+
+
+def test_errors_of_this_release_need_no_wording(capped, monkeypatch):
+    for name in ("size_limit", "missing", "ttl_limits_s", "exception_of_tool"):
+        monkeypatch.delattr(_wording, name)
+    with capped.connect() as client:
+        session = client.session("s")
+        session["text"] = ""
+        failed = session.update({"text": "x" * (5 << 20)}, atomic=False).errors
+        assert (failed["text"].reason, failed["text"].limit) == ("too_large", "value_bytes_max")
+        with pytest.raises(errors.Invalid) as rejected:
+            client.create_session("forever", ttl_s=10**12)
+        assert 0 < _status.ttl_limits_s(rejected.value)[1] < 10**12
+        with pytest.raises(errors.ToolError) as raised:
+            list(client.stream("spill"))
+        assert (raised.value.type, raised.value.tool_message) == ("ValueError", "spilled")
 
 
 def test_large_changes_of_a_tool_fail_its_call_and_its_job(capped):

@@ -97,6 +97,15 @@ impl Scope {
         self.node.replica.propose(&self.context, body)
     }
 
+    /// Like [`Self::propose`], for a command with a TTL. If that is rejected, the error names the allowed range.
+    pub(crate) async fn propose_with_ttl(&self, ttl_ms: u64, body: Body) -> Reply<Answer> {
+        self.propose(body).await.map_err(|failure| {
+            let replica = &self.node.replica;
+            let own = || replica.settings.limits.machine_limits();
+            failure.of_ttl(ttl_ms, &replica.group.leader_limits().unwrap_or_else(own))
+        })
+    }
+
     /// See [`Replica::propose_done`](crate::replica::Replica::propose_done).
     pub(crate) fn propose_done(&self, body: Body) -> impl Future<Output = Reply<bool>> {
         self.node.replica.propose_done(&self.context, body)

@@ -217,7 +217,7 @@ impl State {
         worker.all.stalled = true;
         worker.thread.stalled |= held.single_thread;
         worker.running.insert(key, held);
-        worker.cancel(vec![key], reason, false);
+        worker.cancel(key, reason, is_timeout);
         worker.recall(worker.prefetched());
         self.effects.wake.push(worker.connection.clone());
         CancelResult::Running

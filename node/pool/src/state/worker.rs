@@ -457,17 +457,23 @@ impl Worker {
         });
         let has_any = !keys.is_empty();
         if has_any {
-            self.cancel(keys, "to run elsewhere", true);
+            self.control.push_back(Message::Cancel(Cancel {
+                sequences: keys,
+                reason: "to run elsewhere".into(),
+                unless_begun: true,
+                is_timeout: false,
+            }));
         }
         has_any
     }
 
-    /// Ask the worker to cancel calls. `unless_begun`: only those that have not begun.
-    pub(super) fn cancel(&mut self, sequences: Vec<CallKey>, reason: &str, unless_begun: bool) {
+    /// Ask the worker to cancel a call.
+    pub(super) fn cancel(&mut self, key: CallKey, reason: &str, is_timeout: bool) {
         self.control.push_back(Message::Cancel(Cancel {
-            sequences,
+            sequences: vec![key],
             reason: reason.to_owned(),
-            unless_begun,
+            unless_begun: false,
+            is_timeout,
         }));
     }
 }

@@ -9,6 +9,7 @@ from typing import Any, Final
 import grpc
 
 from snakepit import errors
+from snakepit._proto.snakepit_bridge_pb2 import ErrorDetails
 from snakepit._transport import _wording
 
 # Trailing metadata of errors: the kind of error, whether the request took effect (`no` or `maybe`), and the
@@ -23,6 +24,9 @@ MISSING: Final = "x-snakepit-missing"
 LIMIT: Final = "x-snakepit-limit"
 RETRY_AFTER_MS: Final = "x-snakepit-retry-after-ms"
 AFTER_POSITION: Final = "x-snakepit-after-position"
+# The type of a stream's exception, and the shortest and longest TTL after another one was rejected.
+EXCEPTION: Final = "x-snakepit-exception"
+TTL_LIMITS_S: Final = "x-snakepit-ttl-limits-s"
 # The job of a call of a durable tool.
 JOB: Final = "x-snakepit-job"
 
@@ -134,6 +138,12 @@ def message_bytes_max(error: errors.SnakepitError) -> int:
     return getattr(error, "_message_bytes_max", 0)
 
 
+def ttl_limits_s(error: errors.SnakepitError) -> tuple[int, int] | None:
+    """The shortest and the longest TTL of the cluster, if the error is about another one."""
+    shortest, _, longest = getattr(error, "_ttl_limits_s", "").partition(",")
+    return (int(shortest), int(longest)) if longest else _wording.ttl_limits_s(error.message)
+
+
 def is_untrusted(error: errors.SnakepitError) -> bool:
     """Whether the client did not trust a node. It has sent nothing to this node."""
     return hasattr(error, "_is_untrusted")
@@ -157,8 +167,8 @@ def read_trailers(error: grpc.RpcError) -> dict[str, str]:
     read_metadata: Any = getattr(error, "trailing_metadata", None)
     trailers: dict[str, str] = {}
     for key, value in (read_metadata() if callable(read_metadata) else None) or ():
-        if key == f"{JOB}-bin":
-            trailers[JOB] = _binary_text(value)
+        if key in (f"{JOB}-bin", f"{EXCEPTION}-bin"):
+            trailers[key.removesuffix("-bin")] = _binary_text(value)
         elif isinstance(value, str):
             trailers[str(key)] = value
     return trailers
@@ -188,7 +198,7 @@ def from_status(
     if name == "not_found" or (code is grpc.StatusCode.NOT_FOUND and name not in _NAMED):
         return _not_found(text, trailers.get(MISSING, ""))
     if name == "tool":
-        raised = errors.ToolError(*_wording.exception_of_tool(text))
+        raised = errors.ToolError(*_exception(text, trailers.get(EXCEPTION, "")))
         raised.maybe_done = maybe_done is not False
         return raised
     if REASON not in trailers and (size := _wording.too_large(text)):
@@ -205,6 +215,8 @@ def from_status(
     if JOB in trailers:
         failure.job_id = trailers[JOB]
     failure.reason, failure.limit = trailers.get(REASON, ""), trailers.get(LIMIT, "")
+    if TTL_LIMITS_S in trailers:
+        failure.__dict__["_ttl_limits_s"] = trailers[TTL_LIMITS_S]
     if isinstance(failure, errors.CircuitOpen):
         after_ms = trailers.get(RETRY_AFTER_MS) or _wording.retry_after_ms(text)
         failure.retry_after_s = int(after_ms) / 1000 if after_ms.isdecimal() else 0.0
@@ -214,14 +226,20 @@ def from_status(
     return failure
 
 
-def from_refusal(text: str, kind: str = "") -> errors.SnakepitError:
+def _exception(text: str, kind: str) -> tuple[str, str]:
+    return (kind, text.removeprefix(f"{kind}: ")) if kind else _wording.exception_of_tool(text)
+
+
+def from_refusal(text: str, kind: str = "", details: ErrorDetails | None = None) -> errors.SnakepitError:
     """The exception for a response with `success = false`. Without a kind, it depends on the text only."""
     if kind != "not_found" and kind not in _NAMED:
         kind = _wording.refusal_kind(text)
     if kind == "not_found":
-        return _not_found(text)
+        return _not_found(text, details.missing if details else "")
     error = _NAMED[kind](text or "refused without a reason")
-    if kind in ("invalid", "exhausted") and (limit := _wording.size_limit(text)):
+    if details is not None:
+        error.reason, error.limit = details.reason, details.limit
+    elif kind in ("invalid", "exhausted") and (limit := _wording.size_limit(text)):
         error.reason, error.limit = "too_large", limit
     return error
 

@@ -1,7 +1,7 @@
 """The only code that reads the text of an error of a node, of gRPC or of OpenSSL.
 
 Trailers come first, and `_status` reads them. The text decides where there are none: older nodes do not send
-all of them, refusals inside responses have at most a kind, and gRPC and OpenSSL report only text.
+all of them, stored errors have none, and gRPC and OpenSSL report only text.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def split_hint(text: str, separator: str = HINT) -> tuple[str, str | None]:
 
 
 def is_deadline(reason: str) -> bool:
-    """Whether a node gives this reason when it cancels a call at its deadline."""
+    """Whether an older node gives this reason when it cancels a call at its deadline."""
     return reason == "the deadline has passed"
 
 

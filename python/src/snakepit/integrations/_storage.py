@@ -16,7 +16,7 @@ from snakepit._client._ops import commits, sessions, variables
 from snakepit._client._scope import Call, Pause, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
-from snakepit._transport import _methods, _wording
+from snakepit._transport import _methods, _status
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
 
@@ -62,7 +62,7 @@ def within_ttl_limits(ttl_s: int, write: Callable[[int], Steps[T]]) -> Steps[T]:
     try:
         return (yield from write(min(ttl_s, TTL_MAX_S)))
     except Invalid as error:
-        limits = _wording.ttl_limits_s(error.message)
+        limits = _status.ttl_limits_s(error)
         if limits is None:
             raise
     shortest_s, longest_s = limits

@@ -132,8 +132,7 @@ class Connection:
                     outbox.acknowledge_chunks(credits.sequence, credits.credits)
                     dispatcher.add_chunk_credits(credits.sequence, credits.credits)
                 case "cancel":
-                    cancel = message.cancel
-                    dispatcher.cancel(cancel.sequences, cancel.reason, unless_begun=cancel.unless_begun)
+                    dispatcher.cancel(message.cancel)
                 case "drain":
                     dispatcher.drain(message.drain.deadline_ms)
                 case "telemetry":

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Literal
 
-from snakepit._proto.worker_v1_pb2 import Call, Chunk, FromWorker, Goodbye, Result, Results, ToWorker
+from snakepit._proto.worker_v1_pb2 import Call, Cancel, Chunk, FromWorker, Goodbye, Result, Results, ToWorker
 from snakepit._transport import _wording
 from snakepit.errors import NotFound
 from snakepit.worker import _failure_log, _outcome
@@ -228,14 +228,17 @@ class Dispatcher:
             )
         return invocation
 
-    def cancel(self, sequences: Iterable[int], reason: str, *, unless_begun: bool = False) -> None:
+    def cancel(self, cancel: Cancel) -> None:
         """Cancel calls that have not started, async calls and generators. Other sync tools continue to run.
 
         `unless_begun` cancels only calls that have not started.
         """
-        stop = self._stop_unstarted if unless_begun else self._stop
-        for sequence in sequences:
-            stop(sequence, CANCELLED, reason or "cancelled")
+        reason = cancel.reason or "cancelled"
+        for sequence in cancel.sequences:
+            if cancel.unless_begun:
+                self._stop_unstarted(sequence, CANCELLED, reason)
+            else:
+                self._stop(sequence, CANCELLED, reason, cancel.is_timeout or _wording.is_deadline(reason))
 
     def add_chunk_credits(self, sequence: int, credits: int) -> None:
         """Allow more chunks of a stream, because the node has received some."""
@@ -360,14 +363,14 @@ class Dispatcher:
             )
         self._async.put(invocation)
 
-    def _stop(self, sequence: int, kind: str, reason: str) -> None:
+    def _stop(self, sequence: int, kind: str, reason: str, is_timeout: bool = False) -> None:
         invocation = self._invocations.get(sequence)
         if invocation is None or self._stop_unstarted(sequence, kind, reason):
             return
         if invocation.stop_reason is not None:
             # Another cancellation would interrupt the cleanup of an async tool.
             return
-        if kind == DEADLINE or _wording.is_deadline(reason) or _is_due(invocation):
+        if kind == DEADLINE or is_timeout or _is_due(invocation):
             # Before the tool is stopped, because that unwinds its stack.
             _failure_log.timed_out(invocation, self._send_report)
         if invocation.entry.is_async:

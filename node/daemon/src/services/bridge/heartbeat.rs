@@ -34,5 +34,5 @@ async fn beat(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
         return Ok((index, current_ms));
     }
     let body = Body::SetTtl(SetTtl { session_id, ttl_ms });
-    Ok((scope.propose(body).await?.0, current_ms))
+    Ok((scope.propose_with_ttl(ttl_ms, body).await?.0, current_ms))
 }

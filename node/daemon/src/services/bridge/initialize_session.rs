@@ -42,8 +42,9 @@ pub(crate) async fn handle(
         config: session_config(&config)?,
         subject: request.subject,
     };
-    let (index, Answer::SessionCreated { created }) =
-        scope.propose(Body::CreateSession(body)).await?
+    let (index, Answer::SessionCreated { created }) = scope
+        .propose_with_ttl(body.ttl_ms, Body::CreateSession(body))
+        .await?
     else {
         return Err(request_id_reused());
     };

@@ -1,5 +1,5 @@
 use snakepit_machine::{Answer, Body, Rejection, RejectionKind, SetVariable, SetVariables};
-use snakepit_proto::bridge::{BatchSetVariablesRequest, BatchSetVariablesResponse};
+use snakepit_proto::bridge::{BatchSetVariablesRequest, BatchSetVariablesResponse, ErrorDetails};
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert;
@@ -51,6 +51,13 @@ pub(crate) async fn handle(
     for (identifier, rejection) in refused {
         let kind = rejection.kind.name().to_owned();
         response.error_kinds.insert(identifier.clone(), kind);
+        let details = rejection.details();
+        let details = ErrorDetails {
+            reason: details.reason.map_or("", |it| it.name()).into(),
+            limit: details.limit.unwrap_or_default().into(),
+            missing: details.missing.map_or("", |it| it.name()).into(),
+        };
+        response.error_details.insert(identifier.clone(), details);
         let message = message(&identifier, rejection);
         response.errors.insert(identifier, message);
     }

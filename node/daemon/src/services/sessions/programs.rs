@@ -33,7 +33,9 @@ pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutPr
         expected_version: expected_version(request.expected_version)?,
         ttl_ms,
     };
-    let (index, Answer::ProgramPut { version }) = scope.propose(Body::PutProgram(body)).await?
+    let (index, Answer::ProgramPut { version }) = scope
+        .propose_with_ttl(ttl_ms, Body::PutProgram(body))
+        .await?
     else {
         return Err(request_id_reused());
     };

@@ -136,9 +136,12 @@ def update(
         if atomic and (response.errors or not response.success):
             text = "; ".join(f"{name}: {reason}" for name, reason in sorted(response.errors.items()))
             kinds = set(response.error_kinds.values())
-            raise _status.from_refusal(text, kinds.pop() if len(kinds) == 1 else "")
+            details = response.error_details.get(max(response.errors, default=""))
+            raise _status.from_refusal(text, kinds.pop() if len(kinds) == 1 else "", details)
         errors = {
-            name: _status.from_refusal(reason, response.error_kinds.get(name, ""))
+            name: _status.from_refusal(
+                reason, response.error_kinds.get(name, ""), response.error_details.get(name)
+            )
             for name, reason in sorted(response.errors.items())
         }
         return Versions(dict(response.new_versions), errors)

@@ -11,7 +11,7 @@ from snakepit._client._scope import Call, Page, Scope, Steps, or_empty, require_
 from snakepit._proto import cluster_v1_pb2 as cluster
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
-from snakepit._transport import _methods, _wording
+from snakepit._transport import _methods, _status
 from snakepit._values._variable import to_datetime
 from snakepit.errors import Invalid
 
@@ -77,7 +77,7 @@ def create(
     try:
         return bool((yield call))
     except Invalid as error:
-        limits_s = _wording.ttl_limits_s(error.message)
+        limits_s = _status.ttl_limits_s(error)
         if ttl_s is not None or limits_s is None:
             raise
     request.config.ttl_seconds, request.ttl_is_minimum = limits_s[1], False

@@ -189,7 +189,10 @@ def test_dev_recovers_from_a_broken_start_and_follows_the_settings(dev: Dev) -> 
     (dev.folder / "src/models").mkdir(parents=True)
     (dev.folder / "src/models/big.py").write_text(MODEL)
     dev.expect("big.py changed", "serving chat")
-    dev.manifest.write_text('[project]\nname = "renamed"\n[tool.snakepit]\nadapter = "models.big.Model"\n')
+    dev.manifest.write_text('[project]\nname = "renamed"\n[tool.snakepit]\nadapter = "models.big.Modle"\n')
+    dev.expect("error: a worker failed")
+    assert dev.ask("call", "greet", "name=ada", "--pool", "chat")
+    edit(dev.manifest, "Modle", "Model")
     dev.expect("constructed", "serving renamed")
     with dev.connect() as client, ThreadPoolExecutor(8) as threads:
         results = threads.map(lambda _: client.call("meet").value, range(8))
@@ -203,14 +206,16 @@ def test_dev_recovers_from_a_broken_start_and_follows_the_settings(dev: Dev) -> 
 
 
 def test_dev_uses_the_environment_of_the_project(dev: Dev) -> None:
-    venv.create(dev.folder / ".venv", symlinks=True)
     dev.start()
+    dev.expect("serving chat")
+    venv.create(dev.folder / "new", symlinks=True)
+    (dev.folder / "new").rename(dev.folder / ".venv")
     dev.expect(".venv/bin/python cannot run workers", "hint: uv pip install --python")
     # This stands for an installation, which changes no watched file.
     [packages] = dev.folder.glob(".venv/lib/*/site-packages")
     (packages / "installed.pth").write_text("\n".join(filter(None, sys.path)))
     dev.expect("serving chat")
-    assert "reloading" not in dev.terminal.read_text()
+    assert dev.terminal.read_text().count("reloading") == 1
 
 
 def test_dev_reloads_while_a_node_is_down(dev: Dev) -> None:

@@ -72,7 +72,7 @@ class Host:
         if typed_results:
             raise Invalid(
                 f"{self.name} was written for Snakepit for Elixir, so its results cannot be typed",
-                hint="remove typed_results from its pool",
+                hint="set typed_results to false for its pool",
             )
         self.entries = {name: replace(entry, results=None) for name, entry in self.entries.items()}
         for spec in self.specs:

@@ -1,5 +1,6 @@
 //! The pool that runs a project from its directory.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value as Json, json};
@@ -58,21 +59,30 @@ pub(super) fn interpreter(project: &Project) -> Option<String> {
 /// Give the cluster the project's settings, unless it has them.
 pub(super) async fn apply(client: &Client, project: &Project) -> Result {
     let wanted = Json::Object(project.settings.clone());
-    let pools = client.list_pools().await?.value.into_iter();
-    let pools = pools.map(|pool| {
-        let settings: Json = serde_json::from_str(&pool.definition_json).unwrap_or_default();
-        (pool.name, settings)
-    });
-    let (own, others): (Vec<_>, Vec<_>) = pools.partition(|(name, _)| *name == project.name);
-    if own.iter().all(|(_, settings)| *settings != wanted) {
+    let pools = definitions(client).await?;
+    if pools.get(&project.name) != Some(&wanted) {
         let definition = wanted.to_string();
         let put = client.put_pool(&project.name, &definition, 0, false).await;
         put.map_err(|error| Error::from(error).after(MANIFEST))?;
     }
-    for (name, settings) in others {
-        if settings["labels"][LABEL].is_string() {
+    Ok(())
+}
+
+/// Remove the pools that the project had under earlier names.
+pub(super) async fn remove_renamed(client: &Client, current: &str) -> Result {
+    for (name, settings) in definitions(client).await? {
+        if name != current && settings["labels"][LABEL].is_string() {
             client.remove_pool(&name).await?;
         }
     }
     Ok(())
+}
+
+async fn definitions(client: &Client) -> Result<BTreeMap<String, Json>> {
+    let pools = client.list_pools().await?.value.into_iter();
+    let pools = pools.map(|pool| {
+        let settings = serde_json::from_str(&pool.definition_json).unwrap_or_default();
+        (pool.name, settings)
+    });
+    Ok(pools.collect())
 }

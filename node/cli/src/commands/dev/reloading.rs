@@ -1,6 +1,6 @@
 //! Restarts the workers when the project changes, and prints their output and whether they have started.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub(super) struct Reloader<'a> {
 struct Reload {
     project: Project,
     old_workers: Vec<String>,
+    /// The nodes that have not restarted their workers yet.
+    pending: BTreeSet<u64>,
     began: Instant,
     /// The outcome that the user was told last.
     reported: Option<Replacement>,
@@ -70,6 +72,7 @@ impl<'a> Reloader<'a> {
     /// Run until all nodes are down.
     pub async fn run(mut self) -> Result {
         let mut sources = Sources::new(self.dir);
+        let mut venv = python::environment_in(self.dir);
         self.load(&self.nodes()?).await;
         loop {
             let scan_began = Instant::now();
@@ -81,6 +84,10 @@ impl<'a> Reloader<'a> {
                     self.layout.dir().display()
                 );
                 return Ok(());
+            } else if venv != python::environment_in(self.dir) {
+                venv = python::environment_in(self.dir);
+                note!("reloading: .venv changed");
+                self.load(&nodes).await;
             } else if changed.is_empty() {
                 pause = pause.max(scan_began.elapsed() * PAUSE_FACTOR);
             } else {
@@ -89,6 +96,7 @@ impl<'a> Reloader<'a> {
                 note!("reloading: {} changed", first_names(&names, FILES_SHOWN));
                 self.load(&nodes).await;
             }
+            self.restart(&nodes).await;
             // In this order, a traceback comes before the error that it explains.
             let outcome = self.outcome(&nodes).await;
             self.print_output(&nodes).await?;
@@ -109,7 +117,7 @@ impl<'a> Reloader<'a> {
         clients.collect()
     }
 
-    /// Apply the settings, and restart the workers.
+    /// Apply the settings, and begin a restart of the workers.
     async fn load(&mut self, nodes: &[Node]) {
         let project = async {
             let project = pool::read(self.dir, self.python.as_deref())?;
@@ -119,27 +127,38 @@ impl<'a> Reloader<'a> {
             Ok(project) => project,
             Err(error) => return print_error(error.further_hint("save a change to try again")),
         };
-        let mut old_workers = Vec::new();
-        for (id, node) in nodes {
-            let restart = node.control_workers(WorkerAction::Restart, "", &project.name);
-            match restart.await {
-                Ok(ids) => old_workers.extend(ids.value),
-                Err(error) => {
-                    warn(&Error::from(error).after(&format!("node {id} keeps the old code")))
-                }
-            }
-        }
         self.reload = Some(Reload {
             project,
-            old_workers,
+            old_workers: Vec::new(),
+            pending: nodes.iter().map(|(id, _)| *id).collect(),
             began: Instant::now(),
             reported: None,
         });
     }
 
+    /// Restart the workers of the nodes that still run the old code.
+    async fn restart(&mut self, nodes: &[Node]) {
+        let Some(reload) = &mut self.reload else {
+            return;
+        };
+        let pending = std::mem::take(&mut reload.pending);
+        for (id, node) in nodes.iter().filter(|(id, _)| pending.contains(id)) {
+            let restart = node.control_workers(WorkerAction::Restart, "", &reload.project.name);
+            match restart.await {
+                Ok(ids) => reload.old_workers.extend(ids.value),
+                Err(error) => {
+                    reload.pending.insert(*id);
+                    warn(
+                        &Error::from(error).after(&format!("node {id} keeps the old code for now")),
+                    );
+                }
+            }
+        }
+    }
+
     /// What has become of the latest restart, and whether any worker serves calls. `None` if that isn't known yet.
     async fn outcome(&self, nodes: &[Node]) -> Option<(Replacement, bool)> {
-        let reload = self.reload.as_ref()?;
+        let reload = self.reload.as_ref().filter(|it| it.pending.is_empty())?;
         let (elapsed, mut workers) = (reload.began.elapsed(), Vec::new());
         for (_, node) in nodes {
             let mut found = node.list_workers().await.ok()?.value;
@@ -157,6 +176,12 @@ impl<'a> Reloader<'a> {
             return;
         };
         let (name, python) = (&reload.project.name, pool::interpreter(&reload.project));
+        if outcome == Replacement::Replaced
+            && reload.reported.as_ref() != Some(&outcome)
+            && let Err(error) = pool::remove_renamed(self.client, name).await
+        {
+            warn(&error);
+        }
         match &outcome {
             Replacement::Starting(_) => return,
             _ if reload.reported.as_ref() == Some(&outcome) => return,

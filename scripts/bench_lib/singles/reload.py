@@ -43,7 +43,7 @@ def main(parser: argparse.ArgumentParser) -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "chat"
         subprocess.run([binary, "init", folder], check=True, capture_output=True)
         port = _ports.reserve_base(1, stack)
-        command = [binary, "dev", "--base-port", str(port), "--python", sys.executable]
+        command = [str(binary), "dev", "--base-port", str(port), "--python", sys.executable]
         dev = stack.enter_context(subprocess.Popen(command, cwd=folder, stderr=subprocess.PIPE, text=True))
         stack.callback(dev.terminate)
         for line in dev.stderr or ():

@@ -51,6 +51,7 @@ pub(crate) async fn handle(
     for (identifier, rejection) in refused {
         let kind = rejection.kind.name().to_owned();
         response.error_kinds.insert(identifier.clone(), kind);
+        let rejection = restored(&identifier, rejection);
         let details = rejection.details();
         let details = ErrorDetails {
             reason: details.reason.map_or("", |it| it.name()).into(),
@@ -58,17 +59,19 @@ pub(crate) async fn handle(
             missing: details.missing.map_or("", |it| it.name()).into(),
         };
         response.error_details.insert(identifier.clone(), details);
-        let message = message(&identifier, rejection);
-        response.errors.insert(identifier, message);
+        response.errors.insert(identifier, rejection.message);
     }
     Ok((index, response))
 }
 
-/// The error message of a refused update. If the request was repeated, only the kind of the error is stored.
-fn message(identifier: &str, rejection: Rejection) -> String {
+/// If the request was repeated, only the kind of each rejection is stored.
+fn restored(identifier: &str, rejection: Rejection) -> Rejection {
     match rejection.kind {
-        _ if !rejection.message.is_empty() => rejection.message,
-        RejectionKind::NotFound => Rejection::no_variable(identifier).message,
-        _ => "this update was rejected when the request was first sent; hint: send it with a new request id to see the reason".into(),
+        _ if !rejection.message.is_empty() => rejection,
+        RejectionKind::NotFound => Rejection::no_variable(identifier),
+        kind => Rejection::new(
+            kind,
+            "this update was rejected when the request was first sent; hint: send it with a new request id to see the reason",
+        ),
     }
 }

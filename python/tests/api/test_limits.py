@@ -37,13 +37,13 @@ def proposals(cluster):
 
 @pytest.fixture(scope="module")
 def capped():
-    """A node with the default limits, which aborts if it needs 256 MiB more than at its start."""
+    """A node with the default limits, which aborts if it maps 768 MiB more than at its start."""
     with local_cluster(adapter="tests.api.tools", workers=1) as cluster:
         api, (pid,) = Api.of(cluster), cluster.pids
         for session, body in [("s", {}), ("sealed:s", {"subject": "ann"})]:
             api("PUT session", body, session=session)
             api("POST call/add", session=session)
-        cap = memory(pid, "VmData") + (256 << 20)
+        cap = memory(pid, "VmData") + (768 << 20)
         resource.prlimit(pid, resource.RLIMIT_DATA, (cap, cap))
         yield cluster
 

@@ -1,0 +1,1 @@
+//! Packs a project as a release, and installs releases.

@@ -14,13 +14,14 @@
 //! | 8 | A commit can depend on a value that an earlier link of its chain writes |
 //! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
+//! | 11 | Releases |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=10;
+pub const VERSIONS: RangeInclusive<u32> = 1..=11;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;

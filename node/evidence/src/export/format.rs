@@ -15,17 +15,19 @@ const EVENT: &str = ".snakepit.events.v1.Event";
 type Fields = BTreeMap<&'static str, Vec<RangeInclusive<u32>>>;
 
 snakepit_machine::text_enum! {
-    /// The format of an export and of its manifest. The lines are the same in both. The text is the name in manifests.
+    /// The format of an export and of its manifest. The lines are the same in all. The text is the name in manifests.
     pub(crate) enum ExportFormat as name {
         First = "snakepit-export/1",
         Second = "snakepit-export/2",
+        Third = "snakepit-export/3",
     }
 }
 
 /// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
-const FORMATS: [(ExportFormat, &str); 2] = [
+const FORMATS: [(ExportFormat, &str); 3] = [
     (ExportFormat::First, include_str!("first_format.txt")),
     (ExportFormat::Second, include_str!("second_format.txt")),
+    (ExportFormat::Third, include_str!("third_format.txt")),
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
@@ -127,7 +129,7 @@ mod tests {
         let digests = FORMATS.map(|(_, text)| snakepit_proto::hex(&Sha256::digest(text)[..8]));
         assert_eq!(
             digests,
-            ["5d7731d8a52d21fb", "cb79dcc809a7d52c"],
+            ["5d7731d8a52d21fb", "cb79dcc809a7d52c", "cb79dcc809a7d52c"],
             "{ADVICE}"
         );
     }

@@ -68,6 +68,11 @@ pub fn hex(bytes: &[u8]) -> String {
     text
 }
 
+/// The id of the release with this digest, which is also the `code` of its workers.
+pub fn release_id(digest: &[u8]) -> String {
+    hex(&digest[..digest.len().min(snakepit_machine::RELEASE_ID_BYTES)])
+}
+
 /// A call of a tool outside the caller's pool is an ordinary call.
 impl From<bridge::ExecuteElixirToolRequest> for bridge::ExecuteToolRequest {
     fn from(request: bridge::ExecuteElixirToolRequest) -> Self {

@@ -9,6 +9,7 @@ pub mod members;
 pub mod overlaps;
 pub mod pools;
 pub mod problems;
+pub mod releases;
 pub mod replay;
 pub mod status;
 pub mod tokens;

@@ -38,6 +38,7 @@ mod optimization;
 mod options;
 mod program;
 mod progress;
+mod releases;
 mod resumable;
 mod session;
 mod stream;

@@ -16,6 +16,7 @@ mod peers;
 #[cfg(test)]
 #[path = "config/reference_tests.rs"]
 mod references;
+mod releases;
 mod replica;
 mod router;
 pub mod run;

@@ -109,6 +109,15 @@ pub fn first_names(names: &[String], count_max: usize) -> String {
     names[..names.len().min(count_max)].join(", ") + more
 }
 
+/// A size, for people.
+pub fn human_bytes(bytes: u64) -> String {
+    match bytes {
+        ..10_240 => format!("{bytes} B"),
+        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
+        _ => format!("{} MiB", bytes >> 20),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

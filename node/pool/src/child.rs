@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::problem::Problem;
 use crate::reasons::RetireReason;
+use crate::state::REPLACED_MAX;
 use crate::stream::connection::Connection;
 
 snakepit_machine::text_enum! {
@@ -37,7 +38,17 @@ pub(crate) struct Child {
     /// Requests for a new worker, with their reason. A ready worker continues until the new one is ready; a start in
     /// progress is aborted. The initial reason is never read.
     pub(crate) renewals: watch::Sender<RetireReason>,
+    pub(crate) replaced: ReplacedPermits,
     status: Mutex<ChildStatus>,
+}
+
+/// Each replaced worker that still finishes its calls holds a permit.
+pub(crate) struct ReplacedPermits(pub(crate) Arc<Semaphore>);
+
+impl Default for ReplacedPermits {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(REPLACED_MAX)))
+    }
 }
 
 /// The current state of a child, with its history.

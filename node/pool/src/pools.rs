@@ -20,6 +20,7 @@ use crate::pool::{Pool, STOP_MARGIN};
 use crate::process::orphans;
 use crate::process::spawn::Spawner;
 use crate::settings::{CREDITS_MAX, PoolSettings, STOP_GRACE_DEFAULT};
+use crate::standby::Supply;
 use crate::state::{CallKey, ResultSender, split_token};
 use crate::stream::frames;
 use crate::stream::socket::listen_unix;
@@ -104,6 +105,11 @@ impl Pools {
     /// Start new pools, update the settings of existing ones, and drain and remove all others, except pools of
     /// external processes. The settings must be valid and their names unique.
     pub fn apply(&self, wanted: Vec<PoolSettings>) {
+        self.apply_with(wanted, BTreeMap::new());
+    }
+
+    /// Like [`Self::apply`], but some pools get their workers differently. `supplies` is by name.
+    pub fn apply_with(&self, wanted: Vec<PoolSettings>, mut supplies: BTreeMap<String, Supply>) {
         if self.inner.shared.stop.is_cancelled() {
             return;
         }
@@ -118,13 +124,13 @@ impl Pools {
                     self.remove(pool.clone());
                     return false;
                 };
-                pool.set_settings(settings);
+                pool.set_settings(settings, supplies.remove(&pool.name));
                 true
             });
             for settings in wanted.into_values() {
                 tracing::info!(pool = settings.name, size = settings.size, "pool started");
-                let pool = Pool::new(settings, self.inner.shared.clone(), false);
-                pool.resize();
+                let pool = Pool::new(settings.clone(), self.inner.shared.clone(), false);
+                pool.set_settings(settings, supplies.remove(&pool.name));
                 pools.push(pool);
             }
         });

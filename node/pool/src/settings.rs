@@ -46,6 +46,7 @@ const RESERVED: &[&str] = &[
     "SNAKEPIT_WORKER_RECONNECT_MS",
     "SNAKEPIT_WORKER_PLACE",
     "SNAKEPIT_WORKER_TYPED_RESULTS",
+    "SNAKEPIT_WORKER_STANDBY",
     INSTANCE,
 ];
 
@@ -413,7 +414,7 @@ impl PoolSettings {
     }
 
     /// The Python interpreter of the workers.
-    pub(crate) fn interpreter(&self) -> String {
+    pub fn interpreter(&self) -> String {
         if self.venv.is_empty() {
             self.python.clone()
         } else {

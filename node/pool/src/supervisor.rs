@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::child::{Child, IdleState};
 use crate::events;
@@ -18,7 +18,6 @@ use crate::pool::Pool;
 use crate::problem::{Problem, exit_with_stack};
 use crate::process::worker_process::{ExitStatus, Process};
 use crate::reasons::{ExitReason, KillReason, RetireReason};
-use crate::state::REPLACED_MAX;
 use crate::stream::connection::Connection;
 use crate::stream::registration::Registration;
 use crate::throttle::pause_after;
@@ -79,7 +78,6 @@ impl Pool {
     pub(crate) async fn run_child(self: Arc<Self>, child: Arc<Child>) {
         let mut crashes = 0u32;
         let mut successor = None;
-        let replaced = Arc::new(Semaphore::new(REPLACED_MAX));
         while successor.is_some() || !child.stop.is_cancelled() {
             let worker = match successor.take() {
                 Some(worker) => worker,
@@ -90,7 +88,7 @@ impl Pool {
             };
             let mut renewals = worker.renewals.clone();
             let mut pause = Duration::ZERO;
-            match self.serve(&child, worker, &replaced).await {
+            match self.serve(&child, worker).await {
                 WorkerExit::Replaced(worker) => successor = Some(worker),
                 WorkerExit::Deliberate => crashes = 0,
                 WorkerExit::Crashed { uptime, had_jobs } => {
@@ -145,7 +143,6 @@ impl Pool {
         self: &Arc<Self>,
         child: &Arc<Child>,
         mut worker: Box<RunningWorker>,
-        replaced: &Arc<Semaphore>,
     ) -> WorkerExit {
         worker.record_ready(child);
         let mut renewals = worker.renewals.clone();
@@ -153,7 +150,8 @@ impl Pool {
         let mut successor = None;
         let kill_reason = loop {
             if is_retired && successor.is_none() {
-                let (pool, child, replaced) = (self.clone(), child.clone(), replaced.clone());
+                let (pool, child, replaced) =
+                    (self.clone(), child.clone(), child.replaced.0.clone());
                 successor = Some(Box::pin(async move {
                     let permit = replaced.acquire_owned().await.ok()?;
                     Some((pool.start_worker(&child).await?, permit))

@@ -12,6 +12,7 @@ mod earlier;
 mod full;
 mod jobs;
 mod least;
+mod releases;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

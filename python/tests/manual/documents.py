@@ -18,6 +18,7 @@ from tests.support.waiting import eventually
 FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md", "docs/start/tutorial.md")
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
+_DEV_DOWN = "snakepit cluster down --dir .snakepit"
 _DEV = re.compile(r"^snakepit dev\b", re.MULTILINE)
 _END = page_interpreter.END
 _PAGE_S = 280.0
@@ -105,6 +106,8 @@ class Page:
                     self._send(self._shell, f"{command}\necho {_END}\n", line)
             elif example.language in _SHELLS:
                 output.append(self._send(self._shell, f"{block}\necho {_END}\n", line))
+                if _DEV_DOWN in block:
+                    self._dev_output = None
             else:
                 output.append(self._send(self._interpret(), f"{block}\n{_END}\n", line))
         return "".join(output)

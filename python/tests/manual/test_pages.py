@@ -28,6 +28,7 @@ ASSUMED = ("pip", "numpy", "cryptography", "duckdb", "pyarrow")
 INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
 # These pages start their own cluster, or need none.
 SELF_CONTAINED = (
+    "docs/guides/deploy.md",
     "docs/guides/http.md",
     "docs/guides/projects.md",
     "docs/guides/testing.md",
@@ -97,8 +98,8 @@ def user(tmp_path: Path, downloads: Path) -> Iterator[User]:
     with own_loopback() as enter:
         user = User(tmp_path, variables, enter)
         yield user
-        # The tutorial keeps its cluster in a folder of its own.
-        for options in ([], ["--dir", str(tmp_path / "my_tools/.snakepit")]):
+        # The tutorial keeps its clusters in folders of their own.
+        for options in ([], *(["--dir", str(tmp_path / name)] for name in ("my_tools/.snakepit", "cluster"))):
             user.run(os.environ["SNAKEPIT_BIN"], "cluster", "down", *options, check=False)
 
 
@@ -142,6 +143,7 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     assert "'best': 0.4" in output
     assert re.search(r"^best .* bob .*rate.*99", output, re.MULTILINE)
     assert "with the value of version 3: 0.4" in output
+    assert re.search(r"my_tools runs release [0-9a-f]{12} on 3 nodes", output)
     assert output.split()[-1] == "verified"
 
 

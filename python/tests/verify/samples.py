@@ -467,6 +467,39 @@ KINDS = [
         '{"position":9}',
         {"session_id": "", "revision": 0},
     ),
+    Sample(
+        "ReleaseStaged",
+        {
+            "release_staged": pb.ReleaseStaged(
+                pool="p",
+                rollout="r",
+                digest=b"\x01\xff",
+                size=2,
+                definition_json='{"size":1}',
+                git_commit="abc",
+                git_dirty=True,
+            )
+        },
+        '{"pool":"p","rollout":"r","digest":"01ff","size":2,"definition":{"size":1},"git_commit":"abc",'
+        '"git_dirty":true}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample(
+        "ReleasePartPut",
+        {"release_part_put": pb.ReleasePartPut(pool="p", offset=3, data=b"\x00\x01\xff", previous=4)},
+        '{"pool":"p","offset":3,"data":{"__snakepit_bytes__":"AAH/"},"previous":4}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample(
+        "RolloutEnded",
+        {
+            "rollout_ended": pb.RolloutEnded(
+                pool="p", outcome="failed", reason="why", staged=5, last_part=6, previous=4
+            )
+        },
+        '{"pool":"p","outcome":"failed","reason":"why","staged":5,"last_part":6,"previous":4}',
+        {"session_id": "", "revision": 0},
+    ),
     Sample("OutageEnded", {"outage_ended": pb.OutageEnded()}, "{}", {"session_id": "", "revision": 0}),
     Sample(
         "ProgramRenewed",

@@ -26,6 +26,7 @@ mod overlay;
 pub mod prepare;
 mod proposal;
 mod rejection;
+mod release;
 mod row;
 mod rows;
 mod step;
@@ -72,6 +73,10 @@ pub use origin::Origin;
 pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};
+pub use release::{
+    PoolReleases, RELEASE_BYTES_MAX, RELEASE_ID_BYTES, RELEASE_PART_BYTES, Release, ReleasesRow,
+    RolloutOutcome,
+};
 pub use row::{
     BackupRow, Binding, ChunkRow, HeadRow, Lock, NodeRow, NodesRow, PoolRow, ProgramRow, Row,
     RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
@@ -81,6 +86,6 @@ pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{
-    CHAINS_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE,
+    CHAINS_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, RELEASES_SINCE, Stamp, TRIMS_SINCE,
     VALUE_DIGESTS_SINCE, VERSIONS,
 };

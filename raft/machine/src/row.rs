@@ -66,6 +66,10 @@ pub enum RowKey {
     Pauses,
     /// An open job that is only guessed to be serial. Its row is [`Row::Deadline`].
     SerialGuess(Box<crate::SerialGuess>),
+    /// The releases of all deployed pools.
+    Releases,
+    /// A part of a release's bundle, by the position of its event.
+    ReleasePart(u64),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -188,6 +192,10 @@ pub enum Row {
     ToolJobs(ToolJobsRow),
     /// For [`RowKey::Pauses`].
     Pauses(PausesRow),
+    /// For [`RowKey::Releases`].
+    Releases(Arc<crate::ReleasesRow>),
+    /// For [`RowKey::ReleasePart`].
+    ReleasePart(Vec<u8>),
 }
 
 /// State of the whole cluster.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Row, RowKey,
-    RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release,
+    ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.
@@ -224,6 +224,23 @@ pub trait RowsExt: Rows {
     /// The last backup, if there is one.
     fn backup(&self) -> Result<Option<BackupRow>, RowsError> {
         Ok(read!(self, Backup, RowKey::Backup))
+    }
+
+    /// The releases of all deployed pools.
+    fn releases(&self) -> Result<Arc<ReleasesRow>, RowsError> {
+        Ok(read!(self, Releases, RowKey::Releases).unwrap_or_default())
+    }
+
+    /// The bundle of a release in [`Self::releases`]. `None` if the release has left them since.
+    fn bundle(&self, release: &Release) -> Result<Option<Vec<u8>>, RowsError> {
+        let mut bundle = Vec::new();
+        for position in &release.parts {
+            match read!(self, ReleasePart, RowKey::ReleasePart(*position)) {
+                Some(part) => bundle.extend(part),
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(bundle))
     }
 
     /// A pool.

@@ -14,6 +14,7 @@ MODULES = {
     "flood": "a client beside a flood of requests",
     "many_sessions": "the memory, disk and start time of a node with a million sessions",
     "operations": "changes of members, a new node with data, backups and restores",
+    "deploy": "the time of a code-only deploy and of a rollback, on three nodes",
     "reload": "the time from a save to an answer by the new code, under `snakepit dev`",
     "scheduling": "one user beside the faults of another, and quick calls and jobs",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",

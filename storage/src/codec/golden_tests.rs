@@ -192,6 +192,8 @@ fn golden_keys() {
         ("users", RowKey::Users),
         ("nodes", RowKey::Nodes),
         ("backup", RowKey::Backup),
+        ("releases", RowKey::Releases),
+        ("release_part", RowKey::ReleasePart(300)),
         ("chunk", RowKey::Chunk(id(), "chat".into(), 258)),
     ];
     for (name, key) in keys.into_iter().chain(jobs::keys()) {

@@ -14,8 +14,8 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    Body, Cause, Event, JOBS_SINCE, PauseJobs, Payload, RemovePool, RestoreCluster, RowKey,
-    RowsExt as _, stored,
+    Body, Cause, EndRollout, Event, JOBS_SINCE, PauseJobs, Payload, RELEASES_SINCE, RemovePool,
+    RestoreCluster, RolloutOutcome, RowKey, RowsExt as _, stored,
 };
 
 pub use self::founding::{Founding, Step, restores_before};
@@ -136,6 +136,9 @@ pub fn restore(
     }
     if has_jobs(&state)? {
         check_version(node, JOBS_SINCE, "a cluster with jobs")?;
+    }
+    if state.row(&RowKey::Releases)?.is_some() {
+        check_version(node, RELEASES_SINCE, "a cluster with releases")?;
     }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();
@@ -295,6 +298,17 @@ fn first_commands(
     state: &StateStore,
 ) -> io::Result<Vec<Body>> {
     let mut commands = Vec::new();
+    // Nobody waits for these rollouts, and the old cluster may have dropped them.
+    for (pool, releases) in &state.rows().releases().map_err(rows_error)?.pools {
+        commands.extend(releases.candidate.iter().map(|candidate| {
+            Body::EndRollout(EndRollout {
+                pool: pool.clone(),
+                rollout: candidate.rollout.clone(),
+                outcome: RolloutOutcome::Cancelled,
+                reason: "the cluster was restored".into(),
+            })
+        }));
+    }
     if options.without_pools {
         let pools = state.with_view(|view| view.list_pools())?.into_iter();
         commands.extend(pools.map(|pool| Body::RemovePool(RemovePool { name: pool.name })));

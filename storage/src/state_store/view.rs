@@ -165,7 +165,8 @@ impl<'a> StateView<'a> {
     /// Pools of the cluster in the order of their names.
     pub fn list_pools(&self) -> io::Result<Vec<PoolRow>> {
         let all = (RowColumn::Pools, Vec::new());
-        self.list(all, "", usize::MAX, |row| match row {
+        // This skips the parts of releases.
+        self.list(all, "\x01", usize::MAX, |row| match row {
             Row::Pool(pool) => Some(pool),
             _ => None,
         })

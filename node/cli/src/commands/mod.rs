@@ -7,6 +7,7 @@ mod call;
 mod calls;
 mod cluster;
 mod console;
+mod deploy;
 mod dev;
 mod doctor;
 mod generate;
@@ -16,6 +17,7 @@ mod login;
 mod node;
 mod pool;
 mod program;
+mod release;
 mod restore;
 pub(crate) mod session;
 mod subject;
@@ -37,6 +39,14 @@ pub(crate) enum Verb {
     /// The command prints the output and the tracebacks of the tools until Ctrl-C. Sessions survive reloads and restarts,
     /// because the cluster keeps its data in the project's `.snakepit` directory.
     Dev(dev::Args),
+    /// Deploy a project to all nodes of the cluster
+    ///
+    /// Each node installs the project's locked dependencies and starts new workers. Traffic switches once all of them are
+    /// ready. If anything fails, or on Ctrl-C, the previous release stays in force.
+    Deploy(deploy::Args),
+    /// List, inspect, unpack and roll back deployed releases
+    #[command(subcommand)]
+    Release(release::Verb),
     /// Run a local cluster, and manage the nodes of any cluster
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -104,6 +114,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     match verb {
         Verb::Init(args) => generate::project::run(context, &args).await,
         Verb::Dev(args) => dev::run(context, args).await,
+        Verb::Deploy(args) => deploy::run(context, args).await,
+        Verb::Release(verb) => release::run(context, verb).await,
         Verb::Cluster(verb) => cluster::run(context, verb).await,
         Verb::Node(args) => node::run(args).await,
         Verb::Session(verb) => session::run(context, verb).await,

@@ -9,6 +9,7 @@ mod errors;
 pub(crate) mod local_cluster;
 mod reads;
 mod results;
+pub(crate) mod rollout;
 mod table;
 pub(crate) mod worker_output;
 

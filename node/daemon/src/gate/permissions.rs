@@ -53,7 +53,7 @@ const ROLES: [(&str, &[Permission]); 5] = [
 
 /// The methods of each service, by the permission that they need.
 #[rustfmt::skip]
-const METHODS: [(&str, Permission, &[&str]); 27] = [
+const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("grpc.health.v1.Health", Nothing, &["Check", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Nothing, &["ServerReflectionInfo"]),
     ("snakepit.bridge.BridgeService", Call, &["ExecuteElixirTool", "ExecuteStreamingTool", "ExecuteTool"]),
@@ -79,7 +79,10 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
     ("snakepit.cluster.v1.Cluster", List, &["ListCalls", "ListSessions"]),
     ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
-    ("snakepit.cluster.v1.Cluster", Run, &["PutPool", "RemovePool"]),
+    ("snakepit.cluster.v1.Cluster", Run, &[
+        "CancelRollout", "PlanRelease", "PutPool", "PutReleasePart", "RemovePool", "StageRelease",
+    ]),
+    ("snakepit.cluster.v1.Cluster", Audit, &["GetReleases"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
     ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "Turn"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
@@ -88,6 +91,7 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("snakepit.peer.v1.Raft", Node, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
+    ("snakepit.peer.v1.Releases", Node, &["Plan", "Progress"]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
     ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs"]),

@@ -2,6 +2,7 @@
 
 mod keys;
 pub(crate) mod known_tools;
+mod releases;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
@@ -13,6 +14,7 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::peer::calls_client::CallsClient;
 use snakepit_proto::peer::keys_client::KeysClient;
+use snakepit_proto::peer::releases_client::ReleasesClient;
 use snakepit_proto::peer::{
     CallStateRequest, CallStateResponse, CapacityRequest, CapacityResponse, PoolCapacity,
     RoutedCall, TurnRequest, TurnResponse, WorkerCapacity,
@@ -43,6 +45,7 @@ struct Peer {
     address: NodeAddress,
     client: CallsClient<WholeRequests<PeerChannel>>,
     keys: KeysClient<PeerChannel>,
+    releases: ReleasesClient<PeerChannel>,
     load: Mutex<PeerLoad>,
 }
 
@@ -172,6 +175,7 @@ impl Peers {
         let peer = Arc::new(Peer {
             address: member.address.clone(),
             keys: KeysClient::new(channel.clone()),
+            releases: ReleasesClient::new(channel.clone()),
             client: CallsClient::new(WholeRequests(channel))
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(message_bytes_max),

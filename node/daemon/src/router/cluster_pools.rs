@@ -2,19 +2,19 @@
 //! pool with the same name in the settings.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Answer, Body, PoolRow, PutPool, json};
+use snakepit_machine::{Answer, Body, PoolRow, PutPool, ReleasesRow, RowsExt as _, json};
 use snakepit_pool::{Control, PoolSettings};
 use snakepit_pool::{Pools, labels};
 use snakepit_proto::cluster;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Settings, expand_home_in_pool};
-use crate::failure::{Failure, request_id_reused};
+use crate::config::expand_home_in_pool;
+use crate::failure::{Failure, invalid_data, request_id_reused};
+use crate::releases::NodeReleases;
 use crate::replica::Replica;
 use crate::replica::RequestContext;
 
@@ -23,11 +23,6 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The pools that a node must run, from its settings and its state. If it cannot read a definition in the state, for
 /// example from a newer release, it uses the pool with the same name in the settings, if any.
-pub fn wanted_pools(settings: &Settings, state: &StateStore) -> io::Result<Vec<PoolSettings>> {
-    let rows = state.with_view(|view| view.list_pools())?;
-    Ok(merge(&settings.pools, rows, &settings.node.labels))
-}
-
 fn merge(
     own_pools: &[PoolSettings],
     rows: Vec<PoolRow>,
@@ -39,8 +34,7 @@ fn merge(
         .collect();
     for row in rows {
         match parse(&row.name, &row.definition_json) {
-            Ok(mut pool) => {
-                expand_home_in_pool(&mut pool);
+            Ok(pool) => {
                 pools.insert(row.name, pool);
             }
             Err(problem) => tracing::error!(pool = row.name, "cannot run the pool: {problem}"),
@@ -84,10 +78,22 @@ fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
     }
     let problems = pool.validate();
     if problems.is_empty() {
+        expand_home_in_pool(&mut pool);
         Ok(pool)
     } else {
         Err(problems.join("; "))
     }
+}
+
+/// The settings in the definition of a pool, and the form in which the log stores it.
+pub(crate) fn check_definition(
+    name: &str,
+    definition: &str,
+) -> Result<(PoolSettings, String), Failure> {
+    let pool = parse(name, definition)
+        .map_err(|problem| Failure::Invalid(format!("pool {name}: {problem}")))?;
+    let normalized = normalize(definition, &pool)?;
+    Ok((pool, normalized))
 }
 
 /// The error of each invalid field, with the field's name, which is missing in serde's error for the whole definition.
@@ -113,23 +119,39 @@ fn field_errors(
 pub(crate) struct ClusterPools {
     pub(super) replica: Arc<Replica>,
     pub(super) pools: Pools,
+    pub(super) releases: Arc<NodeReleases>,
 }
 
 impl ClusterPools {
-    /// Runs the pools from the settings and the state of this node, and applies changes until `stop`.
+    /// Runs the pools from the settings and the state of this node. Returns the releases in that state.
+    pub(crate) async fn apply(&self) -> Result<Arc<ReleasesRow>, Failure> {
+        let read = self.replica.read_blocking(|state| {
+            state.with_view(|view| Ok((view.list_pools()?, view.releases().map_err(invalid_data)?)))
+        });
+        let (rows, releases) = read.await?;
+        let names = rows.iter().map(|row| row.name.clone()).collect();
+        self.pools.reserve(names);
+        let settings = &self.replica.settings;
+        let labels = &settings.node.labels;
+        let place = |name: &str, definition: &str| {
+            let pool = parse(name, definition).ok();
+            pool.filter(|pool| labels::missing(labels, &pool.placement).is_empty())
+        };
+        let wanted = merge(&settings.pools, rows, labels);
+        self.releases.apply(wanted, &releases, place);
+        Ok(releases)
+    }
+
+    /// Applies changes of the pools and their releases until `stop`.
     pub async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
         let mut applied_index = self.replica.group.applied_index();
         let mut last_position = None;
         loop {
             let position = self.replica.state.head().pools_position;
             if last_position != Some(position) {
-                match self.pool_rows().await {
-                    Ok(rows) => {
-                        let names = rows.iter().map(|row| row.name.clone()).collect();
-                        self.pools.reserve(names);
-                        let settings = &self.replica.settings;
-                        let wanted = merge(&settings.pools, rows, &settings.node.labels);
-                        self.pools.apply(wanted);
+                match self.apply().await {
+                    Ok(releases) => {
+                        self.releases.trim_cache(&releases).await;
                         last_position = Some(position);
                     }
                     Err(failure) => tracing::error!(?failure, "cannot read the pools"),
@@ -139,9 +161,10 @@ impl ClusterPools {
                 tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 applied_index.changed().await
             };
-            match stop.run_until_cancelled(change).await {
-                Some(Ok(())) => {}
-                _ => return,
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = self.releases.changed.notified() => last_position = None,
+                result = change => if result.is_err() { return },
             }
         }
     }
@@ -157,10 +180,9 @@ impl ClusterPools {
         context: &RequestContext,
         request: cluster::PutPoolRequest,
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
-        let pool = parse(&request.name, &request.definition_json)
-            .map_err(|problem| Failure::Invalid(format!("pool {}: {problem}", request.name)))?;
+        let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
         let body = Body::PutPool(PutPool {
-            definition_json: normalize(&request.definition_json, &pool)?,
+            definition_json,
             name: pool.name,
             expected_version: request.expected_version,
             create_only: request.create_only,

@@ -42,7 +42,7 @@ pub(crate) use self::call::from_peer;
 use self::catalog::Catalog;
 pub(crate) use self::catalog::ListedTool;
 use self::cluster_pools::ClusterPools;
-pub use self::cluster_pools::wanted_pools;
+pub(crate) use self::cluster_pools::check_definition;
 use self::idempotency::Idempotency;
 use self::intake::Intake;
 use self::jobs::{DurableCalls, JobTools};
@@ -52,6 +52,7 @@ use self::lost_calls::LostCalls;
 use self::placement::bindings::Bindings;
 use self::streams::Streams;
 use crate::peers::Peers;
+use crate::releases::{NodeReleases, Rollouts};
 use crate::replica::{Jobs, Replica};
 
 /// Runs tool calls on the workers of all nodes.
@@ -62,6 +63,7 @@ pub struct Router {
     pub(crate) peers: Peers,
     pub(crate) journal: Arc<CallJournal>,
     pub(crate) cluster_pools: Arc<ClusterPools>,
+    pub(crate) rollouts: Arc<Rollouts>,
     pub(crate) catalog: Arc<Catalog>,
     intake: Arc<Intake>,
     pub(crate) dispatcher: Arc<Dispatcher>,
@@ -89,9 +91,15 @@ impl Router {
         peers: Peers,
     ) -> Arc<Self> {
         let journal = CallJournal::new(replica.clone());
+        let rollouts = Arc::new(Rollouts {
+            replica: replica.clone(),
+            peers: peers.clone(),
+            local: Arc::new(NodeReleases::new(replica.clone(), pools.clone())),
+        });
         let cluster_pools = Arc::new(ClusterPools {
             replica: replica.clone(),
             pools: pools.clone(),
+            releases: rollouts.local.clone(),
         });
         let catalog = Arc::new(Catalog {
             replica: replica.clone(),
@@ -192,6 +200,7 @@ impl Router {
             peers,
             journal,
             cluster_pools,
+            rollouts,
             catalog,
             intake,
             dispatcher,
@@ -208,6 +217,10 @@ impl Router {
     /// Starts the router's background tasks, which run until `stop`.
     pub(crate) fn start(&self, stop: &CancellationToken) {
         tokio::spawn(self.cluster_pools.clone().run_pool_updates(stop.clone()));
+        tokio::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(self.rollouts.clone().run()),
+        );
         tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
         let lost_calls = LostCalls {
             replica: self.replica.clone(),

@@ -37,7 +37,6 @@ use crate::health::{ProcessChecks, Progress, Readiness};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, IntegrityChecker, Monitor, Replica, too_full};
-use crate::router::wanted_pools;
 use crate::services::Node;
 use crate::subject_keys::KeyStore;
 use crate::system::{hardware, open_files, signals};
@@ -185,14 +184,14 @@ pub async fn run(
     let copies = copies(&group, &stores);
     let socket = snakepit_pool::socket_path(&settings.node.data_dir)?;
     let workers = WorkerSockets::listen(&socket)?;
-    let pool_settings = wanted_pools(&settings, &stores.state)?;
-    let pools = Pools::start(pool_settings, settings.node.id, socket)?;
+    let pools = Pools::start(Vec::new(), settings.node.id, socket)?;
     let keys = Arc::new(KeyStore::open(&settings.node.data_dir)?);
     let peers = Peers::start(&group, PEER_MESSAGE_BYTES_MAX, &stop);
     let state = stores.state.clone();
     let replica = Replica::new(settings, group, state, keys, signing_key, peers.clone());
     let node = Node::new(replica.clone(), pools, peers);
     let router = &node.router;
+    router.cluster_pools.apply().await?;
     if let HealOutcome::NoOtherCopy(reason) = &heal_outcome {
         replica.set_read_only(reason);
     }

@@ -13,6 +13,7 @@ use snakepit_proto::cluster::cluster_server::ClusterServer;
 use snakepit_proto::peer::calls_server::CallsServer;
 use snakepit_proto::peer::copies_server::CopiesServer;
 use snakepit_proto::peer::keys_server::KeysServer;
+use snakepit_proto::peer::releases_server::ReleasesServer;
 use snakepit_proto::session::jobs_server::{self, JobsServer};
 use snakepit_proto::session::sessions_server::{self, SessionsServer};
 use snakepit_raft::{CopiesService, Guard, PEER_MESSAGE_BYTES_MAX};
@@ -122,10 +123,12 @@ pub(crate) async fn serve_peers(
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let keys = KeysServer::new(Grpc(node.clone()));
+    let releases = ReleasesServer::new(Grpc(node.clone()));
     let services = node.replica.group.services();
     let routes = services
         .add_service(copies)
         .add_service(InterceptedService::new(calls, guard.clone()))
+        .add_service(InterceptedService::new(releases, guard.clone()))
         .add_service(InterceptedService::new(keys, guard));
     let gate = Gate::for_nodes(&node.replica.settings);
     serve("other nodes", routes, (gate, &node), listener, stop).await

@@ -12,6 +12,7 @@ pub(crate) mod jobs;
 mod keys;
 mod members;
 mod relay;
+mod releases;
 mod request_metrics;
 mod room;
 mod row_streams;

@@ -1,7 +1,7 @@
 //! Changes as text, for tables.
 
 use snakepit_machine::{Payload, Value, stored};
-use snakepit_proto::values;
+use snakepit_proto::{release_id, values};
 
 use crate::format::{counted, cut, cut_middle, human_ms, time};
 
@@ -95,6 +95,13 @@ pub(crate) fn change(payload: &Payload) -> String {
             return format!("{} = {definition} (v{})", body.name, body.version);
         }
         Payload::PoolRemoved(body) => format!("{} (v{})", body.name, body.version),
+        Payload::ReleaseStaged(body) => format!("{} {}", body.pool, release_id(&body.digest)),
+        Payload::ReleasePartPut(body) => {
+            format!("{} {} bytes at {}", body.pool, body.data.len(), body.offset)
+        }
+        Payload::RolloutEnded(body) => format!("{} {} {}", body.pool, body.outcome, body.reason)
+            .trim_end()
+            .to_owned(),
         Payload::EventsArchived(body) => format!("{} to {}", body.first, body.last),
         Payload::SubjectPut(body) => format!("{} has key {}", body.name, body.key_id),
         Payload::SubjectErased(body) => body.name.clone(),

@@ -20,6 +20,7 @@ use crate::problem::Problem;
 use crate::process::zygote::Zygote;
 use crate::reasons::RetireReason;
 use crate::settings::PoolSettings;
+use crate::standby::{StandbyWorker, Supply};
 use crate::state::{CallKey, State, Worker};
 use crate::stream::connection::WorkerKey;
 use crate::throttle::Throttle;
@@ -41,6 +42,10 @@ pub(crate) struct Pool {
     /// Decides when a worker may start.
     pub(crate) throttle: Throttle,
     pub(crate) zygote: Zygote,
+    /// Ready workers that the children take instead of starting new ones.
+    pub(crate) standby: Mutex<Vec<StandbyWorker>>,
+    /// Set while the pool may have no workers, with the problem if there is one; see [`Supply::Withheld`].
+    withheld: Mutex<Option<Option<String>>>,
     /// Wakes the watchdog when calls wait at a worker.
     pub(crate) worker_queues: Notify,
     /// Notified when a job has freed capacity.
@@ -73,6 +78,8 @@ impl Pool {
             throttle: Throttle::new(settings.start_batch),
             state: Mutex::new(State::new(Arc::new(settings))),
             zygote: Zygote::default(),
+            standby: Mutex::default(),
+            withheld: Mutex::default(),
             worker_queues: Notify::new(),
             job_left: Notify::new(),
             tasks: Mutex::default(),
@@ -91,23 +98,41 @@ impl Pool {
 
     /// Change the settings and the number of workers. If workers need a restart for this, they are replaced; each
     /// old worker continues until its successor is ready.
-    pub(crate) fn set_settings(self: &Arc<Self>, settings: PoolSettings) {
+    pub(crate) fn set_settings(self: &Arc<Self>, settings: PoolSettings, supply: Option<Supply>) {
         let previous = self.settings();
-        if *previous == settings {
-            return;
+        let (withheld, standby) = match supply {
+            Some(Supply::Withheld(problem)) => (Some(problem), None),
+            Some(Supply::Standby(standby)) => (None, Some(standby.0)),
+            None => (None, None),
+        };
+        let was_withheld = std::mem::replace(&mut *self.withheld.lock(), withheld.clone());
+        if *previous != settings {
+            tracing::info!(pool = self.name, "pool settings changed");
+        } else if standby.is_none() && was_withheld == withheld {
+            return self.resize();
         }
-        tracing::info!(pool = self.name, "pool settings changed");
         if previous.start_batch != settings.start_batch {
             self.throttle.set_batch(settings.start_batch);
         }
-        let needs_new_workers = settings.needs_new_workers(&previous);
+        let needs_new_workers = settings.needs_new_workers(&previous) || standby.is_some();
+        let mut waiting = self.standby.lock();
+        waiting.retain(|it| !needs_new_workers && it.place < settings.size);
+        waiting.extend(standby.into_iter().flatten());
+        drop(waiting);
         self.state().settings = Arc::new(settings);
+        if withheld.is_some() {
+            // The old workers must get no successors.
+            self.resize();
+        }
         if needs_new_workers {
             self.generation.fetch_add(1, Ordering::Relaxed);
             self.prepare_renewal();
             for child in self.children.lock().iter() {
                 child.renewals.send_replace(RetireReason::Settings);
             }
+        }
+        if was_withheld.is_some() || withheld.is_some() {
+            self.update(|state| state.set_start_failure(withheld.flatten()));
         }
         self.resize();
     }
@@ -137,9 +162,12 @@ impl Pool {
     /// Adjust the number of supervised workers to the settings, and start or stop the extra worker for suspect jobs.
     pub(crate) fn resize(self: &Arc<Self>) {
         let mut children = self.children.lock();
+        let is_withheld = self.withheld.lock().is_some();
         let state = self.state();
-        let (size, needs_quarantine) =
-            (state.settings.size, state.needs_quarantine(Instant::now()));
+        let (size, needs_quarantine) = match is_withheld {
+            true => (0, false),
+            false => (state.settings.size, state.needs_quarantine(Instant::now())),
+        };
         drop(state);
         let start = |index, is_quarantine| {
             let child = Arc::new(Child::new(index, is_quarantine));
@@ -297,6 +325,9 @@ impl Pool {
             let problem = status.problem.clone();
             problem.filter(|_| status.connection.is_none())
         };
+        if let Some(Some(reason)) = &*self.withheld.lock() {
+            return Some(Arc::new(Problem::new(reason, String::new(), true)));
+        }
         let start_problem = self.throttle.problem();
         start_problem.or_else(|| self.children.lock().iter().find_map(child_problem))
     }
@@ -331,6 +362,7 @@ impl Pool {
         for child in self.children.lock().iter() {
             child.stop.cancel();
         }
+        self.standby.lock().clear();
         let (name, workers) = (&self.name, self.state().workers.len());
         let started = Instant::now();
         events::cleanup_start(name, workers);

@@ -12,9 +12,11 @@ use tokio::sync::{mpsc, watch};
 use super::Pool;
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
+use crate::standby::GateEntry;
 use crate::state::FIRST_KEY;
 use crate::stop::Stop;
 use crate::stream::connection::{Connection, WorkerKey};
+use crate::stream::registration::Credentials;
 
 pub(crate) struct Shared {
     pub(crate) node_id: u64,
@@ -24,6 +26,8 @@ pub(crate) struct Shared {
     /// The workers that may connect, by id. Each holds its pool, and the pool holds this map. Dropping the worker's
     /// `Registration` opens this ring.
     pub(crate) expected_workers: Mutex<HashMap<String, ExpectedWorker>>,
+    /// The standby workers, by id.
+    pub(crate) gates: Mutex<HashMap<String, GateEntry>>,
     /// The next key for a call or worker.
     next_key: AtomicU64,
     /// Set when the node stops, with the deadline of all workers.
@@ -39,6 +43,7 @@ impl Shared {
             socket,
             spawner,
             expected_workers: Mutex::default(),
+            gates: Mutex::default(),
             next_key: AtomicU64::new(FIRST_KEY),
             stop: Stop::default(),
             changed: watch::Sender::default(),
@@ -52,7 +57,7 @@ impl Shared {
 
 /// A worker that was started. It may connect with its token, and connect again if its stream breaks.
 pub(crate) struct ExpectedWorker {
-    pub(crate) token: String,
+    pub(crate) credentials: Credentials,
     pub(crate) pool: Arc<Pool>,
     /// The settings with which it was started.
     pub(crate) settings: Arc<PoolSettings>,

@@ -5,16 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
+
 use crate::child::{Child, IdleState};
 use crate::events;
 use crate::pool::Pool;
+use crate::pool::shared::Shared;
 use crate::problem::Problem;
 use crate::process::spawn::Variables;
 use crate::process::worker_process::Process;
-use crate::reasons::ExitReason;
+use crate::process::zygote::Zygote;
+use crate::reasons::{ExitReason, RetireReason};
 use crate::settings::{Instance, PoolSettings};
+use crate::standby::StandbyWorker;
 use crate::stream::frames;
-use crate::stream::registration::Registration;
+use crate::stream::registration::{Credentials, Registration};
 use crate::supervisor::RunningWorker;
 
 /// Number of failed starts in a row after which a new zygote is used.
@@ -44,10 +49,17 @@ impl Pool {
             permit = self.throttle.wait_for_permit(child) => permit,
         };
         let (pool, started_at) = (&self.name, Instant::now());
-        let (node, index, suffix) = (self.shared.node_id, child.index, rand::random::<u32>());
-        let worker_id = format!("{pool}-{node}.{index}-{suffix:08x}");
+        // Subscribe before reading the settings, so that no later change is missed.
+        let renewals = child.renewals.subscribe();
+        let standby = (!child.is_quarantine).then(|| self.take_standby(child.index));
+        let standby = standby.flatten();
+        let credentials = match &standby {
+            Some(worker) => worker.gate.credentials.clone(),
+            None => Credentials::new(pool, self.shared.node_id, child.index),
+        };
+        let worker_id = credentials.worker_id.clone();
         child.status().set_starting(&worker_id);
-        let result = self.try_start(child, worker_id.clone()).await;
+        let result = self.try_start(child, credentials, standby, renewals).await;
         drop(permit);
         match result {
             Ok(worker) => {
@@ -69,16 +81,26 @@ impl Pool {
     async fn try_start(
         self: &Arc<Self>,
         child: &Child,
-        worker_id: String,
+        credentials: Credentials,
+        standby: Option<StandbyWorker>,
+        mut renewals: watch::Receiver<RetireReason>,
     ) -> Result<Box<RunningWorker>, StartError> {
-        // Subscribe before reading the settings, so that no later change is missed.
-        let mut renewals = child.renewals.subscribe();
         let generation = self.generation.load(Ordering::Relaxed);
         let settings = self.settings();
-        let mut registration = Registration::new(self, settings.clone(), worker_id, child);
-        let mut process = tokio::select! {
-            process = self.spawn(&settings, &registration, child.index) => process?,
-            _ = renewals.changed() => return Err(StartError::Aborted),
+        let mut registration =
+            Registration::new(self, settings.clone(), credentials.clone(), child);
+        let mut process = match standby {
+            // It drops its gate, and connects.
+            Some(worker) if !settings.needs_new_workers(&worker.settings) => worker.process,
+            Some(_) => return Err(StartError::Aborted),
+            None => {
+                let shared = &self.shared;
+                let variables = shared.variables(&settings, &credentials, child.index);
+                tokio::select! {
+                    process = shared.spawn(&self.zygote, &settings, &credentials, variables) => process?,
+                    _ = renewals.changed() => return Err(StartError::Aborted),
+                }
+            }
         };
         let (worker, pool, pid) = (&registration.worker_id, &self.name, process.pid());
         tracing::debug!(worker, pool, pid, "worker starting");
@@ -123,77 +145,6 @@ impl Pool {
         }))
     }
 
-    async fn spawn(
-        &self,
-        settings: &PoolSettings,
-        registration: &Registration,
-        place: usize,
-    ) -> Result<Process, Problem> {
-        let (spawner, worker_id) = (&self.shared.spawner, &registration.worker_id);
-        let variables = self.variables(settings, registration, place);
-        let result = if settings.forks() {
-            let zygote = &self.zygote;
-            zygote.fork(spawner, settings, worker_id, variables).await
-        } else {
-            spawner.spawn(settings, worker_id, variables).await
-        };
-        result.map_err(|error| match error.downcast::<Problem>() {
-            Ok(problem) => problem,
-            Err(error) => {
-                let python = settings.interpreter();
-                let hint =
-                    "check that this Python is installed; `snakepit doctor` shows what is missing";
-                let reason = format!("{python}: {error}; hint: {hint}");
-                Problem::new(reason, String::new(), true)
-            }
-        })
-    }
-
-    /// The environment variables of a worker.
-    fn variables(
-        &self,
-        settings: &PoolSettings,
-        registration: &Registration,
-        place: usize,
-    ) -> Variables {
-        let path = |path: &Path| path.display().to_string();
-        let socket = &self.shared.socket;
-        let mut variables = vec![
-            ("SNAKEPIT_PROCESS", "worker".to_owned()),
-            ("SNAKEPIT_WORKER_SOCKET", path(socket)),
-            ("SNAKEPIT_WORKER_FRAMES", path(&frames::socket_path(socket))),
-            ("SNAKEPIT_WORKER_TOKEN", registration.token.clone()),
-            ("SNAKEPIT_WORKER_ID", registration.worker_id.clone()),
-            ("SNAKEPIT_WORKER_ADAPTER", settings.adapter.clone()),
-            ("SNAKEPIT_WORKER_SLOTS", settings.slots.to_string()),
-            ("SNAKEPIT_WORKER_CREDITS", settings.credits().to_string()),
-            (
-                "SNAKEPIT_WORKER_CONCURRENCY",
-                settings.concurrency.name().to_owned(),
-            ),
-            (
-                "SNAKEPIT_WORKER_RECONNECT_MS",
-                settings.reconnect_ms.to_string(),
-            ),
-            (
-                "SNAKEPIT_MESSAGE_BYTES_MAX",
-                settings.message_bytes_max.to_string(),
-            ),
-            ("SNAKEPIT_NODE_PID", std::process::id().to_string()),
-            ("SNAKEPIT_NODE_ID", self.shared.node_id.to_string()),
-            ("SNAKEPIT_POOL", settings.name.clone()),
-            ("SNAKEPIT_WORKER_PLACE", place.to_string()),
-        ];
-        if settings.instance != Instance::Adapter {
-            let instance = settings.instance.name().to_owned();
-            variables.push(("SNAKEPIT_WORKER_INSTANCE", instance));
-        }
-        if settings.typed_results {
-            variables.push(("SNAKEPIT_WORKER_TYPED_RESULTS", "1".to_owned()));
-        }
-        variables
-    }
-
     /// Record a failed start, and decide when the next one begins.
     fn record_start_failure(
         &self,
@@ -228,5 +179,77 @@ impl Pool {
             self.update(|state| state.set_start_failure(Some(problem.reason.clone())));
         }
         self.shared.changed.send_replace(());
+    }
+}
+
+impl Shared {
+    pub(crate) async fn spawn(
+        &self,
+        zygote: &Zygote,
+        settings: &PoolSettings,
+        credentials: &Credentials,
+        variables: Variables,
+    ) -> Result<Process, Problem> {
+        let (spawner, worker_id) = (&self.spawner, &credentials.worker_id);
+        let result = if settings.forks() {
+            zygote.fork(spawner, settings, worker_id, variables).await
+        } else {
+            spawner.spawn(settings, worker_id, variables).await
+        };
+        result.map_err(|error| match error.downcast::<Problem>() {
+            Ok(problem) => problem,
+            Err(error) => {
+                let python = settings.interpreter();
+                let hint =
+                    "check that this Python is installed; `snakepit doctor` shows what is missing";
+                let reason = format!("{python}: {error}; hint: {hint}");
+                Problem::new(reason, String::new(), true)
+            }
+        })
+    }
+
+    /// The environment variables of a worker.
+    pub(crate) fn variables(
+        &self,
+        settings: &PoolSettings,
+        credentials: &Credentials,
+        place: usize,
+    ) -> Variables {
+        let path = |path: &Path| path.display().to_string();
+        let socket = &self.socket;
+        let mut variables = vec![
+            ("SNAKEPIT_PROCESS", "worker".to_owned()),
+            ("SNAKEPIT_WORKER_SOCKET", path(socket)),
+            ("SNAKEPIT_WORKER_FRAMES", path(&frames::socket_path(socket))),
+            ("SNAKEPIT_WORKER_TOKEN", credentials.token.clone()),
+            ("SNAKEPIT_WORKER_ID", credentials.worker_id.clone()),
+            ("SNAKEPIT_WORKER_ADAPTER", settings.adapter.clone()),
+            ("SNAKEPIT_WORKER_SLOTS", settings.slots.to_string()),
+            ("SNAKEPIT_WORKER_CREDITS", settings.credits().to_string()),
+            (
+                "SNAKEPIT_WORKER_CONCURRENCY",
+                settings.concurrency.name().to_owned(),
+            ),
+            (
+                "SNAKEPIT_WORKER_RECONNECT_MS",
+                settings.reconnect_ms.to_string(),
+            ),
+            (
+                "SNAKEPIT_MESSAGE_BYTES_MAX",
+                settings.message_bytes_max.to_string(),
+            ),
+            ("SNAKEPIT_NODE_PID", std::process::id().to_string()),
+            ("SNAKEPIT_NODE_ID", self.node_id.to_string()),
+            ("SNAKEPIT_POOL", settings.name.clone()),
+            ("SNAKEPIT_WORKER_PLACE", place.to_string()),
+        ];
+        if settings.instance != Instance::Adapter {
+            let instance = settings.instance.name().to_owned();
+            variables.push(("SNAKEPIT_WORKER_INSTANCE", instance));
+        }
+        if settings.typed_results {
+            variables.push(("SNAKEPIT_WORKER_TYPED_RESULTS", "1".to_owned()));
+        }
+        variables
     }
 }

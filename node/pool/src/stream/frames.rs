@@ -55,6 +55,9 @@ async fn serve_worker(stream: UnixStream, shared: Arc<Shared>) {
     let (incoming, mut outgoing) = stream.into_split();
     let mut incoming = decode_messages(incoming);
     let hello = read_hello(&mut incoming).await;
+    if let Ok(hello) = &hello {
+        shared.wait_at_gate(hello).await;
+    }
     match hello.and_then(|hello| shared.accept(hello)) {
         Ok((pool, connection)) => {
             let messages = Outgoing::new(pool.clone(), connection.clone());

@@ -19,11 +19,43 @@ const CONNECTIONS_MAX: usize = 4;
 /// The first revision of the protocol whose workers obey `typed_results`.
 const TYPED_RESULTS_SINCE: u32 = 4;
 
+/// The id of a worker, and the secret with which it connects.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    pub(crate) worker_id: String,
+    pub(crate) token: String,
+}
+
+impl Credentials {
+    pub(crate) fn new(pool: &str, node: u64, place: usize) -> Self {
+        let (suffix, one, other) = rand::random::<(u32, u128, u128)>();
+        Self {
+            worker_id: format!("{pool}-{node}.{place}-{suffix:08x}"),
+            token: format!("{one:032x}{other:032x}"),
+        }
+    }
+
+    pub(crate) fn matches(&self, hello: &Hello) -> bool {
+        // The time to compare two hashes does not depend on their values.
+        blake3::hash(self.token.as_bytes()) == blake3::hash(hello.token.as_bytes())
+    }
+}
+
+/// Refuse a worker that cannot obey the settings of its pool.
+pub(crate) fn check_support(settings: &PoolSettings, hello: &Hello) -> Result<(), Status> {
+    // It would send the fields that the annotations of its tools are meant to hide.
+    if settings.typed_results && hello.revision < TYPED_RESULTS_SINCE {
+        return Err(Status::failed_precondition(
+            "the pool sets typed_results, which this worker does not support; hint: upgrade the snakepit package in the pool's Python environment",
+        ));
+    }
+    Ok(())
+}
+
 /// Lets a worker connect. Dropping it makes the worker unknown.
 pub(crate) struct Registration {
     shared: Arc<Shared>,
     pub(crate) worker_id: String,
-    pub(crate) token: String,
     /// The new connections of the worker.
     pub(crate) connections: mpsc::Receiver<Arc<Connection>>,
 }
@@ -42,15 +74,14 @@ impl Registration {
     pub(crate) fn new(
         pool: &Arc<Pool>,
         settings: Arc<PoolSettings>,
-        worker_id: String,
+        credentials: Credentials,
         child: &Child,
     ) -> Self {
         let shared = pool.shared.clone();
-        let (one, other) = (rand::random::<u128>(), rand::random::<u128>());
-        let token = format!("{one:032x}{other:032x}");
+        let worker_id = credentials.worker_id.clone();
         let (sender, connections) = mpsc::channel(CONNECTIONS_MAX);
         let worker = ExpectedWorker {
-            token: token.clone(),
+            credentials,
             pool: pool.clone(),
             settings,
             tainted_until: child.status().tainted_until(Instant::now()),
@@ -65,7 +96,6 @@ impl Registration {
         Self {
             shared,
             worker_id,
-            token,
             connections,
         }
     }
@@ -77,21 +107,14 @@ impl Shared {
         let not_needed = || Status::unavailable("the worker is no longer needed");
         let mut workers = self.expected_workers.lock();
         let worker = workers.get_mut(&hello.worker_id).filter(|worker| {
-            // The time to compare two hashes does not depend on their values.
-            let hash = |token: &str| blake3::hash(token.as_bytes());
-            hash(&worker.token) == hash(&hello.token) && worker.has_connected == hello.again
+            worker.credentials.matches(&hello) && worker.has_connected == hello.again
         });
         let Some(worker) = worker else {
             return Err(Status::permission_denied(
                 "unknown worker; hint: only the node starts workers, other processes can offer tools on its client address",
             ));
         };
-        // It would send the fields that the annotations of its tools are meant to hide.
-        if worker.settings.typed_results && hello.revision < TYPED_RESULTS_SINCE {
-            return Err(Status::failed_precondition(
-                "the pool sets typed_results, which this worker does not support; hint: upgrade the snakepit package in the pool's Python environment",
-            ));
-        }
+        check_support(&worker.settings, &hello)?;
         worker.has_connected = true;
         let connection = Arc::new(Connection::new(worker.key, worker.settings.clone()));
         let sent = worker.connections.try_send(connection.clone());

@@ -39,6 +39,7 @@ impl WorkerService for WorkerEndpoint {
     ) -> Result<Response<Outgoing>, Status> {
         let mut incoming = request.into_inner();
         let hello = read_hello(&mut incoming).await?;
+        self.shared.wait_at_gate(&hello).await;
         let (pool, connection) = self.shared.accept(hello)?;
         let outgoing = Outgoing::new(pool.clone(), connection.clone());
         tokio::spawn(read_messages(incoming, pool, connection));

@@ -225,6 +225,9 @@ pub(super) fn log() -> Vec<(String, Event)> {
     for (session, suffix, payload, answer) in super::jobs::events(log.events.len() as u64 + 1) {
         log.add(session, suffix, payload, answer);
     }
+    for payload in super::releases::full() {
+        log.add("", "", payload, None);
+    }
     log.events
 }
 

@@ -193,4 +193,7 @@ fn add_job_events(log: &mut Log) {
     };
     log.put("u", "JobEnded", Payload::JobEnded(ended));
     log.put("", "JobsPaused", Payload::JobsPaused(Default::default()));
+    for payload in super::releases::least() {
+        log.put("", payload.name(), payload);
+    }
 }

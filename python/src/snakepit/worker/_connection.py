@@ -63,7 +63,7 @@ class Connection:
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
 
-    async def handshake(self, hello: Hello, *, timeout_s: float = WELCOME_TIMEOUT_S) -> Welcome:
+    async def handshake(self, hello: Hello, *, timeout_s: float | None = WELCOME_TIMEOUT_S) -> Welcome:
         """Send the hello message and wait for the welcome message.
 
         Raises Unavailable if the node does not answer in time, and Refused if it rejects the worker.

@@ -60,6 +60,7 @@ _WORKER_VARIABLES: Final = (
     "SNAKEPIT_WORKER_INSTANCE",
     "SNAKEPIT_WORKER_CONCURRENCY",
     "SNAKEPIT_WORKER_TYPED_RESULTS",
+    "SNAKEPIT_WORKER_STANDBY",
     "SNAKEPIT_WORKER_RECONNECT_MS",
     "SNAKEPIT_MESSAGE_BYTES_MAX",
     "SNAKEPIT_NODE_PID",
@@ -97,6 +98,8 @@ class Settings:
     inline_calls: bool
     log_level: str
     typed_results: bool = False
+    # Whether the node answers the hello only when the worker's release takes effect.
+    standby: bool = False
 
     @property
     def target(self) -> str:
@@ -135,6 +138,7 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
         inline_calls=environment.get("SNAKEPIT_INLINE_CALLS", "1") != "0",
         log_level=level,
         typed_results=environment.get("SNAKEPIT_WORKER_TYPED_RESULTS") == "1",
+        standby=environment.get("SNAKEPIT_WORKER_STANDBY") == "1",
     )
 
 

@@ -95,7 +95,8 @@ class Worker:
 
         connection = self._new_connection()
         try:
-            welcome = await connection.handshake(self._hello())
+            timeout_s = None if self._settings.standby else WELCOME_TIMEOUT_S
+            welcome = await connection.handshake(self._hello(), timeout_s=timeout_s)
         except (Unavailable, Refused) as error:
             logger.error("%s", error)
             return _life.EXIT_BROKEN

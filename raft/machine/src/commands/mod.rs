@@ -38,6 +38,7 @@ mod remove_pool;
 mod remove_user;
 mod restore_cluster;
 mod rollback_variable;
+mod rollout;
 mod row_size;
 mod seal;
 mod set_access;
@@ -259,6 +260,9 @@ commands! {
         session jobs::WakeJob,
         cluster jobs::PauseJobs,
         session jobs::ReleaseJob,
+        cluster rollout::StageRelease,
+        cluster rollout::PutReleasePart,
+        cluster rollout::EndRollout,
     }
 }
 

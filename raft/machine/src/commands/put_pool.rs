@@ -87,7 +87,7 @@ fn check_definition(body: &PutPool, limits: &Limits) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_count(pools: u64, limits: &Limits) -> Result<(), Rejection> {
+pub(super) fn check_count(pools: u64, limits: &Limits) -> Result<(), Rejection> {
     if pools >= limits.pools_max {
         return Err(Rejection::exhausted(format!(
             "there are {pools} pools, the limit pools_max is {}; hint: remove pools or raise the limit",

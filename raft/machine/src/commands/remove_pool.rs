@@ -1,5 +1,6 @@
 use serde::{Deserialize, Serialize};
 
+use super::rollout::cancel_for_removal;
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{Answer, Payload, Rows, RowsExt, stored};
 
@@ -15,15 +16,18 @@ impl CommandBody for RemovePool {
     const ALLOWED_WHEN_FULL: bool = true;
 
     fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
-        match rows.pool(&self.name)? {
-            Some(pool) => Ok(Decision {
-                answer: Answer::Done { existed: true },
-                events: vec![Payload::PoolRemoved(stored::PoolRemoved {
-                    name: pool.name,
-                    version: pool.version,
-                })],
-            }),
-            None => Ok(Decision::unchanged(Answer::Done { existed: false })),
-        }
+        let removed = rows.pool(&self.name)?.map(|pool| {
+            Payload::PoolRemoved(stored::PoolRemoved {
+                name: pool.name,
+                version: pool.version,
+            })
+        });
+        let cancelled = cancel_for_removal(rows, &self.name)?;
+        let events: Vec<_> = cancelled.into_iter().chain(removed).collect();
+        let existed = !events.is_empty();
+        Ok(Decision {
+            answer: Answer::Done { existed },
+            events,
+        })
     }
 }

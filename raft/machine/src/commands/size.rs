@@ -10,8 +10,9 @@ use super::checks::{Work, check_constraints_size, check_metadata};
 use super::imported::Imported;
 use super::{Body, ChangeAction, Commit, CommittedCall, SubmitJob};
 use crate::{
-    ACCESS_BYTES_MAX, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOBS_AWAITED_MAX, JOBS_STOPPED_MAX, Limits,
-    Rejection, SEEN_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, Value, WORKER_ID_BYTES_MAX,
+    ACCESS_BYTES_MAX, HASH_BYTES, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOBS_AWAITED_MAX,
+    JOBS_STOPPED_MAX, Limits, RELEASE_PART_BYTES, Rejection, SEEN_MAX, USER_ROLES_MAX,
+    USER_SESSIONS_MAX, Value, WORKER_ID_BYTES_MAX,
 };
 
 impl Body {
@@ -80,6 +81,14 @@ impl Size<'_> {
             Body::PutPool(it) => self
                 .names([&it.name])
                 .at_most(it.definition_json.len(), limits.pool_bytes_max),
+            Body::StageRelease(it) => self
+                .names([&it.pool, &it.rollout, &it.git_commit])
+                .require(it.digest.len() == HASH_BYTES)
+                .at_most(it.definition_json.len(), limits.pool_bytes_max),
+            Body::PutReleasePart(it) => self
+                .names([&it.pool, &it.rollout])
+                .at_most(it.data.len(), RELEASE_PART_BYTES),
+            Body::EndRollout(it) => self.names([&it.pool, &it.rollout]),
             Body::PutUser(it) => self
                 .names(it.roles.iter().chain(&it.sessions).chain([&it.name]))
                 .require(it.roles.len() <= USER_ROLES_MAX)

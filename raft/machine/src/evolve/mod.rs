@@ -9,6 +9,7 @@ mod optimization;
 mod outage;
 mod pool;
 mod program;
+mod release;
 mod requests;
 mod session;
 mod subject;
@@ -65,7 +66,13 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
         Payload::ProgramRenewed(body) => program::renewed(&mut fold, &body.program_id)?,
         Payload::ToolsRegistered(body) => tools::registered(&mut fold, body)?,
         Payload::PoolPut(body) => pool::put(&mut fold, body)?,
-        Payload::PoolRemoved(body) => pool::removed(&mut fold, &body.name)?,
+        Payload::PoolRemoved(body) => {
+            pool::removed(&mut fold, &body.name)?;
+            release::pool_removed(&mut fold, &body.name)?;
+        }
+        Payload::ReleaseStaged(body) => release::staged(&mut fold, body)?,
+        Payload::ReleasePartPut(body) => release::part_put(&mut fold, body)?,
+        Payload::RolloutEnded(body) => release::ended(&mut fold, body)?,
         Payload::WorkerBound(body) => worker::bound(&mut fold, body)?,
         Payload::WorkerUnbound(body) => worker::unbound(&mut fold, &body.pool)?,
         // Calls are stored only in the log. In its session, a call counts as a use.

@@ -20,6 +20,7 @@ mod optimizations;
 mod outages;
 mod pools;
 mod programs;
+mod releases;
 mod requests;
 mod restores;
 mod rollback;

@@ -431,6 +431,36 @@ pub(super) fn pool_and_call_commands() -> Vec<(&'static str, Body)> {
         ),
         ("log_backup", Body::LogBackup(LogBackup { position: 300 })),
         (
+            "stage_release",
+            Body::StageRelease(StageRelease {
+                pool: "pool-1".into(),
+                rollout: "r-1".into(),
+                digest: vec![7; 32],
+                size: 300,
+                definition_json: r#"{"size":1}"#.into(),
+                git_commit: "abc".into(),
+                git_dirty: true,
+            }),
+        ),
+        (
+            "put_release_part",
+            Body::PutReleasePart(PutReleasePart {
+                pool: "pool-1".into(),
+                rollout: "r-1".into(),
+                offset: 300,
+                data: vec![1, 255],
+            }),
+        ),
+        (
+            "end_rollout",
+            Body::EndRollout(EndRollout {
+                pool: "pool-1".into(),
+                rollout: "r-1".into(),
+                outcome: RolloutOutcome::Cancelled,
+                reason: "why".into(),
+            }),
+        ),
+        (
             "set_ttl",
             Body::SetTtl(SetTtl {
                 session_id: session_id(),

@@ -156,6 +156,8 @@ pub(in crate::codec) fn rows() -> Vec<(&'static str, Row)> {
         ),
         ("users", Row::Users(users().into())),
         ("nodes", Row::Nodes(nodes().into())),
+        ("releases", Row::Releases(releases().into())),
+        ("release_part", Row::ReleasePart(vec![1, 255])),
         (
             "backup",
             Row::Backup(BackupRow {
@@ -164,6 +166,29 @@ pub(in crate::codec) fn rows() -> Vec<(&'static str, Row)> {
             }),
         ),
     ]
+}
+
+fn releases() -> ReleasesRow {
+    let release = |staged| Release {
+        rollout: "r-1".into(),
+        digest: vec![7; 32],
+        size: 300,
+        definition_json: r#"{"size":1}"#.into(),
+        git_commit: "abc".into(),
+        git_dirty: true,
+        staged,
+        updated_ms: 400,
+        parts: vec![staged + 1],
+    };
+    let releases = PoolReleases {
+        current: Some(release(20)),
+        previous: Some(release(10)),
+        candidate: Some(release(30)),
+    };
+    ReleasesRow {
+        pools: [("pool-1".to_owned(), releases)].into(),
+        last_ended: 23,
+    }
 }
 
 fn users() -> BTreeMap<String, UserRow> {

@@ -36,6 +36,10 @@ const USERS: &str = "/users";
 const NODES: &str = "/nodes";
 /// Key of [`RowKey::Backup`] in the same column.
 const BACKUP: &str = "/backup";
+/// Key of [`RowKey::Releases`] in the same column.
+const RELEASES: &str = "/releases";
+/// Keys of the parts of releases begin with this byte, so they come before all pools.
+const RELEASE_PARTS: u8 = 0;
 
 macro_rules! row_columns {
     ($($(#[$documentation:meta])* $column:ident = $number:literal, $family:literal;)*) => {
@@ -77,7 +81,7 @@ row_columns! {
     ProgramDeadlines = 6, "program_deadlines";
     /// Registered tools by session and name, and open jobs with their indexes.
     Tools = 7, "tools";
-    /// Pools of the cluster by name.
+    /// Pools of the cluster by name, and parts of releases.
     Pools = 8, "pools";
     /// Segments of archived events by their first position.
     Segments = 9, "segments";
@@ -96,6 +100,11 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::Users => (RowColumn::Head, text(USERS)),
         RowKey::Nodes => (RowColumn::Head, text(NODES)),
         RowKey::Backup => (RowColumn::Head, text(BACKUP)),
+        RowKey::Releases => (RowColumn::Head, text(RELEASES)),
+        RowKey::ReleasePart(position) => {
+            let key = [&[RELEASE_PARTS][..], &number(*position)].concat();
+            (RowColumn::Pools, key)
+        }
         RowKey::Session(id) => (RowColumn::Sessions, text(id)),
         RowKey::Variable(id, name) => (RowColumn::Variables, named(id, name)?),
         RowKey::Request(id, epoch, request_id) => {
@@ -141,6 +150,7 @@ pub(crate) fn decode_row_key(column: RowColumn, bytes: &[u8]) -> Result<RowKey, 
             USERS => RowKey::Users,
             NODES => RowKey::Nodes,
             BACKUP => RowKey::Backup,
+            RELEASES => RowKey::Releases,
             other => return Err(key.damaged(format!("{other:?} is unknown"))),
         },
         RowColumn::Sessions => RowKey::Session(key.text()?),
@@ -157,6 +167,10 @@ pub(crate) fn decode_row_key(column: RowColumn, bytes: &[u8]) -> Result<RowKey, 
         RowColumn::Programs => RowKey::Program(key.id()?, key.text()?),
         RowColumn::ProgramDeadlines => RowKey::ProgramDeadline(key.number()?, key.text()?),
         RowColumn::Tools => RowKey::Tool(key.id()?, key.text()?),
+        RowColumn::Pools if bytes.starts_with(&[RELEASE_PARTS]) => {
+            key.rest = &bytes[1..];
+            RowKey::ReleasePart(key.number()?)
+        }
         RowColumn::Pools => RowKey::Pool(key.text()?),
         RowColumn::Segments => RowKey::Segment(key.number()?),
         RowColumn::Subjects => RowKey::Subject(key.text()?),

@@ -15,6 +15,8 @@ fn key() -> impl Strategy<Value = RowKey> {
         Just(RowKey::Users),
         Just(RowKey::Nodes),
         Just(RowKey::Backup),
+        Just(RowKey::Releases),
+        any::<u64>().prop_map(RowKey::ReleasePart),
         id().prop_map(RowKey::Session),
         (id(), id()).prop_map(|(id, name)| RowKey::Variable(id, name)),
         (id(), any::<u64>(), id())

@@ -2,19 +2,11 @@
 
 use serde_json::{Map, Value as Json};
 
+use snakepit_admin::releases::is_secret;
+
 use crate::note;
 
-/// Words in the names of environment variables that contain secrets.
-const SECRETS: [&str; 7] = [
-    "TOKEN",
-    "SECRET",
-    "PASSWORD",
-    "PASSWD",
-    "KEY",
-    "CREDENTIAL",
-    "CREDENTIALS",
-];
-const REMEDY: &str = "set secrets in the environment of the nodes: workers inherit it";
+const REMEDY: &str = "put secrets into a file on each node, and name it in the setting env_file";
 
 /// Warn about the new secrets in `settings`. `before` is the previous environment of the pool. There is no question,
 /// because a script that runs in a terminal would wait for the answer.
@@ -36,11 +28,6 @@ fn new_secrets<'a>(before: Option<&Json>, after: Option<&'a Json>) -> Vec<&'a st
         .filter(|(name, value)| is_secret(name) && is_new(name, value))
         .map(|(name, _)| name.as_str())
         .collect()
-}
-
-fn is_secret(name: &str) -> bool {
-    let mut words = name.split('_').map(str::to_ascii_uppercase);
-    words.any(|word| SECRETS.contains(&word.as_str()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,194 @@
+//! Reads rollouts and bundles from the event log. Their events link to each other, so nothing is searched.
+
+use futures_util::TryStreamExt as _;
+use snakepit_client::{Client, EventQuery};
+use snakepit_evidence::{Error, Result, failed};
+use snakepit_machine::{Event, Payload, Principal, RELEASE_ID_BYTES, RolloutOutcome};
+use snakepit_proto::cluster::{PoolReleases, Release};
+use snakepit_proto::{events, hex};
+
+use super::explain;
+
+/// One rollout.
+#[derive(Clone, Debug)]
+pub struct Record {
+    /// Its pool.
+    pub pool: String,
+    /// What was rolled out.
+    pub release: Release,
+    /// `candidate`, `current`, `previous`, `replaced`, `failed` or `cancelled`.
+    pub state: String,
+    /// Why it has failed.
+    pub reason: String,
+    /// Who began it.
+    pub deployer: Principal,
+    /// When it began, milliseconds since 1970.
+    pub time_ms: u64,
+    last_part: u64,
+}
+
+impl Record {
+    /// Whether the release has served calls.
+    pub fn was_deployed(&self) -> bool {
+        matches!(&*self.state, "current" | "previous" | "replaced")
+    }
+}
+
+/// The rollouts of one pool or of all, newest first.
+#[derive(Debug)]
+pub struct History<'a> {
+    client: &'a Client,
+    pool: &'a str,
+    /// The releases that the nodes have.
+    pub pools: Vec<PoolReleases>,
+    /// The positions of the candidates that are left.
+    candidates: Vec<u64>,
+    next_ended: u64,
+}
+
+impl<'a> History<'a> {
+    /// An empty `pool` selects all.
+    pub async fn open(client: &'a Client, pool: &'a str) -> Result<Self> {
+        let response = client.releases(pool, "").await.map_err(explain)?;
+        let candidates = response.pools.iter().filter_map(|it| it.candidate.as_ref());
+        Ok(Self {
+            client,
+            pool,
+            candidates: candidates.map(|it| it.staged).collect(),
+            pools: response.pools,
+            next_ended: response.last_ended,
+        })
+    }
+
+    /// The next older rollout.
+    pub async fn next(&mut self) -> Result<Option<Record>> {
+        if let Some(position) = self.candidates.pop() {
+            return self.staged(position).await.map(Some);
+        }
+        while self.next_ended > 0 {
+            let Payload::RolloutEnded(ended) = self.event(self.next_ended).await?.payload else {
+                return Err(broken_link(self.next_ended));
+            };
+            if ended.previous >= self.next_ended {
+                return Err(broken_link(self.next_ended));
+            }
+            self.next_ended = ended.previous;
+            if !self.pool.is_empty() && ended.pool != self.pool {
+                continue;
+            }
+            let is = |release: &Option<Release>| {
+                release.as_ref().is_some_and(|it| it.staged == ended.staged)
+            };
+            let state = match RolloutOutcome::from_name(&ended.outcome) {
+                _ if self.pools.iter().any(|pool| is(&pool.current)) => "current",
+                _ if self.pools.iter().any(|pool| is(&pool.previous)) => "previous",
+                Some(RolloutOutcome::Deployed) => "replaced",
+                _ => &ended.outcome,
+            };
+            return Ok(Some(Record {
+                state: state.to_owned(),
+                reason: ended.reason,
+                last_part: ended.last_part,
+                ..self.staged(ended.staged).await?
+            }));
+        }
+        Ok(None)
+    }
+
+    /// The rollouts of the release whose digest begins with `id`, newest first. There is at least one.
+    pub async fn find(&mut self, id: &str) -> Result<Vec<Record>> {
+        if id.len() < 4 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(
+                Error::usage(format!("{id:?} is not the id of a release")).hint(format!(
+                    "ids have {} hexadecimal digits; see `snakepit release ls`",
+                    2 * RELEASE_ID_BYTES
+                )),
+            );
+        }
+        let (id, mut found) = (id.to_ascii_lowercase(), Vec::<Record>::new());
+        while let Some(record) = self.next().await? {
+            let digest = &record.release.digest;
+            if !hex(digest).starts_with(&id) {
+                continue;
+            }
+            if let Some(other) = found.first().filter(|it| it.release.digest != digest) {
+                let (one, other) = (hex(digest), hex(&other.release.digest));
+                return Err(failed!("two releases begin with {id}: {one} and {other}")
+                    .hint("give more digits"));
+            }
+            found.push(record);
+        }
+        if found.is_empty() {
+            return Err(failed!("no release has the id {id}").hint(
+                "see `snakepit release ls`; the log has no source of code that was not deployed",
+            ));
+        }
+        Ok(found)
+    }
+
+    /// The bundle of a release, from the rollouts that [`Self::find`] has returned. It is checked against its digest.
+    pub async fn bundle(&self, records: &[Record]) -> Result<Vec<u8>> {
+        let record = records.iter().find(|record| record.last_part > 0);
+        let record = record.ok_or_else(|| {
+            failed!("the release is still being rolled out, or its upload was not finished")
+        })?;
+        let (mut parts, mut position) = (Vec::new(), record.last_part);
+        while position > 0 {
+            match self.event(position).await?.payload {
+                Payload::ReleasePartPut(part) if part.previous < position => {
+                    position = part.previous;
+                    parts.push(part.data);
+                }
+                _ => return Err(broken_link(position)),
+            }
+        }
+        parts.reverse();
+        let bundle = parts.concat();
+        if snakepit_release::digest(&bundle)[..] != record.release.digest {
+            return Err(failed!("the bundle does not match the digest in the log").hint(VERIFY));
+        }
+        Ok(bundle)
+    }
+
+    async fn staged(&self, position: u64) -> Result<Record> {
+        let event = self.event(position).await?;
+        let Payload::ReleaseStaged(staged) = event.payload else {
+            return Err(broken_link(position));
+        };
+        Ok(Record {
+            pool: staged.pool,
+            release: Release {
+                rollout: staged.rollout,
+                digest: staged.digest.into(),
+                size: staged.size,
+                definition_json: staged.definition_json,
+                git_commit: staged.git_commit,
+                git_dirty: staged.git_dirty,
+                uploaded: 0,
+                staged: position,
+            },
+            state: "candidate".into(),
+            reason: String::new(),
+            deployer: event.principal,
+            time_ms: event.time_ms,
+            last_part: 0,
+        })
+    }
+
+    async fn event(&self, position: u64) -> Result<Event> {
+        let query = EventQuery {
+            from: position,
+            limit: 1,
+            ..EventQuery::default()
+        };
+        let stored = self.client.read_events(query).try_next().await?;
+        let event = stored.and_then(|stored| events::decode(&stored.event).ok());
+        event.ok_or_else(|| broken_link(position))
+    }
+}
+
+const VERIFY: &str = "check the log with `snakepit log verify`";
+
+fn broken_link(position: u64) -> Error {
+    failed!("event {position} is not the event of a release that the log refers to").hint(VERIFY)
+}

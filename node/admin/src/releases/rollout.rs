@@ -1,0 +1,264 @@
+//! Begins a rollout, and follows it. The cluster ends it, even if this process does not live that long.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use snakepit_client::Client;
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_machine::RELEASE_PART_BYTES;
+use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
+use snakepit_proto::release_id;
+
+use super::{History, explain};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the standby workers of a current release may take to replace the old ones.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A rollout that has not begun.
+#[derive(Debug)]
+pub struct Rollout<'a> {
+    client: &'a Client,
+    /// Its pool.
+    pub pool: String,
+    /// What it rolls out.
+    pub release: Release,
+    bundle: Vec<u8>,
+    notes: Notes,
+    /// The last line about each node.
+    shown: BTreeMap<u64, String>,
+    orphaned_tools: BTreeSet<String>,
+}
+
+/// A successful rollout.
+#[derive(Debug, Default)]
+pub struct Deployed {
+    /// The nodes that serve the release.
+    pub serving: Vec<u64>,
+    /// The nodes that must install it before they run the pool's work.
+    pub pending: Vec<u64>,
+}
+
+impl<'a> Rollout<'a> {
+    /// `bundle` may be empty for the current or previous release of the pool.
+    pub fn new(
+        client: &'a Client,
+        pool: String,
+        release: Release,
+        bundle: Vec<u8>,
+        notes: Notes,
+    ) -> Self {
+        let rollout = uuid::Uuid::new_v4().simple().to_string();
+        Self {
+            client,
+            pool,
+            release: Release { rollout, ..release },
+            bundle,
+            notes,
+            shown: BTreeMap::new(),
+            orphaned_tools: BTreeSet::new(),
+        }
+    }
+
+    /// Roll the release out, and wait until the nodes serve it. `interrupted` cancels the rollout.
+    pub async fn run(&mut self, interrupted: impl Future<Output = ()>) -> Result<Deployed> {
+        self.stage().await?;
+        let (client, pool, rollout) =
+            (self.client, self.pool.clone(), self.release.rollout.clone());
+        let mut follow = pin!(async {
+            self.upload().await?;
+            self.follow().await
+        });
+        tokio::select! {
+            result = &mut follow => result,
+            // If it is too late for that, the result says so.
+            () = interrupted => match client.cancel_rollout(&pool, &rollout).await {
+                Ok(_) => follow.await,
+                Err(error) => Err(error.into()),
+            }
+        }
+    }
+
+    async fn state(&self, rollout: &str) -> Result<(PoolReleases, Vec<RolloutProgress>)> {
+        let response = self
+            .client
+            .releases(&self.pool, rollout)
+            .await
+            .map_err(explain)?;
+        Ok((
+            response.pools.into_iter().next().unwrap_or_default(),
+            response.nodes,
+        ))
+    }
+
+    async fn stage(&mut self) -> Result {
+        let (releases, _) = self.state("").await?;
+        // The command was probably killed and repeated.
+        if let Some(candidate) = releases
+            .candidate
+            .filter(|it| it.digest == self.release.digest)
+        {
+            self.release.rollout = candidate.rollout;
+            return Ok(());
+        }
+        if let Some(current) = releases.current {
+            let mut pools = self.client.list_pools().await?.value.into_iter();
+            if pools.any(|it| it.name == self.pool && it.definition_json != current.definition_json)
+            {
+                tell!(
+                    self.notes,
+                    "warning: the release's settings replace those that `pool set` has changed"
+                );
+            }
+        }
+        Ok(self
+            .client
+            .stage_release(&self.pool, self.release.clone())
+            .await?)
+    }
+
+    async fn upload(&self) -> Result {
+        let (releases, _) = self.state("").await?;
+        let Some(candidate) = releases
+            .candidate
+            .filter(|it| it.rollout == self.release.rollout)
+        else {
+            return Ok(());
+        };
+        if candidate.uploaded < candidate.size && self.bundle.is_empty() {
+            self.client
+                .cancel_rollout(&self.pool, &candidate.rollout)
+                .await?;
+            return Err(
+                failed!("another release was deployed meanwhile").hint("see `snakepit release ls`")
+            );
+        }
+        let parts = self.bundle.chunks(RELEASE_PART_BYTES as usize);
+        let parts = (0..).step_by(RELEASE_PART_BYTES as usize).zip(parts);
+        for (offset, part) in parts.filter(|(offset, _)| *offset >= candidate.uploaded) {
+            let put = self
+                .client
+                .put_release_part(&self.pool, &candidate.rollout, offset, part);
+            if !put.await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn follow(&mut self) -> Result<Deployed> {
+        let rollout = self.release.rollout.clone();
+        let is_own =
+            |release: &Option<Release>| release.as_ref().is_some_and(|it| it.rollout == rollout);
+        let mut deadline = None;
+        loop {
+            let (releases, nodes) = self.state(&rollout).await.map_err(|error| {
+                error.further_hint(
+                    "the rollout continues, and `snakepit release ls` shows its outcome",
+                )
+            })?;
+            if is_own(&releases.current) {
+                self.show(&nodes);
+                // Other nodes had not finished when the leader gave up waiting for them.
+                let Some(node) = nodes.iter().find(|node| node.state == "ready") else {
+                    return Ok(deployed(&nodes));
+                };
+                if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + SWITCH_TIMEOUT)
+                {
+                    let error = node_error(node)
+                        .after("the release is current, but its workers do not stay up");
+                    return Err(error.further_hint("go back with `snakepit release rollback`"));
+                }
+            } else if is_own(&releases.candidate) {
+                self.show(&nodes);
+            } else {
+                return Err(self.why_ended(&releases, &nodes).await?);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Tell what has changed on each node.
+    fn show(&mut self, nodes: &[RolloutProgress]) {
+        for node in nodes {
+            let line = match &*node.state {
+                "waiting" | "failed" => continue,
+                "starting" => format!("starting workers, {} of {} ready", node.ready, node.desired),
+                "blocked" => {
+                    "waiting for the workers of earlier releases to finish their calls".into()
+                }
+                "not_placed" => "skipped, because it lacks the pool's labels".into(),
+                state => state.to_owned(),
+            };
+            if self.shown.insert(node.node_id, line.clone()).as_ref() != Some(&line) {
+                tell!(self.notes, "node {}: {line}", node.node_id);
+            }
+            for tool in &node.orphaned_tools {
+                if self.orphaned_tools.insert(tool.clone()) {
+                    tell!(
+                        self.notes,
+                        "warning: this release removes the tool {tool}, whose unfinished jobs will wait"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Why the rollout is neither the candidate nor the current release.
+    async fn why_ended(&self, releases: &PoolReleases, nodes: &[RolloutProgress]) -> Result<Error> {
+        let in_force = match &releases.current {
+            Some(current) => format!("{} runs release {}", self.pool, release_id(&current.digest)),
+            None => "nothing was deployed".into(),
+        };
+        let error = match nodes.iter().find(|node| node.state == "failed") {
+            Some(node) => {
+                if !node.problem_log.is_empty() {
+                    let lines = node.problem_log.lines().map(|line| format!("  {line}"));
+                    (self.notes)(&lines.collect::<Vec<_>>().join("\n"));
+                }
+                node_error(node)
+            }
+            None => self.logged_reason().await?,
+        };
+        let message = format!("{}\n{in_force}", error.message);
+        Ok(Error { message, ..error })
+    }
+
+    async fn logged_reason(&self) -> Result<Error> {
+        let mut history = History::open(self.client, &self.pool).await?;
+        while let Some(record) = history.next().await? {
+            if record.release.rollout == self.release.rollout {
+                return Ok(match &*record.reason {
+                    _ if record.was_deployed() => {
+                        failed!("the release was deployed, but has already been replaced")
+                    }
+                    "" => failed!("the rollout was {}", record.state),
+                    reason => Error::failed(reason),
+                });
+            }
+        }
+        Ok(failed!("the log does not have the rollout"))
+    }
+}
+
+fn node_error(node: &RolloutProgress) -> Error {
+    let mut error = Error::failed(&node.problem).after(&format!("node {}", node.node_id));
+    // That hint is for pools that keep trying.
+    error
+        .hint
+        .take_if(|hint| hint.ends_with("start automatically"));
+    error.hint("fix the cause, and deploy again")
+}
+
+fn deployed(nodes: &[RolloutProgress]) -> Deployed {
+    let mut deployed = Deployed::default();
+    for node in nodes {
+        match &*node.state {
+            "serving" => deployed.serving.push(node.node_id),
+            "not_placed" => {}
+            _ => deployed.pending.push(node.node_id),
+        }
+    }
+    deployed
+}

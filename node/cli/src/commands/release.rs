@@ -1,0 +1,190 @@
+//! `snakepit release`: lists, shows, unpacks and restores deployed releases.
+
+use std::path::PathBuf;
+
+use serde_json::{Value as Json, json};
+use snakepit_admin::releases::{History, Record, Rollout};
+use snakepit_client::Client;
+use snakepit_evidence::failed;
+use snakepit_evidence::format::human_bytes;
+use snakepit_proto::cluster::PoolReleases;
+use snakepit_proto::{hex, release_id};
+
+use crate::input::signals::interrupted;
+use crate::output::{Cell, Column, Tone, print_note, rollout};
+use crate::{Context, Error, Result, note};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// List deploys and rollbacks, newest first
+    Ls {
+        /// Show only this pool
+        #[arg(long, value_name = "NAME")]
+        pool: Option<String>,
+    },
+    /// Show a release: who deployed it, its Git commit and its settings
+    Show {
+        /// Id of the release
+        id: String,
+    },
+    /// Roll out an earlier release, or cancel the deploy that is in progress
+    Rollback {
+        /// Id of the release [default: the previous one]
+        id: Option<String>,
+        /// The pool, if several are deployed
+        #[arg(long, value_name = "NAME")]
+        pool: Option<String>,
+    },
+    /// Unpack the source of a release, checked against the event log
+    Get {
+        /// Id of the release, which `var blame` shows as `code`
+        id: String,
+        /// A new or empty directory [default: POOL-ID]
+        #[arg(value_name = "DIR")]
+        to: Option<PathBuf>,
+    },
+}
+
+const COLUMNS: &[Column<Record>] = &[
+    ("release", "release", |it| {
+        Cell::text(release_id(&it.release.digest))
+    }),
+    ("pool", "pool", |it| Cell::text(&it.pool)),
+    ("state", "state", |it| {
+        let tone = match &*it.state {
+            "current" => Tone::Good,
+            "failed" => Tone::Bad,
+            _ => Tone::Plain,
+        };
+        Cell::toned(&it.state, tone)
+    }),
+    ("time", "time_ms", |it| Cell::time_ms(it.time_ms)),
+    ("by", "principal", |it| {
+        Cell::who(&it.deployer.name, it.deployer.verified)
+    }),
+    ("commit", "git_commit", |it| {
+        let commit = &it.release.git_commit;
+        let dirty = if it.release.git_dirty { "-dirty" } else { "" };
+        Cell::text(format!("{commit}{dirty}"))
+            .with_short(format!("{commit:.8}{dirty}"))
+            .with_json(commit.as_str())
+    }),
+    ("", "git_dirty", |it| Cell::json(it.release.git_dirty)),
+    ("reason", "reason", |it| Cell::toned(&it.reason, Tone::Long)),
+    ("digest", "digest", |it| Cell::text(hex(&it.release.digest))),
+    ("size", "bytes", |it| {
+        Cell::text(human_bytes(it.release.size)).with_json(it.release.size)
+    }),
+    ("position", "position", |it| Cell::number(it.release.staged)),
+    ("settings", "settings", |it| {
+        Cell::value(&serde_json::from_str::<Json>(&it.release.definition_json).unwrap_or_default())
+    }),
+];
+const LISTED: &[&str] = &["release", "pool", "state", "time", "by", "commit", "reason"];
+
+pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
+    let client = context.client()?;
+    match verb {
+        Verb::Ls { pool } => {
+            let mut history = History::open(&client, pool.as_deref().unwrap_or_default()).await?;
+            let mut records = Vec::new();
+            while let Some(record) = history.next().await? {
+                records.push(record);
+            }
+            context.table_of(LISTED, COLUMNS, &records)
+        }
+        Verb::Show { id } => {
+            let records = History::open(&client, "").await?.find(&id).await?;
+            let deployed = records.iter().find(|record| record.was_deployed());
+            context.record(COLUMNS, deployed.unwrap_or(&records[0]))
+        }
+        Verb::Rollback { id, pool } => {
+            let history = History::open(&client, pool.as_deref().unwrap_or_default()).await?;
+            roll_back(context, &client, history, id).await
+        }
+        Verb::Get { id, to } => {
+            let mut history = History::open(&client, "").await?;
+            let records = history.find(&id).await?;
+            let (pool, digest) = (&records[0].pool, &records[0].release.digest);
+            let id = release_id(digest);
+            // The name comes from the cluster.
+            let to = to.unwrap_or_else(|| format!("{}-{id}", pool.replace('/', "-")).into());
+            snakepit_release::unpack(&history.bundle(&records).await?, &to)?;
+            let json = json!({ "pool": pool, "release": id, "digest": hex(digest), "dir": to.to_string_lossy() });
+            context.done(
+                &format!("unpacked release {id} of {pool} into {}", to.display()),
+                &json,
+            )
+        }
+    }
+}
+
+async fn roll_back(
+    context: &Context,
+    client: &Client,
+    mut history: History<'_>,
+    id: Option<String>,
+) -> Result {
+    let (pool, release, bundle) = match id {
+        Some(id) => {
+            let records = history.find(&id).await?;
+            let bundle = history.bundle(&records).await?;
+            (records[0].pool.clone(), records[0].release.clone(), bundle)
+        }
+        None => {
+            let releases = only_pool(history.pools)?;
+            let pool = releases.pool;
+            if let Some(candidate) = releases.candidate {
+                return cancel(
+                    context,
+                    client,
+                    &pool,
+                    &candidate.rollout,
+                    &candidate.digest,
+                )
+                .await;
+            }
+            let previous = releases
+                .previous
+                .ok_or_else(|| failed!("{pool} has no previous release"))?;
+            (pool, previous, Vec::new())
+        }
+    };
+    note!(
+        "rolling {pool} back to release {}",
+        release_id(&release.digest)
+    );
+    let earlier = Rollout::new(client, pool, release, bundle, print_note);
+    rollout::follow(context, client, earlier, interrupted()).await
+}
+
+async fn cancel(
+    context: &Context,
+    client: &Client,
+    pool: &str,
+    rollout: &str,
+    digest: &[u8],
+) -> Result {
+    let id = release_id(digest);
+    if !client.cancel_rollout(pool, rollout).await? {
+        return Err(
+            failed!("the rollout of release {id} has just ended").hint("see `snakepit release ls`")
+        );
+    }
+    let json = json!({ "pool": pool, "cancelled": id });
+    context.done(
+        &format!("cancelled the rollout of release {id} of {pool}"),
+        &json,
+    )
+}
+
+fn only_pool(mut pools: Vec<PoolReleases>) -> Result<PoolReleases> {
+    if pools.len() > 1 {
+        let names: Vec<_> = pools.iter().map(|it| it.pool.as_str()).collect();
+        return Err(Error::usage("several pools are deployed")
+            .hint(format!("choose one with --pool: {}", names.join(", "))));
+    }
+    pools
+        .pop()
+        .ok_or_else(|| failed!("no such pool is deployed").hint("see `snakepit release ls`"))
+}

@@ -1,0 +1,77 @@
+//! Requests of deployers.
+
+use snakepit_proto::cluster::{
+    CancelRolloutRequest, GetReleasesRequest, PlanReleaseRequest, PutReleasePartRequest,
+    StageReleaseRequest, cluster_client::ClusterClient as Cluster,
+};
+use snakepit_proto::cluster::{GetReleasesResponse, PlanReleaseResponse, Release};
+
+use crate::Client;
+use crate::call::rpc;
+use crate::error::Result;
+
+impl Client {
+    /// Check the settings of a release, and get the environment for which its dependencies must be locked.
+    pub async fn plan_release(
+        &self,
+        pool: &str,
+        definition_json: &str,
+    ) -> Result<PlanReleaseResponse> {
+        let request = PlanReleaseRequest {
+            pool: pool.to_owned(),
+            definition_json: definition_json.to_owned(),
+        };
+        Ok(self.read(request, rpc!(Cluster::plan_release)).await?.value)
+    }
+
+    /// Make a release the candidate of a pool.
+    ///
+    /// # Errors
+    ///
+    /// `Conflict` if the pool has a candidate, `AlreadyExists` if the pool exists but was not deployed.
+    pub async fn stage_release(&self, pool: &str, release: Release) -> Result<()> {
+        let request = StageReleaseRequest {
+            pool: pool.to_owned(),
+            release: Some(release),
+        };
+        self.write(request, rpc!(Cluster::stage_release)).await?;
+        Ok(())
+    }
+
+    /// Upload the next part of a candidate's bundle. Returns whether its rollout is still in progress.
+    pub async fn put_release_part(
+        &self,
+        pool: &str,
+        rollout: &str,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<bool> {
+        let request = PutReleasePartRequest {
+            pool: pool.to_owned(),
+            rollout: rollout.to_owned(),
+            offset,
+            data: data.to_vec().into(),
+        };
+        let answer = self.write(request, rpc!(Cluster::put_release_part)).await?;
+        Ok(answer.value.in_progress)
+    }
+
+    /// Drop a candidate. Returns false if its rollout had already ended.
+    pub async fn cancel_rollout(&self, pool: &str, rollout: &str) -> Result<bool> {
+        let request = CancelRolloutRequest {
+            pool: pool.to_owned(),
+            rollout: rollout.to_owned(),
+        };
+        let answer = self.write(request, rpc!(Cluster::cancel_rollout)).await?;
+        Ok(answer.value.cancelled)
+    }
+
+    /// Get the releases of a pool, or of all if it is empty. With a `rollout`, also get the progress of each node.
+    pub async fn releases(&self, pool: &str, rollout: &str) -> Result<GetReleasesResponse> {
+        let request = GetReleasesRequest {
+            pool: pool.to_owned(),
+            rollout: rollout.to_owned(),
+        };
+        Ok(self.read(request, rpc!(Cluster::get_releases)).await?.value)
+    }
+}

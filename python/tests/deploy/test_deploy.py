@@ -1,0 +1,286 @@
+"""Deploys to real nodes, which get nothing but the bundle."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import shutil
+import signal
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from snakepit import Client, LocalCluster, connect
+from snakepit._local import _ports
+from tests.deploy.projects import Deployer, fails, read_until, succeeds, version
+from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+
+V1 = version("v1")
+V2 = version("v2", imports="import shared", needs=["shared"])
+
+
+@pytest.fixture
+def deployer(tmp_path: Path) -> Deployer:
+    return Deployer(tmp_path)
+
+
+@contextlib.contextmanager
+def running(deployer: Deployer, nodes: int, name: str = "cluster") -> Iterator[LocalCluster]:
+    with contextlib.ExitStack() as stack:
+        cluster = local_cluster(
+            nodes,
+            quick_elections=nodes > 1,
+            dir=deployer.folder / name,
+            base_port=_ports.reserve_base(nodes + 1, stack),
+            environment=deployer.node_environment,
+        )
+        deployer.endpoints = stack.enter_context(cluster).endpoints
+        yield cluster
+
+
+def codes(deployer: Deployer) -> dict[int, str]:
+    """The code of the ready worker on each node."""
+    workers = deployer.ask("worker", "ls")
+    return {each["node"]: each["code"] for each in workers if each["state"] in ("ready", "busy")}
+
+
+def wait_for(deployer: Deployer, release: str, nodes: int) -> None:
+    wait_until(lambda: list(codes(deployer).values()) == [release] * nodes)
+
+
+@contextlib.contextmanager
+def load(client: Client) -> Iterator[None]:
+    """Calls, and jobs that outlast a deploy. None may fail, and the jobs would if they were interrupted."""
+    session, stop, names = client.create_session("load"), threading.Event(), itertools.count()
+
+    def call(tool: str) -> None:
+        while not stop.wait(0.03):
+            client.call(tool, session, name=f"n{next(names)}")
+
+    def submit() -> None:
+        while not stop.is_set():
+            job = session.submit("plain", name=f"n{next(names)}", seconds=3)
+            job.result(timeout_s=WAIT_S)
+            assert job.status().attempts == 1
+
+    with ThreadPoolExecutor() as threads:
+        tasks = [threads.submit(call, tool) for tool in ("plain", "atomic")]
+        tasks += [threads.submit(submit) for _ in range(3)]
+        try:
+            yield
+        finally:
+            stop.set()
+        for task in tasks:
+            task.result()
+
+
+def check_blame(deployer: Deployer, releases: dict[str, str]) -> None:
+    writes = deployer.ask("var", "blame", "--session", "load")
+    assert {each["value"] for each in writes} == set(releases)
+    assert [each["code"] for each in writes] == [releases[each["value"]] for each in writes]
+
+
+def test_one_node(deployer: Deployer, tmp_path: Path) -> None:
+    secrets = tmp_path / "app.env"
+    check = "assert os.environ['API_KEY'] != 'bad', 'rejected ' + os.environ['API_KEY']"
+    files = version("v1", constructor=check, settings=f"env_file = '{secrets}'")
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        errors = fails(deployer.begin(files))
+        assert str(secrets) in errors
+        assert "nothing was deployed" in errors
+        assert deployer.ask("pool", "ls") == []
+
+        secrets.write_text("API_KEY=first-secret")
+        first = deployer.deploy(files | {".env": "API_KEY=local-secret"})
+        about = client.call("about").value
+        assert about["key"] == "first-secret"
+        assert Path(about["file"]).is_relative_to(cluster.dir)
+
+        secrets.write_text("API_KEY=bad")
+        assert "rejected bad" in fails(deployer.begin(files))
+        assert client.call("about").value["key"] == "first-secret"
+        secrets.write_text("API_KEY=second-secret")
+        assert deployer.deploy(files) == first
+        assert client.call("about").value["key"] == "second-secret"
+        assert "no previous release" in fails(deployer.start("release", "rollback"))
+
+        second = deployer.deploy(V2)
+        assert deployer.ask("release", "rollback")["release"] == first
+        assert client.call("about").value["version"] == "v1"
+        assert deployer.states()[:2] == [(first, "current"), (second, "previous")]
+        assert deployer.ask("release", "show", second[:6])["settings"]["slots"] == 100
+
+        deployer.ask("pool", "rm", "app")
+        deployer.ask("log", "archive", "--through", "0s")
+        source = tmp_path / deployer.ask("release", "get", first)["dir"]
+        assert {name: (source / name).read_text() for name in files} == files
+        assert not (source / ".env").exists()
+        assert "no release has the id" in fails(deployer.start("release", "get", "abcdef"))
+        assert deployer.ask("release", "rollback", second)["release"] == second
+        assert client.call("about").value["version"] == "v2"
+        log = str([event.fields for event in client.log()])
+        assert "-secret" not in log
+        assert "rejected bad" not in log
+
+
+def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path) -> None:
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        client.put_pool("app", {"adapter": "other", "size": 0})
+        assert "was not deployed" in fails(deployer.begin(V1))
+        client.remove_pool("app")
+        first = deployer.deploy(V1)
+
+        hold = deployer.hold(1)
+        stuck = deployer.begin(V2)
+        read_until(stuck, "starting workers")
+        assert "another deploy of app is in progress" in fails(deployer.begin(version("v3")))
+        assert "cancelled" in deployer.ask("release", "rollback")
+        assert f"app runs release {first}" in fails(stuck)
+        stuck = deployer.begin(V2)
+        read_until(stuck, "starting workers")
+        stuck.send_signal(signal.SIGINT)
+        assert "the rollout was cancelled" in fails(stuck)
+        hold.unlink()
+
+        client.pause_jobs()
+        client.create_session("s").submit("atomic", name="a")
+        deployer.ask("pool", "set", "app", "journal=full")
+        renamed = V1 | {"app.py": str(V1["app.py"]).replace("def atomic", "def renamed")}
+        _, warnings = deployer.begin(renamed).communicate(timeout=WAIT_S)
+        assert "removes the tool atomic" in warnings
+        assert "replace those that `pool set` has changed" in warnings
+
+        for setting, cause in [
+            ("env.OPENAI_API_KEY = 'x'", "looks like a secret"),
+            ("cwd = '/opt'", "outside the project"),
+            ("slotz = 1", "unknown field `slotz`"),
+            ("python = '/nowhere/python'", "cannot use /nowhere/python"),
+            ("placement.gpu = 'yes'", "no available node has the labels"),
+        ]:
+            (tmp_path / "pyproject.toml").write_text(str(version("", settings=setting)["pyproject.toml"]))
+            assert cause in fails(deployer.start("deploy"))
+
+
+def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
+    with running(deployer, 3) as cluster, cluster.connect() as client:
+        releases = {"v1": deployer.deploy(V1)}
+        with load(client):
+            result = succeeds(deployer.begin(V2))
+            assert result["serving_nodes"] == [1, 2, 3]
+            releases["v2"] = result["release"]
+            for broken, cause in [
+                (version("v3", needs=["private"]), "cannot install the dependencies"),
+                (version("v4", imports="import missing"), "No module named 'missing'"),
+                # It only fails on one node.
+                (version("v5", constructor="1 / (int(os.environ['SNAKEPIT_NODE_ID']) - 2)"), "ZeroDivision"),
+            ]:
+                errors = fails(deployer.begin(broken))
+                assert cause in errors
+                assert f"app runs release {releases['v2']}" in errors
+            assert deployer.ask("release", "rollback")["release"] == releases["v1"]
+            for name, files in [("v2", V2), ("v1", V1), ("v2", V2)]:
+                assert deployer.deploy(files) == releases[name]
+                assert codes(deployer) == dict.fromkeys([1, 2, 3], releases[name])
+            cluster._running.run("up", "--nodes", "4", "--detach")
+            wait_for(deployer, releases["v2"], 4)
+        check_blame(deployer, releases)
+
+        fails(deployer.begin(version("v4", imports="import missing")))
+        deployer.ask("backup", str(tmp_path / "backup"))
+        deployer.ask("log", "verify")
+
+    shutil.rmtree(tmp_path / "cluster")
+    restored = ["--dir", str(tmp_path / "restored")]
+    with contextlib.ExitStack() as stack:
+        port = _ports.reserve_base(3, stack)
+        stack.callback(lambda: deployer.start("cluster", "down", *restored).communicate())
+        options = ["--from", str(tmp_path / "backup"), "--base-port", str(port), "--workers", "0", "--detach"]
+        deployer.endpoints = []
+        deployer.ask("cluster", "up", *restored, *options)
+        deployer.endpoints = [f"127.0.0.1:{port + node}" for node in range(3)]
+        wait_for(deployer, releases["v2"], 3)
+        check_blame(deployer, releases)
+        assert deployer.ask("release", "rollback")["release"] == releases["v1"]
+
+
+@pytest.mark.parametrize("victims", ["cli", "leader", "both"])
+def test_kills_at_each_step(deployer: Deployer, victims: str) -> None:
+    with running(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
+        releases = {"first": deployer.deploy(version("first"))}
+        session = client.create_session("load")
+        client.call("plain", session, name="first")
+        for step in ["uploading", "installing", "starting workers", ": ready"]:
+            files = version(step)
+            if step == "uploading":
+                files["data"] = os.urandom(4 << 20)
+            leader = cluster.leader()
+            # So the rollout cannot end before the kill.
+            hold = deployer.hold(leader % 3 + 1)
+            position = max(event.position for event in client.log(events=["RolloutEnded"]))
+            with contextlib.closing(client.log(start=position + 1, follow=True)) as events:
+                process = deployer.begin(files)
+                if step == "uploading":
+                    next(event for event in events if event.kind == "ReleasePartPut")
+                else:
+                    read_until(process, step)
+            if victims != "leader":
+                process.kill()
+            if victims != "cli":
+                cluster.kill(leader)
+            hold.unlink()
+            if victims == "leader":
+                assert succeeds(process)["pending_nodes"] == [leader]
+            else:
+                process.communicate()
+                if step == "uploading":
+                    deployer.deploy(files)
+            wait_until(lambda: deployer.states()[0][1] == "current")
+            releases[step] = deployer.states()[0][0]
+            if victims != "cli":
+                cluster.start(leader)
+                # It must not run the release that it had.
+                with connect([cluster.endpoints[leader - 1]]) as direct:
+                    assert direct.call("about").value["version"] == step
+            wait_for(deployer, releases[step], 3)
+            client.call("plain", session, name=f"n{len(releases)}")
+        check_blame(deployer, releases)
+        deployer.ask("log", "verify")
+
+
+def test_restarts_keep_the_working_release(deployer: Deployer, tmp_path: Path) -> None:
+    with running(deployer, 1) as cluster:
+        deployer.deploy(V2)
+        fails(deployer.begin(version("v4", imports="import missing")))
+        cluster.stop()
+        # A warm cache needs no index.
+        (tmp_path / "theirs").rename(tmp_path / "away")
+        with cluster.start().connect() as client:
+            assert client.call("about").value["version"] == "v2"
+        [cache] = cluster.dir.glob("**/releases/environments")
+        cluster.stop()
+        shutil.rmtree(cache.parent)
+        (tmp_path / "away").rename(tmp_path / "theirs")
+        with cluster.start().connect() as client:
+            assert client.call("about").value["version"] == "v2"
+
+
+def test_a_frozen_node_is_named_and_catches_up(deployer: Deployer) -> None:
+    with running(deployer, 3) as cluster:
+        deployer.deploy(V1)
+        node = cluster.leader() % 3 + 1
+        deployer.endpoints = [each for each in cluster.endpoints if each != cluster.endpoints[node - 1]]
+        pid = cluster.pids[node - 1]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            result = succeeds(deployer.begin(V2))
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert result["pending_nodes"] == [node]
+        wait_for(deployer, result["release"], 3)

@@ -1,0 +1,125 @@
+//! Builds the virtual environment of a release.
+//!
+//! The node's runtime and its dependencies come after the project's packages on Python's path, as a folder of links. So a
+//! project without dependencies needs neither uv nor an index, and neither does an upgrade of the node.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use snakepit_evidence::{Error, Result};
+use snakepit_proto::files::{self, Readers};
+
+use crate::archive::Archive;
+use crate::lock::{self, Package};
+use crate::{Runtime, disk, fingerprint, programs};
+
+/// What an environment contains.
+pub(crate) struct Plan {
+    /// Equal for releases that can share an environment.
+    pub key: String,
+    /// Requirements files, by the origin of their packages. Their paths are relative to a copy of the source.
+    pub requirements: BTreeMap<String, String>,
+    pub needs_source: bool,
+}
+
+impl Plan {
+    pub fn new(archive: &Archive, runtime: &Runtime, cache: &Path) -> Self {
+        let paths = [cache, &runtime.executable, &runtime.base_executable];
+        let mut parts = Vec::from(paths.map(|path| path.as_os_str().as_encoded_bytes()));
+        parts.push(runtime.python_version.as_bytes());
+        let (mut requirements, mut needs_source) = (BTreeMap::<_, String>::new(), false);
+        // After an upgrade, the runtime may need a newer version of a package. It then gets the node's.
+        let is_usable = |it: &Package<'_>| it.conflict(&runtime.requirements).is_none();
+        for package in lock::packages(&archive.contents.lock).filter(is_usable) {
+            parts.extend([package.requirement, package.origin].map(str::as_bytes));
+            if let Some(path) = package.path() {
+                needs_source = true;
+                for name in lock::files_in(&archive.source, path) {
+                    parts.extend([name.as_bytes(), &archive.source[name].bytes]);
+                }
+            }
+            let origin = package.origin.replacen("=./", "=./source/", 1);
+            let file = requirements.entry(origin).or_default();
+            match package.requirement.strip_prefix("./") {
+                Some(path) => file.extend(["./source/", path, "\n"]),
+                None => file.extend([package.requirement, "\n"]),
+            }
+        }
+        Self {
+            key: fingerprint(parts),
+            requirements,
+            needs_source,
+        }
+    }
+
+    /// Install the packages. `scratch` has the copy of the source, into which builds can write.
+    pub async fn install(
+        &self,
+        venv: &Path,
+        scratch: &Path,
+        downloads: &Path,
+        runtime: &Runtime,
+    ) -> Result {
+        for (origin, requirements) in &self.requirements {
+            // The empty file keeps uv from reading the settings of a project in a parent folder.
+            for (name, text) in [("requirements.txt", &**requirements), ("uv.toml", "")] {
+                let path = scratch.join(name);
+                let written = tokio::fs::write(&path, text).await;
+                written.map_err(Error::file("write", &path))?;
+            }
+            let mut uv = programs::command(programs::find_uv(&runtime.executable).await?);
+            uv.current_dir(scratch).env_remove("PYTHONPATH");
+            uv.args(["pip", "install", "--quiet", "--no-deps"]);
+            uv.args(["--requirements=requirements.txt", "--link-mode=hardlink"]);
+            uv.arg("--python").arg(venv.join("bin/python"));
+            uv.arg("--cache-dir").arg(downloads);
+            uv.args(Some(origin).filter(|origin| !origin.is_empty()));
+            uv.args(origin.starts_with("--find-links").then_some("--no-index"));
+            let installed = programs::run_in_background(uv).await;
+            installed.map_err(|error| error.after("cannot install the dependencies"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Create an empty environment, as `python -m venv` would. Debian's Python may lack parts of that module.
+pub(crate) fn create(venv: &Path, runtime: &Runtime) -> io::Result<()> {
+    fs::create_dir_all(venv.join(&runtime.site_packages))?;
+    fs::create_dir(venv.join("bin"))?;
+    symlink("lib", venv.join("lib64"))?;
+    let (python, version) = (&runtime.base_executable, &runtime.python_version);
+    for suffix in ["", "3", version] {
+        symlink(python, venv.join(format!("bin/python{suffix}")))?;
+    }
+    let home = files::parent(python).display();
+    let settings = format!("home = {home}\ninclude-system-site-packages = false\n");
+    fs::write(venv.join("pyvenv.cfg"), settings)
+}
+
+/// The file that puts the runtime on Python's path.
+fn path_file(venv: &Path, runtime: &Runtime) -> (PathBuf, String) {
+    let path = venv.join(&runtime.site_packages).join("snakepit.pth");
+    (path, format!("snakepit-{}", runtime.key()))
+}
+
+pub(crate) fn has_runtime(venv: &Path, runtime: &Runtime) -> bool {
+    let (path, folder) = path_file(venv, runtime);
+    fs::read_to_string(path).is_ok_and(|text| text == folder)
+}
+
+/// Give future workers this runtime. The links to an earlier one remain for the workers that use them.
+pub(crate) fn link_runtime(venv: &Path, runtime: &Runtime) -> io::Result<()> {
+    let (path, name) = path_file(venv, runtime);
+    let folder = path.with_file_name(&name);
+    for (name, target) in &runtime.links {
+        let link = folder.join(name);
+        fs::create_dir_all(files::parent(&link))?;
+        if !link.is_symlink() {
+            symlink(target, link)?;
+        }
+    }
+    disk::sync_tree(&folder)?;
+    files::replace(&path, name.as_bytes(), Readers::Usual)
+}

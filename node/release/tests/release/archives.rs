@@ -1,0 +1,170 @@
+//! What is packed, and which archives are accepted.
+
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use proptest::prelude::*;
+use snakepit_release::{BYTES_MAX, digest, list, unpack};
+use tar::EntryType;
+
+use super::*;
+
+#[test]
+fn secrets_and_clutter_are_left_out() {
+    let project = Project::new();
+    project.write("../.gitignore", "*.py");
+    project.write(".gitignore", "*.log");
+    let header = "-----BEGIN PRIVATE KEY-----";
+    project.write("account.json", format!("\"{header}\\n{}", "A".repeat(64)));
+    project.write("tools.py", format!("HEADER = '{header}'"));
+    for name in "a.log .env .env.example sub/.env.prod prod.env node.key .netrc .snakepit/a venv/pyvenv.cfg \
+         sub/__pycache__/a.pyc c/cluster.json c/lock d/identity.json d/state/a data/a.csv ../outside"
+        .split(' ')
+    {
+        project.write(name, "");
+    }
+    for (link, target) in [("copy", "data"), ("key", ".env"), ("out", "../outside")] {
+        symlink(target, project.dir.join(link)).unwrap();
+    }
+    let listing = list(&project.dir).unwrap();
+    let files: Vec<_> = listing.files.into_iter().map(|it| it.0).collect();
+    let expected = ".env.example .gitignore copy/a.csv data/a.csv pyproject.toml tools.py";
+    assert_eq!(files.join(" "), expected);
+    let left_out: Vec<_> = listing.left_out.into_iter().map(|it| it.0).collect();
+    let expected = ".env .netrc account.json c d key node.key out prod.env sub/.env.prod";
+    assert_eq!(left_out.join(" "), expected);
+}
+
+#[test]
+fn urls_with_credentials_are_rejected() {
+    for (name, url, is_secret) in [
+        ("pyproject.toml", "https://ann:s3cret@a.invalid", true),
+        (
+            "uv.lock",
+            "https://a.invalid/a.whl?X-Signature=s3cret",
+            true,
+        ),
+        ("uv.toml", "https://s3cret@a.invalid", true),
+        (
+            "lib/requirements-dev.txt",
+            "git+https://s3cret:@a.invalid",
+            true,
+        ),
+        ("requirements.txt", "https://ann:${TOKEN}@a.invalid", false),
+        ("requirements.txt", "git+ssh://git@a.invalid/a@v1", false),
+    ] {
+        let project = Project::new();
+        project.write(name, format!("\nurl = '{url}'"));
+        match is_secret {
+            true => assert_fails(list(&project.dir), &format!("{name}, line 2")),
+            false => drop(list(&project.dir).unwrap()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_unpacked_release_gives_the_same_bundle() {
+    let project = Project::new();
+    let script = format!("{}/é.sh", "long".repeat(50));
+    project.write(&script, "true");
+    fs::set_permissions(project.dir.join(&script), fs::Permissions::from_mode(0o700)).unwrap();
+    let bundle = project.pack(None).await.unwrap();
+    assert_eq!(inspect(&bundle.bytes).unwrap().settings_json, SETTINGS);
+    let copy = project.root.path().join("copy");
+    unpack(&bundle.bytes, &copy).unwrap();
+    assert_fails(unpack(&bundle.bytes, &copy), "not empty");
+    let mode = copy.join(script).metadata().unwrap().permissions().mode();
+    assert_ne!(mode & 0o100, 0);
+    let again = pack(&copy, None).await.unwrap();
+    assert_eq!(digest(&again.bytes), digest(&bundle.bytes));
+}
+
+#[tokio::test]
+async fn the_commit_is_recorded() {
+    let project = Project::new();
+    let git = |words: &str| {
+        let mut git = Command::new("git");
+        git.env("GIT_CONFIG_GLOBAL", "/dev/null");
+        output(git.current_dir(&project.dir).args(words.split(' ')))
+    };
+    git("init");
+    git("add .");
+    git("-c user.name=a -c user.email=a@a.invalid commit -m a");
+    for is_dirty in [false, true] {
+        let bundle = project.pack(None).await.unwrap();
+        assert_eq!(bundle.git_commit, git("rev-parse HEAD"));
+        assert_eq!(bundle.is_dirty, is_dirty);
+        project.write("new.py", "");
+    }
+}
+
+#[tokio::test]
+async fn a_large_project_names_its_largest_files() {
+    let project = Project::new();
+    let noise = format!("import os; open('model.bin', 'wb').write(os.urandom({BYTES_MAX}))");
+    let mut python = Command::new(python());
+    output(python.current_dir(&project.dir).args(["-c", &noise]));
+    assert_fails(project.pack(None).await, "are:\n    16384 KiB  model.bin");
+    let sparse = fs::File::create(project.dir.join("data.bin")).unwrap();
+    sparse.set_len(1 << 40).unwrap();
+    assert_fails(project.pack(None).await, "128 MiB");
+}
+
+/// A valid archive with these further entries, uncompressed.
+fn tar(entries: &[(&str, EntryType)]) -> Vec<u8> {
+    let own = [
+        (".snakepit-release/requirements.txt", EntryType::Regular),
+        (".snakepit-release/settings.json", EntryType::Regular),
+    ];
+    let mut tar = tar::Builder::new(Vec::new());
+    for (path, kind) in own.iter().chain(entries) {
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+        header.set_entry_type(*kind);
+        header.set_mode(0o644);
+        header.set_size(1);
+        header.set_cksum();
+        tar.append(&header, &b"x"[..]).unwrap();
+    }
+    tar.into_inner().unwrap()
+}
+
+fn compressed(bytes: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(bytes, 1).unwrap()
+}
+
+#[test]
+fn only_regular_files_inside_the_folder_are_accepted() {
+    let check = |entries: &[_]| inspect(&compressed(&tar(entries)));
+    let file = |path| (path, EntryType::Regular);
+    check(&[file("a/b")]).unwrap();
+    for path in ["/a", "../a", "a/../../b", "a//b", "./a", "a/.git/config"] {
+        assert_fails(check(&[file(path)]), "is not allowed");
+    }
+    for kind in [EntryType::Symlink, EntryType::Link, EntryType::Fifo] {
+        assert_fails(check(&[("a", kind)]), "not a regular file");
+    }
+    assert_fails(check(&[file("a"), file("a")]), "twice");
+    assert_fails(check(&[file("a/b"), file("a")]), "a file and a folder");
+    let zeros = compressed(&vec![0; 1 << 20]).repeat(200);
+    assert_fails(inspect(&zeros), "too large unpacked");
+}
+
+proptest! {
+    #[test]
+    fn whatever_is_accepted_can_be_unpacked_in_its_folder(
+        paths in prop::collection::vec("[ab./]{1,5}", 0..3),
+        damage in prop::option::of(any::<(prop::sample::Index, u8)>()),
+    ) {
+        let entries: Vec<_> = paths.iter().map(|path| (&**path, EntryType::Regular)).collect();
+        let mut bytes = tar(&entries);
+        if let Some((index, byte)) = damage {
+            *index.get_mut(&mut bytes) = byte;
+        }
+        let bytes = compressed(&bytes);
+        if inspect(&bytes).is_ok() {
+            let root = tempfile::tempdir().unwrap();
+            unpack(&bytes, &root.path().join("out")).unwrap();
+            prop_assert_eq!(root.path().read_dir().unwrap().count(), 1);
+        }
+    }
+}

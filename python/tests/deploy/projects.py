@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import zipfile
 from collections.abc import Iterable
@@ -76,7 +77,7 @@ class Deployer:
         for index, name in [("mine", "shared"), ("mine", "private"), ("theirs", "shared")]:
             write_wheel(folder / index, name)
         (folder / "holds").mkdir()
-        self.node_environment = self._index("theirs") | {"HOLDS": str(folder / "holds")}
+        self.node_environment = self._index("theirs") | {"HOLDS": str(folder / "holds"), "SNAKEPIT_PYTHON": sys.executable}
 
     def _index(self, name: str) -> dict[str, str]:
         return {

@@ -280,6 +280,8 @@ impl NodeReleases {
 fn point_at(settings: &mut PoolSettings, release: &Release, installed: &Installed) {
     settings.venv = installed.venv.display().to_string();
     settings.cwd = installed.source.join(&settings.cwd).display().to_string();
+    // The node's own value would hide the locked dependencies.
+    settings.env.entry("PYTHONPATH".into()).or_default();
     settings.env.extend(installed.env.clone());
     let id = release_id(&release.digest);
     settings.env.insert(RELEASE_VARIABLE.into(), id);

@@ -22,6 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const KILL_MAX: Duration = Duration::from_secs(1);
 /// Number of checks before a child counts as an orphan. A new process may not be registered yet.
 const ROUNDS_MIN: u32 = 2;
+/// Marks the programs that the node runs to install a release; see `node/release/src/programs.rs`.
+const INSTALLER: &str = "SNAKEPIT_INSTALLER";
 
 /// A child of the node that is neither a worker nor the guard.
 #[derive(Default)]
@@ -93,6 +95,12 @@ impl Cleanup {
         let mut detached = BTreeSet::new();
         for pid in unknown {
             let orphan = self.orphans.entry(pid.as_raw_pid()).or_default();
+            if environment_variable(pid, INSTALLER).is_some() {
+                // The node waits for it. After its end, it has no environment, and is reaped if nobody else does that.
+                orphan.rounds = 0;
+                detached.insert(pid.as_raw_pid());
+                continue;
+            }
             orphan.rounds = orphan.rounds.saturating_add(1);
             orphan.appeared_after_worker_exit |=
                 worker_exited_recently && orphan.rounds <= ROUNDS_MIN;

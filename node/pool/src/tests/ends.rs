@@ -206,3 +206,19 @@ async fn the_shared_memory_of_a_worker_ends_with_it() {
     node.stop().await;
     assert!(!stopped.exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_installer_is_not_taken_for_an_orphan() {
+    let node = TestNode::new(|_| {}).await;
+    let instance = node.pools.all()[0].shared.spawner.instance.clone();
+    let [installer, orphan] = ["SNAKEPIT_INSTALLER", "OTHER"].map(|mark| {
+        let mut sleep = std::process::Command::new("sleep");
+        sleep.arg("600").env("SNAKEPIT_INSTANCE", &instance);
+        sleep.env("SNAKEPIT_WORKER_PID", "1").env(mark, "1");
+        sleep.spawn().map(|child| child.id()).unwrap()
+    });
+    let is_reaped = || (!Path::new(&format!("/proc/{orphan}")).exists()).then_some(());
+    wait_for("the end of the orphan", is_reaped).await;
+    assert!(alive(installer));
+    node.stop().await;
+}

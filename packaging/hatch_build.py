@@ -27,6 +27,9 @@ class Metadata(MetadataHookInterface):
         """Fill in the dynamic fields."""
         project = tomllib.loads((ROOT / "python/pyproject.toml").read_text())["project"]
         project["dependencies"] = runpy.run_path(str(ROOT / "python/hatch_build.py"))["DEPENDENCIES"]
+        # Those of the program.
+        program = tomllib.loads((ROOT / "node/cli/pyproject.toml").read_text())["project"]
+        project["dependencies"] += program["dependencies"]
         metadata.update({field: project[field] for field in metadata["dynamic"]})
 
 

@@ -9,6 +9,8 @@ use snakepit_evidence::{Error, Result, failed};
 
 /// The file that defines a project.
 pub const MANIFEST: &str = "pyproject.toml";
+/// The secrets of a project on the developer's machine.
+pub const ENV_FILE: &str = ".env";
 const EXAMPLE: &str = "add the table [tool.snakepit], with a line such as adapter = \"my_tools\"";
 
 /// The pool that a project defines. It doesn't depend on the machine or on the location of the project.

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::project::MANIFEST;
+use crate::project::{ENV_FILE, MANIFEST};
 
 /// How long files must stay unchanged, because editors save in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(30);
@@ -23,7 +23,7 @@ const MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 /// The inode, size and change time of each file.
 type Stamps = BTreeMap<PathBuf, (u64, u64, i64, i64)>;
 
-/// The Python files of a project and its `pyproject.toml`.
+/// The Python files of a project, its `pyproject.toml` and its `.env`.
 #[derive(Debug)]
 pub struct Sources {
     dir: PathBuf,
@@ -77,12 +77,13 @@ impl Sources {
 
 fn scan(dir: &Path) -> Stamps {
     let (mut stamps, mut folders) = (Stamps::new(), vec![dir.to_owned()]);
-    let manifest = dir.join(MANIFEST);
+    let settings = [MANIFEST, ENV_FILE].map(|name| dir.join(name));
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let (name, path) = (entry.file_name(), entry.path());
             let name = name.to_string_lossy();
-            if name.starts_with('.') || SKIPPED_FOLDERS.contains(&&*name) {
+            let is_setting = settings.contains(&path) && !path.is_dir();
+            if (name.starts_with('.') && !is_setting) || SKIPPED_FOLDERS.contains(&&*name) {
                 continue;
             }
             // This doesn't follow links to folders, which could form a cycle.
@@ -90,7 +91,7 @@ fn scan(dir: &Path) -> Stamps {
                 if !MARKERS.iter().any(|marker| path.join(marker).exists()) {
                     folders.push(path);
                 }
-            } else if (name.ends_with(".py") || path == manifest)
+            } else if (name.ends_with(".py") || is_setting)
                 && let Ok(file) = path.metadata()
                 && file.is_file()
             {
@@ -156,7 +157,8 @@ mod tests {
         fs::remove_file(path("b.py")).unwrap();
         write("pkg/c.py", "");
         write(MANIFEST, "");
-        let expected = ["b.py", "a.py", "pkg/c.py", MANIFEST].map(path);
+        write(ENV_FILE, "");
+        let expected = ["b.py", ENV_FILE, "a.py", "pkg/c.py", MANIFEST].map(path);
         assert_eq!(sources.changes().await, expected);
         assert!(!path("__pycache__/a.cpython-311.pyc").exists());
         assert!(path("__pycache__/ab.cpython-311.pyc").exists());

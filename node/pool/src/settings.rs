@@ -28,7 +28,7 @@ pub const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(5);
 pub const BUSY_HEARTBEAT_FACTOR: u32 = 12;
 
 /// Environment variables that only the node may set.
-const RESERVED: &[&str] = &[
+pub(crate) const RESERVED: &[&str] = &[
     "SNAKEPIT_WORKER_SOCKET",
     "SNAKEPIT_WORKER_FRAMES",
     "SNAKEPIT_WORKER_TOKEN",
@@ -228,6 +228,9 @@ pool_settings! {
         /// Extra environment variables. Workers also inherit the node's environment, except for `SNAKEPIT_*` variables. See
         /// docs/operations/pools.md#environment-variables.
         env: BTreeMap<String, String> = BTreeMap::new();
+        /// A file on each node with secrets as `NAME=value` lines, which is read whenever a worker starts. See
+        /// docs/operations/pools.md#secrets. Range: a path.
+        env_file: String = String::new();
         /// Concurrency model of each worker. See docs/operations/pools.md#concurrency. Default: `"process"`, or `"thread"` with
         /// more than one slot.
         concurrency: Concurrency = Concurrency::default();

@@ -136,6 +136,22 @@ def test_init_prints_a_test_command_that_passes(tmp_path: Path) -> None:
     assert not (folder / "pyproject.toml").exists()
 
 
+def test_dev_takes_secrets_from_the_env_file_of_the_project(dev: Dev) -> None:
+    edit(dev.manifest, "# env_file", "env_file")
+    edit(dev.tools, "hello {", "{__import__('os').environ['KEY']} {")
+    (dev.folder / ".env").write_text("KEY=s3cret-1")
+    dev.start()
+    dev.expect("serving chat")
+    with dev.connect() as client:
+        edit(dev.folder / ".env", "=s3cret-1", "='s3cret-2")
+        dev.expect("reloading: .env changed", ".env: line 1 has no closing quote", "keeps serving")
+        assert client.call("greet", name="ada").value == {"text": "s3cret-1 ada"}
+        edit(dev.folder / ".env", "-2", "-2'")
+        dev.expect("reloading: .env changed", "serving chat")
+        assert client.call("greet", name="ada").value == {"text": "s3cret-2 ada"}
+    assert "s3cret" not in f"{dev.ask('pool', 'show', 'chat')} {dev.terminal.read_text()}"
+
+
 def test_dev_reloads_code_and_keeps_sessions(dev: Dev) -> None:
     dev.start()
     dev.expect("serving chat")

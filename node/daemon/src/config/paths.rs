@@ -25,7 +25,12 @@ impl Settings {
 
 /// Replace `~` and `$HOME` at the beginning of all paths of a pool.
 pub(crate) fn expand_home_in_pool(pool: &mut PoolSettings) {
-    for path in [&mut pool.python, &mut pool.venv, &mut pool.cwd] {
+    for path in [
+        &mut pool.python,
+        &mut pool.venv,
+        &mut pool.cwd,
+        &mut pool.env_file,
+    ] {
         if let Some(expanded) = expanded(path) {
             *path = expanded;
         }

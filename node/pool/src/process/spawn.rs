@@ -15,6 +15,7 @@ use rustix::process::{Pid, set_child_subreaper};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::process::descendants::children;
+use crate::process::env_file::{self, Secrets};
 use crate::process::guard::Guard;
 use crate::process::out_of_memory;
 use crate::process::output::Output;
@@ -108,13 +109,16 @@ impl Spawner {
             None => python(settings),
         };
         command.stdin(Stdio::null());
-        self.launch(command, settings, worker_id, variables).await
+        let secrets = env_file::read(settings).await?;
+        self.launch(command, settings, &secrets, worker_id, variables)
+            .await
     }
 
     /// Start a zygote. `socket` becomes its standard input.
     pub(crate) async fn spawn_zygote(
         self: &Arc<Self>,
         settings: &PoolSettings,
+        secrets: &Secrets,
         socket: OwnedFd,
     ) -> io::Result<Process> {
         let mut command = python(settings);
@@ -127,13 +131,15 @@ impl Spawner {
             ("SNAKEPIT_PROCESS", "zygote".to_owned()),
             ("SNAKEPIT_NODE_PID", std::process::id().to_string()),
         ];
-        self.launch(command, settings, &name, variables).await
+        self.launch(command, settings, secrets, &name, variables)
+            .await
     }
 
     async fn launch(
         self: &Arc<Self>,
         mut command: Command,
         settings: &PoolSettings,
+        secrets: &Secrets,
         name: &str,
         variables: Variables,
     ) -> io::Result<Process> {
@@ -151,8 +157,13 @@ impl Spawner {
             command.current_dir(&settings.cwd);
         }
         let (output, [stdout, stderr]) = Output::capture(name, &settings.name, &self.output_log)?;
+        let inherited = |name: &str| {
+            let secret = secrets.get(name).map(OsString::from);
+            secret.or_else(|| std::env::var_os(name))
+        };
         command
-            .envs(environment(settings, |name| std::env::var_os(name)))
+            .envs(secrets)
+            .envs(environment(settings, inherited))
             .env(INSTANCE, &self.instance)
             .envs(variables)
             .stdout(stdout)
@@ -172,7 +183,7 @@ impl Spawner {
     }
 }
 
-/// The environment of a worker's process. `inherited` returns a variable of the node.
+/// The environment of a worker's process. `inherited` returns a variable of the node or of the `env_file`.
 fn environment(
     settings: &PoolSettings,
     inherited: impl Fn(&str) -> Option<OsString>,

@@ -23,6 +23,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Mutex;
 
 use crate::problem::Problem;
+use crate::process::env_file::{self, Secrets};
 use crate::process::output::Output;
 use crate::process::spawn::{Spawner, Variables};
 use crate::process::worker_process::{Process, watch};
@@ -59,6 +60,8 @@ pub(crate) struct Zygote {
 struct ZygoteProcess {
     socket: AsyncFd<OwnedFd>,
     process: Process,
+    /// It has started with these, and a preloaded adapter may have read them.
+    secrets: Secrets,
 }
 
 impl Zygote {
@@ -75,12 +78,15 @@ impl Zygote {
         variables: Variables,
     ) -> io::Result<Process> {
         let mut current = self.process.lock().await;
+        let secrets = env_file::read(settings).await?;
         let is_outdated = self.is_outdated.swap(false, Ordering::Relaxed);
-        let is_usable = |zygote: &ZygoteProcess| !is_outdated && !zygote.process.has_exited();
+        let is_usable = |zygote: &ZygoteProcess| {
+            !is_outdated && zygote.secrets == secrets && !zygote.process.has_exited()
+        };
         // Take the zygote out: if the fork is interrupted, the zygote is not used again.
         let zygote = match current.take().filter(is_usable) {
             Some(zygote) => zygote,
-            None => ZygoteProcess::start(spawner, settings).await?,
+            None => ZygoteProcess::start(spawner, settings, secrets).await?,
         };
         let fork = zygote.fork(spawner, settings, worker_id, variables);
         let process = tokio::time::timeout(FORK_TIMEOUT, fork)
@@ -99,7 +105,11 @@ impl Zygote {
 }
 
 impl ZygoteProcess {
-    async fn start(spawner: &Arc<Spawner>, settings: &PoolSettings) -> io::Result<Self> {
+    async fn start(
+        spawner: &Arc<Spawner>,
+        settings: &PoolSettings,
+        secrets: Secrets,
+    ) -> io::Result<Self> {
         let (node_socket, zygote_socket) = socketpair(
             AddressFamily::UNIX,
             SocketType::SEQPACKET,
@@ -107,7 +117,9 @@ impl ZygoteProcess {
             None,
         )?;
         rustix::io::ioctl_fionbio(&node_socket, true)?;
-        let mut process = spawner.spawn_zygote(settings, zygote_socket).await?;
+        let mut process = spawner
+            .spawn_zygote(settings, &secrets, zygote_socket)
+            .await?;
         let socket = watch(node_socket, Interest::READABLE | Interest::WRITABLE)?;
         let timeout = Duration::from_millis(settings.start_timeout_ms);
         let ready = tokio::select! {
@@ -124,7 +136,11 @@ impl ZygoteProcess {
             let problem = Problem::start_failure(status, process.recent_output());
             return Err(io::Error::other(problem));
         }
-        Ok(Self { socket, process })
+        Ok(Self {
+            socket,
+            process,
+            secrets,
+        })
     }
 
     async fn fork(

@@ -227,3 +227,41 @@ fn settings_are_checked_before_anything_starts() {
         .unwrap();
     assert!(error.to_string().contains("slots"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_new_worker_gets_the_current_env_file() {
+    let source = "import os, snakepit
+AT_IMPORT = os.environ.get('KEY', 'none') + os.environ['OWN']
+@snakepit.tool
+def key() -> str:
+    return AT_IMPORT
+";
+    for (start, preload) in [(Start::Spawn, false), (Start::Fork, true)] {
+        let node = TestNode::start(|settings| {
+            module(settings, "keys.py", source);
+            settings.adapter = "keys".into();
+            settings.env_file = format!("{}/secrets", settings.env["PYTHONPATH"]);
+            settings.env.insert("OWN".into(), "!".into());
+            (settings.start, settings.preload) = (start, preload);
+            (settings.backoff_min_ms, settings.backoff_max_ms) = (10, 10);
+        });
+        let error = node.call("key", &[]).await.unwrap_err().to_string();
+        let problem = format!("env_file {}: No such file", node.path("secrets"));
+        assert!(error.contains(&problem), "{error}");
+        let mut previous = 0;
+        for (text, expected) in [("KEY=a\nOWN=?", "a!"), ("KEY=b", "b!"), ("", "none!")] {
+            std::fs::write(node.path("new"), text).unwrap();
+            std::fs::rename(node.path("new"), node.path("secrets")).unwrap();
+            if previous != 0 {
+                kill(previous);
+            }
+            previous = wait_for("a new worker", || {
+                let worker = node.pools.workers().pop()?;
+                (worker.state == "ready" && worker.pid != previous).then_some(worker.pid)
+            })
+            .await;
+            assert_eq!(value(&node.call("key", &[]).await.unwrap()), json(expected));
+        }
+        node.stop().await;
+    }
+}

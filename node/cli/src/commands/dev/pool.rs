@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::Client;
-use snakepit_local::project::{MANIFEST, Project};
+use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
 
 use crate::{Error, Result};
@@ -20,6 +20,10 @@ pub(super) fn read(dir: &Path, python: Option<&str>) -> Result<Project> {
     let settings = &mut project.settings;
     // This machine rarely has the labels of production nodes.
     settings.remove("placement");
+    let env_file = dir.join(ENV_FILE);
+    if env_file.is_file() {
+        settings.insert("env_file".into(), json!(env_file.to_string_lossy()));
+    }
     if let Some(python) = python {
         settings.remove("venv");
         settings.insert("python".into(), json!(python));

@@ -1,0 +1,155 @@
+//! Reads a pool's `env_file`. It holds secrets, so no message quotes it.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::problem::Problem;
+use crate::settings::{PoolSettings, RESERVED};
+
+/// Linux limits one variable to 128 KiB.
+const BYTES_MAX: u64 = 100 << 10;
+/// Identifies a worker's code in the log.
+const RELEASE: &str = "SNAKEPIT_RELEASE";
+
+/// The variables of a file.
+pub(crate) type Secrets = BTreeMap<String, String>;
+
+/// The variables in the pool's file, if it has one. The error contains a persistent [`Problem`].
+pub(crate) async fn read(settings: &PoolSettings) -> io::Result<Secrets> {
+    let path = &settings.env_file;
+    if path.is_empty() {
+        return Ok(Secrets::new());
+    }
+    let secrets = async {
+        let file = tokio::fs::metadata(path).await?;
+        if !file.is_file() || file.len() > BYTES_MAX {
+            let problem = format!("not a file of at most {} KiB", BYTES_MAX >> 10);
+            return Err(io::Error::other(problem));
+        }
+        parse(&tokio::fs::read_to_string(path).await?).map_err(io::Error::other)
+    };
+    secrets.await.map_err(|error| {
+        let hint = "create or correct this file on the node; the workers then start automatically";
+        let reason = format!("cannot read env_file {path}: {error}; hint: {hint}");
+        io::Error::other(Problem::new(reason, String::new(), true))
+    })
+}
+
+fn parse(text: &str) -> Result<Secrets, String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let (mut secrets, mut rest) = (Secrets::new(), text.trim_start());
+    while !rest.is_empty() {
+        let start = text.len() - rest.len();
+        rest = match rest.starts_with('#') {
+            true => split_line(rest).1,
+            false => assignment(rest, &mut secrets).map_err(|problem| {
+                let line = text[..start].matches('\n').count() + 1;
+                format!("line {line} {problem}")
+            })?,
+        }
+        .trim_start();
+    }
+    Ok(secrets)
+}
+
+/// Add the variable at the start of the text, and return the remaining text.
+fn assignment<'a>(text: &'a str, secrets: &mut Secrets) -> Result<&'a str, String> {
+    let (name, rest) = text.split_once('=').unwrap_or_default();
+    let is_blank = |it: char| it == ' ' || it == '\t';
+    let exported = name.strip_prefix("export");
+    let exported = exported.filter(|name| name.starts_with(is_blank));
+    let name = exported.unwrap_or(name).trim_matches(is_blank);
+    let is_letter = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
+    if name.is_empty() || !name.chars().all(is_letter) {
+        return Err("is not NAME=value".into());
+    } else if RESERVED.contains(&name) || name == RELEASE {
+        return Err(format!("sets {name}, which only the node may set"));
+    }
+    let (value, rest) = match rest.trim_start_matches(is_blank).split_at_checked(1) {
+        Some((quote @ ("'" | "\""), rest)) => {
+            let (value, rest) = quoted(rest, quote == "\"").ok_or("has no closing quote")?;
+            let (after, rest) = split_line(rest);
+            if !without_comment(after).is_empty() && !after.starts_with('#') {
+                return Err("has text after the closing quote".into());
+            }
+            (value, rest)
+        }
+        _ => {
+            let (line, rest) = split_line(rest);
+            (without_comment(line).to_owned(), rest)
+        }
+    };
+    if value.contains('\0') {
+        return Err("contains a NUL byte".into());
+    }
+    secrets.insert(name.to_owned(), value);
+    Ok(rest)
+}
+
+/// The value up to the closing quote, and the text after that.
+fn quoted(text: &str, is_double: bool) -> Option<(String, &str)> {
+    let (mut value, mut letters) = (String::new(), text.chars());
+    loop {
+        match (letters.next()?, is_double) {
+            ('"', true) | ('\'', false) => return Some((value, letters.as_str())),
+            ('\\', true) => match letters.next()? {
+                'n' => value.push('\n'),
+                'r' => value.push('\r'),
+                't' => value.push('\t'),
+                letter @ ('"' | '\\') => value.push(letter),
+                letter => value.extend(['\\', letter]),
+            },
+            (letter, _) => value.push(letter),
+        }
+    }
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+fn without_comment(line: &str) -> &str {
+    let end = [" #", "\t#"].iter().filter_map(|it| line.find(it)).min();
+    line[..end.unwrap_or(line.len())].trim()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_people_save_them() {
+        for (line, value) in [
+            ("A=1\nA=2", "2"),
+            ("  export\tA = two words  # comment", "two words"),
+            ("A=#a#b=$HOME", "#a#b=$HOME"),
+            ("A= # comment", ""),
+            ("A=", ""),
+            ("A=é'", "é'"),
+            (r#"A='a\n " #' # comment"#, r#"a\n " #"#),
+            (r#"A="a\n\"\\\d ${B}""#, "a\n\"\\\\d ${B}"),
+            ("A=\"one\r\n\r\n# two\"", "one\n\n# two"),
+        ] {
+            let secrets = parse(&format!("\u{feff}# comment\r\n\r\n{line}\r\nexported=1")).unwrap();
+            let expected = [("A", value), ("exported", "1")].map(|(a, b)| (a.into(), b.into()));
+            assert_eq!(secrets, Secrets::from(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_line_but_no_value() {
+        for (line, problem) in [
+            ("s3cret", "is not NAME=value"),
+            ("A: s3cret==", "is not NAME=value"),
+            ("A='s3cret", "has no closing quote"),
+            ("A=\"s3\"cret", "has text after"),
+            ("A=s3cret\0", "contains a NUL"),
+            ("SNAKEPIT_POOL=s3cret", "sets SNAKEPIT_POOL"),
+            ("SNAKEPIT_RELEASE=s3cret", "sets SNAKEPIT_RELEASE"),
+        ] {
+            let error = parse(&format!("B='1\n2'\n\n{line}\nC=3")).unwrap_err();
+            assert!(error.starts_with(&format!("line 4 {problem}")), "{error}");
+            assert!(!error.contains("s3"), "{error}");
+        }
+    }
+}

@@ -106,10 +106,11 @@ fn outcome(output: std::io::Result<std::process::Output>) -> Result<String> {
         "" => Error::failed(output.status),
         text => Error::failed(text),
     };
-    Err(match text.contains("Failed to fetch") {
-        true => error.hint(
-            "check that this machine can reach the package index, or name a mirror in UV_DEFAULT_INDEX",
-        ),
-        false => error,
+    Err(if text.contains("Failed to fetch") {
+        error.hint("check that this machine can reach the package index, or name a mirror in UV_DEFAULT_INDEX")
+    } else if text.contains("unexpected argument") {
+        error.hint("upgrade uv to 0.13 or later")
+    } else {
+        error
     })
 }

@@ -19,7 +19,7 @@ def requirements(name: str) -> list[str]:
 
 
 def add(name: str) -> None:
-    """Link a distribution and its dependencies. Namespaces such as `google` are shared, so link their parts."""
+    """Link a distribution and its dependencies. Of a shared namespace such as `google`, link the parts."""
     if name in seen:
         return
     seen.add(name)

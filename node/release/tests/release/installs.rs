@@ -50,3 +50,19 @@ async fn another_python_version_is_rejected() {
     project.write("pyproject.toml", "project.requires-python = '>=3.12'");
     assert_fails(project.pack(None).await, "the node has Python 3.11");
 }
+
+#[tokio::test]
+async fn an_upgraded_runtime_replaces_the_old_one_in_the_same_environment() {
+    let (project, old) = (Project::new(), runtime().await);
+    let bundle = project.pack(None).await.unwrap();
+    let before = project.install(&bundle, &old).await;
+    let describe = include_str!("../../src/runtime.py");
+    let description = output(Command::new(python()).args(["-Pc", describe]));
+    let mut description: serde_json::Value = serde_json::from_str(&description).unwrap();
+    project.write("../added.py", "print('added')");
+    description["links"]["added.py"] = project.root.path().join("added.py").to_str().into();
+    let new = serde_json::from_value(description).unwrap();
+    assert_eq!(project.cache.find(&digest(&bundle.bytes), &new), None);
+    assert_eq!(project.install(&bundle, &new).await, before);
+    assert_eq!(run(&before, "import added"), "added");
+}

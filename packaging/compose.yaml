@@ -1,4 +1,5 @@
-# Three nodes on a private network. Clients on this machine connect to 127.0.0.1:7001, 7002 and 7003:
+# Three nodes on a private network. Clients on this machine connect to 127.0.0.1:7001, 7002 and 7003. The HTTP API, MCP and
+# the console are on ports 7301, 7302 and 7303.
 #   scripts/package && podman compose -f packaging/compose.yaml up --build
 name: snakepit
 
@@ -7,7 +8,8 @@ x-node: &node
   # Only the service `init` builds the image. Several builds of the same name would collide.
   pull_policy: never
   command: [node, --config, /etc/snakepit/node.toml]
-  restart: on-failure
+  # After a reboot, Podman 4 starts only containers with this policy.
+  restart: always
   # Enough for pools with a drain_timeout_ms of up to five minutes.
   stop_grace_period: 330s
 
@@ -19,8 +21,8 @@ services:
       SNAKEPIT_ADVERTISE__CLIENT: node-1:7001
       SNAKEPIT_ADVERTISE__PEER: node-1:7101
       SNAKEPIT_ADVERTISE__HTTP: node-1:7201
-    ports: ["127.0.0.1:7001:7001"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro", "data-1:/data"]
+    ports: ["127.0.0.1:7001:7001", "127.0.0.1:7301:7301"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-1:/data"]
   node-2:
     <<: *node
     environment:
@@ -28,8 +30,8 @@ services:
       SNAKEPIT_ADVERTISE__CLIENT: node-2:7001
       SNAKEPIT_ADVERTISE__PEER: node-2:7101
       SNAKEPIT_ADVERTISE__HTTP: node-2:7201
-    ports: ["127.0.0.1:7002:7001"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro", "data-2:/data"]
+    ports: ["127.0.0.1:7002:7001", "127.0.0.1:7302:7301"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-2:/data"]
   node-3:
     <<: *node
     environment:
@@ -37,8 +39,8 @@ services:
       SNAKEPIT_ADVERTISE__CLIENT: node-3:7001
       SNAKEPIT_ADVERTISE__PEER: node-3:7101
       SNAKEPIT_ADVERTISE__HTTP: node-3:7201
-    ports: ["127.0.0.1:7003:7001"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro", "data-3:/data"]
+    ports: ["127.0.0.1:7003:7001", "127.0.0.1:7303:7301"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-3:/data"]
   # Creates the cluster. Does nothing if it already exists.
   init:
     <<: *node
@@ -46,6 +48,7 @@ services:
       context: ..
       dockerfile: packaging/Containerfile
     command: [cluster, init, --endpoints, "node-1:7001,node-2:7001,node-3:7001"]
+    restart: on-failure
 
 volumes:
   data-1:

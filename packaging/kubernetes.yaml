@@ -12,6 +12,7 @@ spec:
     - {name: client, port: 7001}
     - {name: peer, port: 7101}
     - {name: http, port: 7201}
+    - {name: web, port: 7301}
 ---
 # Maintenance of the machines must leave a majority.
 apiVersion: policy/v1
@@ -34,6 +35,8 @@ spec:
   ordinals: {start: 1}
   # A node is ready only when most nodes run.
   podManagementPolicy: Parallel
+  # With Parallel, a rolling update deletes the next pod even while another is down, which loses the quorum.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: snakepit}
   template:
@@ -74,6 +77,7 @@ spec:
             - {name: SNAKEPIT_LISTEN__CLIENT, value: "0.0.0.0:7001"}
             - {name: SNAKEPIT_LISTEN__PEER, value: "0.0.0.0:7101"}
             - {name: SNAKEPIT_LISTEN__HTTP, value: "0.0.0.0:7201"}
+            - {name: SNAKEPIT_LISTEN__WEB, value: "0.0.0.0:7301"}
             - {name: SNAKEPIT_ADVERTISE__CLIENT, value: "$(POD).$(DOMAIN):7001"}
             - {name: SNAKEPIT_ADVERTISE__PEER, value: "$(POD).$(DOMAIN):7101"}
             - {name: SNAKEPIT_ADVERTISE__HTTP, value: "$(POD).$(DOMAIN):7201"}
@@ -86,6 +90,7 @@ spec:
             failureThreshold: 720
           livenessProbe:
             httpGet: {path: /livez, port: 7201}
+          # This leaves out pools: a node with broken tools still stores data, and must take the deploy that fixes them.
           readinessProbe:
             httpGet: {path: /readyz, port: 7201}
           volumeMounts:

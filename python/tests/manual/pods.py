@@ -25,6 +25,8 @@ class Pod:
     container: dict[str, Any] = field(default_factory=dict)
     environment: dict[str, str] = field(default_factory=dict)
     is_running: bool = False
+    # Kubernetes starts a container some time after the command that asks for it.
+    is_awaited: bool = False
     # Kubernetes keeps a deleted volume while its pod runs.
     is_volume_deleted: bool = False
 
@@ -38,7 +40,7 @@ class Pod:
     def stop(self) -> None:
         if self.is_running:
             self.machine.run(_STOP)
-        self.is_running = False
+        self.is_running = self.is_awaited = False
         if self.is_volume_deleted:
             self.delete_volume()
 
@@ -81,6 +83,8 @@ class Platform:
                 self._archives[archive] = image
             case ["kind", "load", "image-archive", archive]:
                 self._images.add(self._archives[archive])
+            case ["until", "kubectl", "exec", pod, "--", "true;", "do", "sleep", "1;", "done"]:
+                self.pods[pod].is_awaited = True
             case ["kubectl", "delete", *words]:
                 self._delete(words)
             case ["kubectl", *words]:
@@ -117,8 +121,10 @@ class Platform:
                 self._stateful_set["spec"]["replicas"] = int(replicas.removeprefix("--replicas="))
             case ["cp", source, target]:
                 pod, path = target.split(":")
+                assert self.pods[pod].is_awaited, "the container may not exist yet"
                 shutil.copytree(home / source, self.pods[pod].path(path))
             case ["exec", pod, "--", *command]:
+                assert self.pods[pod].is_awaited, "the container may not exist yet"
                 text, _, target = shlex.join(command).partition(" '>' ")
                 output = self.pods[pod].run(f'{text} 2>> "$MACHINE/log"')
                 if target:

@@ -20,6 +20,12 @@ from tests.support.waiting import eventually, wait_until
 
 KEY = "--node-key /run/secrets/snakepit/node.key"
 ADD = "import snakepit; print(snakepit.connect().call('add', a=2, b=40).value)"
+HTTP_ADD = r"""
+name=$(snakepit cluster certificate 2>&1 > root.pem | grep -o '[0-9a-f]*\.snakepit$')
+token=$(grep -o 'sp_[^@]*' "$SNAKEPIT_ENDPOINTS")
+curl -fsS --noproxy '*' --cacert root.pem --connect-to ::snakepit-1.snakepit.team.svc: \
+    "https://$name:7301/v1/call/add" -H "Authorization: Bearer $token" -d '{"a": 2, "b": 40}' | jq .result
+"""
 HEALTH = (
     "import grpc; channel = grpc.insecure_channel('snakepit-1.snakepit.team.svc:7001');"
     "print(channel.unary_unary('/grpc.health.v1.Health/Check')(b''))"
@@ -61,7 +67,7 @@ def run(platform: Platform, block: Block, node_id: int = 0) -> None:
 @examples_of("docs/operations/remote.md", "Kubernetes")
 @examples_of("docs/operations/operating.md", "A pod has lost its volume", name="runbook")
 def test_life_of_a_cluster(platform: Platform, examples: list[Block], runbook: list[Block]) -> None:
-    [image, create, pool, user, settings, grow, shrink, wait, restore] = examples
+    [image, create, pool, user, settings, upgrade, grow, shrink, wait, restore] = examples
     [lose] = runbook
     for block in (image, create, pool, user):
         run(platform, block)
@@ -73,11 +79,16 @@ def test_life_of_a_cluster(platform: Platform, examples: list[Block], runbook: l
     assert service.run(f"python -c {shlex.quote(ADD)}", environment=variables) == "42\n"
     # SERVING
     assert r"b'\x08\x01'" in service.run(f"python -c {shlex.quote(HEALTH)}")
+    assert service.run(HTTP_ADD, environment=variables) == "42\n"
     service.run("snakepit session create kept; snakepit var set n 7 -s kept", environment=variables)
 
     def has_data(pod: str) -> bool:
         own = f"--endpoints {platform.pods[pod].machine.name}:7001 --consistency stale"
         return platform.pods[pod].run(f"snakepit var get n -s kept {own} {KEY} 2>&1 || true") == "7\n"
+
+    run(platform, upgrade)
+    assert has_data("snakepit-3")
+    assert voters(platform) == first
 
     run(platform, lose)
     returned = voters(platform)
@@ -109,6 +120,8 @@ def test_what_only_a_real_platform_uses() -> None:
     template = specs["StatefulSet"]["template"]
     own_pods = {"matchLabels": template["metadata"]["labels"]}
     assert specs["PodDisruptionBudget"] == {"maxUnavailable": 1, "selector": own_pods}
+    assert specs["StatefulSet"]["updateStrategy"] == {"type": "OnDelete"}
+    assert {"name": "web", "port": 7301} in specs["Service"]["ports"]
     [[rule]] = template["spec"]["affinity"]["podAntiAffinity"].values()
     assert rule["podAffinityTerm"] == {"topologyKey": "kubernetes.io/hostname", "labelSelector": own_pods}
     [container] = template["spec"]["containers"]

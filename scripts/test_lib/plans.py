@@ -23,7 +23,7 @@ _SETUP = {
     "faults": ["--test"],
     "compat": ["--extended"],
     "interop": ["--extended", "npm", "chromium"],
-    "release": ["--extended", "npm", "chromium", "debhelper", "lintian"],
+    "release": ["--extended", "--containers", "npm", "chromium", "debhelper", "lintian"],
     SOAK: ["--extended", "--previous"],
 }
 # Tests of other suites that `soak` makes longer: a name, and the variable that sets its size.

@@ -10,8 +10,12 @@ from xml.etree import ElementTree
 from .stages import Result
 
 _SLOWEST = 20
-# No registry has a build of grpcio for a free-threaded Python, and compiling it takes too long.
-_EXPECTED_SKIPS = ("no free-threaded Python with grpcio",)
+_EXPECTED_SKIPS = (
+    # No registry has a build of grpcio for a free-threaded Python, and compiling it takes too long.
+    "no free-threaded Python with grpcio",
+    # GitHub's machines have a newer C library than the container image.
+    "the image needs wheels that were built on Debian 12 or older",
+)
 # What `snakepit_cluster_tests::skip` prints.
 _RUST_SKIP = re.compile(r"^skipped: (.*)", re.MULTILINE)
 

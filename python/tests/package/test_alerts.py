@@ -18,9 +18,13 @@ Check = Callable[[Mapping[str, str], Mapping[int, list[str]]], None]
 
 
 @pytest.fixture(scope="module")
-def check(tmp_path_factory: pytest.TempPathFactory) -> Check:
-    folder = tmp_path_factory.mktemp("promtool")
-    promtool = debian.program("prometheus", "usr/bin/promtool", folder)
+def promtool(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return debian.program("prometheus", "usr/bin/promtool", tmp_path_factory.mktemp("promtool"))
+
+
+@pytest.fixture(scope="module")
+def check(tmp_path_factory: pytest.TempPathFactory, promtool: str) -> Check:
+    folder = tmp_path_factory.mktemp("alerts")
 
     def check(series: Mapping[str, str], firing: Mapping[int, list[str]]) -> None:
         checks = [
@@ -132,3 +136,13 @@ def test_the_disk_alert_comes_before_the_reserve(
         'snakepit_disk_reserve_bytes{job="a",instance="a1"}': f"{reserve_gib << 30}+0x10",
     }
     check(series, {6: [alert("DiskNearlyFull", job="a", instance="a1")] if is_full else []})
+
+
+def test_the_queries_of_the_dashboard_are_valid(promtool: str, tmp_path: Path) -> None:
+    panels = json.loads((ROOT / "packaging/monitoring/dashboard.json").read_text())["panels"]
+    queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
+    rules = [{"record": f"query_{number}", "expr": query} for number, query in enumerate(queries)]
+    assert rules
+    file = tmp_path / "rules.json"
+    file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    subprocess.run([promtool, "check", "rules", file], check=True)

@@ -16,6 +16,8 @@ from tests.support.waiting import eventually
 
 # They have tests of their own, because they begin without an installation.
 FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md", "docs/start/tutorial.md")
+# It has a test of its own, because it needs the network.
+MODELS = "docs/guides/models.md"
 _SHELLS = ("sh", "bash")
 _FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
 _DEV = re.compile(r"^snakepit dev\b", re.MULTILINE)
@@ -29,9 +31,9 @@ def runnable_blocks(page: str) -> list[examples.Block]:
 
 
 def runnable() -> list[str]:
-    """The pages of the manual that have such blocks, except for `FIRST_PAGES`."""
+    """The pages of the manual that have such blocks, except for `FIRST_PAGES` and `MODELS`."""
     manual = [page for page in examples.pages() if page.startswith("docs/") or page == "python/README.md"]
-    return [page for page in manual if page not in FIRST_PAGES and runnable_blocks(page)]
+    return [page for page in manual if page not in (*FIRST_PAGES, MODELS) and runnable_blocks(page)]
 
 
 def _is_runnable(block: examples.Block) -> bool:

@@ -39,7 +39,7 @@ def test_each_block_has_a_test_or_a_reason() -> None:
     }
     run = {
         block
-        for page in (*documents.FIRST_PAGES, *documents.runnable())
+        for page in (*documents.FIRST_PAGES, documents.MODELS, *documents.runnable())
         for block in documents.runnable_blocks(page)
     }
     untested = blocks - run - examples.TAKEN

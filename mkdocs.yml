@@ -55,6 +55,7 @@ nav:
   - Guides:
       - Python package: python/README.md
       - Projects: docs/guides/projects.md
+      - Serve a model: docs/guides/models.md
       - Sessions: docs/guides/sessions.md
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md

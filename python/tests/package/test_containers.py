@@ -182,3 +182,18 @@ def test_debian_package_under_systemd(podman: Podman, examples: list[Block]) -> 
     server("dpkg --purge snakepit")
     server(f"test ! -e /proc/{pid}; test -d /var/lib/snakepit/data")
     assert server("find /etc/systemd -name 'snakepit*'") == ""
+
+
+@examples_of("docs/guides/deploy.md", "Bake code into an image")
+def test_code_baked_into_the_image(podman: Podman, image: str, examples: list[Block]) -> None:
+    [containerfile, steps] = examples
+    [build, add] = commands(steps.text)
+    project = shutil.copytree(podman.folder / "chat", podman.folder / "baked")
+    (project / "Containerfile").write_text(containerfile.text)
+    manifest, tools = project / "pyproject.toml", project / "chat_tools.py"
+    needed = f'dependencies = ["{engine.DEPENDENCY}"]'
+    manifest.write_text(manifest.read_text().replace("dependencies = []", needed))
+    tools.write_text(f"{tools.read_text()}\nimport {engine.DEPENDENCY}\n")
+    podman.run(f"cd baked; {build.text}")
+    shell = start_pod(podman, "chat")
+    assert "hello ada" in podman.run(f"{shell}; {add.text}; snakepit call greet name=ada")

@@ -56,6 +56,7 @@ nav:
       - Python package: python/README.md
       - Projects: docs/guides/projects.md
       - Deploy your code: docs/guides/deploy.md
+      - Serve a model: docs/guides/models.md
       - Sessions: docs/guides/sessions.md
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md

@@ -147,11 +147,17 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         read_until(stuck, "starting workers")
         stuck.send_signal(signal.SIGINT)
         assert "the rollout was cancelled" in fails(stuck)
+        stuck = deployer.begin(V1)
+        read_until(stuck, "starting workers")
+        again = deployer.begin(V1)
+        assert "the rollout was cancelled" in fails(stuck), "its workers may have old secrets"
         hold.unlink()
+        assert succeeds(again)["release"] == first
 
         client.pause_jobs()
         client.create_session("s").submit("atomic", name="a")
         deployer.ask("pool", "set", "app", "journal=full")
+        assert "its release decides" in fails(deployer.start("pool", "set", "app", "cwd=/opt"))
         renamed = V1 | {"app.py": str(V1["app.py"]).replace("def atomic", "def renamed")}
         _, warnings = deployer.begin(renamed).communicate(timeout=WAIT_S)
         assert "removes the tool atomic" in warnings
@@ -159,6 +165,7 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
 
         for setting, cause in [
             ("env.OPENAI_API_KEY = 'x'", "looks like a secret"),
+            ("env_file = 'pyproject.toml'", "would contain pyproject.toml"),
             ("cwd = '/opt'", "outside the project"),
             ("slotz = 1", "unknown field `slotz`"),
             ("python = '/nowhere/python'", "cannot use /nowhere/python"),

@@ -106,7 +106,13 @@ impl<'a> History<'a> {
             );
         }
         let (id, mut found) = (id.to_ascii_lowercase(), Vec::<Record>::new());
-        while let Some(record) = self.next().await? {
+        loop {
+            let record = match self.next().await {
+                Ok(Some(record)) => record,
+                Err(error) if found.is_empty() => return Err(error),
+                // Older events may be in a lost segment.
+                _ => break,
+            };
             let digest = &record.release.digest;
             if !hex(digest).starts_with(&id) {
                 continue;

@@ -9,6 +9,7 @@ use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError};
 use snakepit_evidence::{Error, Notes, Result, failed};
 use snakepit_local::project::{MANIFEST, Project};
+use snakepit_node::config::expand_home;
 use snakepit_proto::cluster::Release;
 use snakepit_release::{Listing, Target};
 
@@ -56,6 +57,15 @@ pub fn read_project(dir: &Path) -> Result<Project> {
             "{MANIFEST}: cwd is outside the project, so workers would not run the release"
         )
         .hint("remove it, or name a directory of the project"));
+    }
+    let secrets = project.settings.get("env_file").and_then(Json::as_str);
+    if let Some(Ok(secrets)) = secrets.map(|path| dir.join(expand_home(path.into())).canonicalize()) {
+        let files = snakepit_release::list(dir)?.files;
+        let is_it = |name: &String| dir.join(name).canonicalize().is_ok_and(|it| it == secrets);
+        if let Some((name, _)) = files.iter().find(|(name, _)| is_it(name)) {
+            return Err(failed!("the release would contain {name}, which env_file names, and the event log would keep it forever")
+                .hint("move it out of the project, or add it to .gitignore"));
+        }
     }
     Ok(project)
 }

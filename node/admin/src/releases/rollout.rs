@@ -99,8 +99,12 @@ impl<'a> Rollout<'a> {
             .candidate
             .filter(|it| it.digest == self.release.digest)
         {
-            self.release.rollout = candidate.rollout;
-            return Ok(());
+            if candidate.uploaded < candidate.size {
+                self.release.rollout = candidate.rollout;
+                return Ok(());
+            }
+            // Its workers may have read secrets that have been corrected since.
+            self.client.cancel_rollout(&self.pool, &candidate.rollout).await?;
         }
         if let Some(current) = releases.current {
             let mut pools = self.client.list_pools().await?.value.into_iter();
@@ -160,15 +164,12 @@ impl<'a> Rollout<'a> {
             })?;
             if is_own(&releases.current) {
                 self.show(&nodes);
-                // Other nodes had not finished when the leader gave up waiting for them.
-                let Some(node) = nodes.iter().find(|node| node.state == "ready") else {
-                    return Ok(deployed(&nodes));
-                };
-                if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + SWITCH_TIMEOUT)
-                {
-                    let error = node_error(node)
-                        .after("the release is current, but its workers do not stay up");
-                    return Err(error.further_hint("go back with `snakepit release rollback`"));
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + SWITCH_TIMEOUT);
+                if let Some(result) = after_switch(&nodes, Instant::now() > deadline) {
+                    return result.map_err(|error| {
+                        let error = error.after("the release is current, but does not run");
+                        error.further_hint("or go back with `snakepit release rollback`")
+                    });
                 }
             } else if is_own(&releases.candidate) {
                 self.show(&nodes);
@@ -251,14 +252,50 @@ fn node_error(node: &RolloutProgress) -> Error {
     error.hint("fix the cause, and deploy again")
 }
 
-fn deployed(nodes: &[RolloutProgress]) -> Deployed {
+/// The result of a rollout whose release has become current. `None` while it is worth waiting.
+fn after_switch(nodes: &[RolloutProgress], is_late: bool) -> Option<Result<Deployed>> {
+    let is_broken = |node: &&RolloutProgress| {
+        node.state == "failed" || (is_late && node.state == "ready" && !node.problem.is_empty())
+    };
+    if let Some(node) = nodes.iter().find(is_broken) {
+        return Some(Err(node_error(node)));
+    }
     let mut deployed = Deployed::default();
     for node in nodes {
         match &*node.state {
             "serving" => deployed.serving.push(node.node_id),
             "not_placed" => {}
+            "ready" | "installing" if !is_late => return None,
             _ => deployed.pending.push(node.node_id),
         }
     }
-    deployed
+    match deployed.serving.is_empty() {
+        true => is_late.then(|| Err(failed!("no node serves it").hint("see `snakepit pool ls`"))),
+        false => Some(Ok(deployed)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_current_release_must_run_somewhere_and_fail_nowhere() {
+        for (states, is_late, expected) in [
+            ("serving not_placed unreachable", false, Some(true)),
+            ("serving installing", false, None),
+            ("serving ready", true, Some(true)),
+            ("serving failed", false, Some(false)),
+            ("not_placed unreachable", false, None),
+            ("not_placed unreachable", true, Some(false)),
+        ] {
+            let node = |state: &str| RolloutProgress {
+                state: state.into(),
+                ..RolloutProgress::default()
+            };
+            let nodes: Vec<_> = states.split(' ').map(node).collect();
+            let result = after_switch(&nodes, is_late);
+            assert_eq!(result.map(|it| it.is_ok()), expected, "{states}");
+        }
+    }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn follow(
     let (pool, id) = (&rollout.pool, release_id(&rollout.release.digest));
     for node in &deployed.pending {
         note!(
-            "warning: node {node} does not serve the release yet; it installs it before it runs {pool} again"
+            "warning: node {node} does not serve the release yet; it switches once it has caught up with the cluster"
         );
     }
     // This would wait for the pending nodes.

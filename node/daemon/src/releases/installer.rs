@@ -19,7 +19,7 @@ use crate::replica::Replica;
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
-/// Pause before a node asks for the current release again.
+/// Pause before a node asks the leader about a rollout again.
 const BARRIER_RETRY: Duration = Duration::from_millis(50);
 /// Pause before a node tries to install the current release again.
 const INSTALL_RETRY: Duration = Duration::from_secs(10);
@@ -81,7 +81,8 @@ impl Installer {
             release,
             settings,
             |this, release, mut settings, stage| async move {
-                let result = async {
+                this.confirm(&settings.name, &release).await;
+let result = async {
                     let installed = this.install(&release, &settings).await?;
                     point_at(&mut settings, &release, &installed);
                     *stage.locked() = Stage::Starting { ready: 0 };
@@ -109,10 +110,7 @@ impl Installer {
             release,
             settings.clone(),
             |this, release, settings, stage| async move {
-                // Otherwise, a node that was down would run the code of its last deploy.
-                while !this.is_current(&settings.name, &release).await {
-                    tokio::time::sleep(BARRIER_RETRY).await;
-                }
+this.confirm(&settings.name, &release).await;
                 loop {
                     match this.install(&release, &settings).await {
                         Ok(it) => return this.finish(&release, &stage, Stage::Installed(it, None)),
@@ -152,15 +150,21 @@ impl Installer {
         self.changed.notify_one();
     }
 
-    /// Whether the leader confirms that a rollout is the current one.
-    async fn is_current(&self, pool: &str, release: &Release) -> bool {
+    /// Wait until the leader confirms that a rollout is current or in progress. The rows of a node that was down may be old.
+    async fn confirm(&self, pool: &str, release: &Release) {
+        while !self.is_live(pool, release).await {
+            tokio::time::sleep(BARRIER_RETRY).await;
+        }
+    }
+
+    async fn is_live(&self, pool: &str, release: &Release) -> bool {
         let Ok(context) = self.replica.internal_context(&Principal::default()) else {
             return false;
         };
         self.replica.barrier(&context).await.is_ok()
             && self.replica.state.rows().releases().is_ok_and(|row| {
-                let current = row.pools.get(pool).and_then(|it| it.current.as_ref());
-                current.is_some_and(|it| it.rollout == release.rollout)
+                let live = row.pools.get(pool).into_iter().flat_map(|it| [&it.current, &it.candidate]);
+live.flatten().any(|it| it.rollout == release.rollout)
             })
     }
 

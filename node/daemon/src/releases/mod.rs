@@ -8,6 +8,7 @@ mod installer;
 mod rollouts;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use snakepit_machine::{JobRows as _, PoolReleases, Release, ReleasesRow, ToolJobsRow};
@@ -53,6 +54,8 @@ pub(crate) struct NodeReleases {
     preparations: Mutex<BTreeMap<String, Preparations>>,
     /// The releases in the cache, by id.
     cached: Mutex<HashMap<String, Digest>>,
+    /// Set when the node stops. It then takes no part in rollouts.
+    pub(crate) is_stopping: AtomicBool,
     /// Notified when a preparation has made progress.
     pub(crate) changed: Arc<Notify>,
 }
@@ -66,6 +69,7 @@ impl NodeReleases {
             pools,
             preparations: Mutex::default(),
             cached: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
             changed,
         }
     }
@@ -76,7 +80,7 @@ impl NodeReleases {
         &self,
         mut wanted: Vec<PoolSettings>,
         row: &ReleasesRow,
-        place: impl Fn(&str, &str) -> Option<PoolSettings>,
+        place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
     ) {
         let mut all = self.preparations.locked();
         let mut supplies = BTreeMap::new();
@@ -135,7 +139,7 @@ impl NodeReleases {
         name: &str,
         local: &mut Preparations,
         releases: &PoolReleases,
-        place: impl Fn(&str, &str) -> Option<PoolSettings>,
+        place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
     ) {
         let Some(release) = releases.candidate.as_ref().filter(|it| it.is_complete()) else {
             let has_failed = |it: &Preparation| matches!(*it.stage.locked(), Stage::Failed(_));
@@ -146,25 +150,28 @@ impl NodeReleases {
             return;
         }
         local.candidate = None;
-        let Some(settings) = place(name, &release.definition_json) else {
-            local.not_placed.clone_from(&release.rollout);
-            return;
+        let failed = |reason| Preparation {
+            rollout: release.rollout.clone(),
+            desired: 0,
+            stage: Arc::new(Mutex::new(Stage::Failed(StartFailure {
+                reason,
+                log: String::new(),
+            }))),
+            _task: None,
         };
         let is_foreign = releases.current.is_none() && self.pools.affinity(name).is_some();
-        local.candidate = Some(match is_foreign {
-            false => self.installer.stage(release, settings),
-            true => Preparation {
-                rollout: release.rollout.clone(),
-                desired: 0,
-                stage: Arc::new(Mutex::new(Stage::Failed(StartFailure {
-                    reason: format!(
-                        "pool {name} exists on this node, and was not deployed; hint: rename the project"
-                    ),
-                    log: String::new(),
-                }))),
-                _task: None,
-            },
-        });
+        local.candidate = match place(name, &release.definition_json) {
+            _ if self.is_stopping.load(Ordering::Relaxed) => None,
+            Err(problem) => Some(failed(problem)),
+            Ok(None) => {
+                local.not_placed.clone_from(&release.rollout);
+                None
+            }
+            Ok(Some(_)) if is_foreign => Some(failed(format!(
+                "pool {name} exists on this node, and was not deployed; hint: rename the project"
+            ))),
+            Ok(Some(settings)) => Some(self.installer.stage(release, settings)),
+        };
     }
 
     /// Delete the cached releases that neither the row nor a worker needs.
@@ -200,6 +207,7 @@ impl NodeReleases {
         let local = all.get(pool);
         let both = local.iter().flat_map(|it| [&it.current, &it.candidate]);
         let state = match both.flatten().find(|it| it.rollout == rollout) {
+            _ if self.is_stopping.load(Ordering::Relaxed) => "stopping",
             Some(preparation) => {
                 progress.desired = preparation.desired;
                 let is_current = local.and_then(|it| it.current.as_ref());

@@ -1,10 +1,10 @@
 //! The leader's part of a rollout: it asks all nodes for their progress, and then ends the rollout.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use snakepit_machine::{Body, EndRollout, Principal, Release, RolloutOutcome, RowsExt as _, json};
+use snakepit_machine::{Body, EndRollout, Principal, Release, ReleasesRow, RolloutOutcome, RowsExt as _, json};
 use snakepit_pool::PoolSettings;
 use snakepit_proto::cluster::RolloutProgress;
 use snakepit_raft::Role;
@@ -50,7 +50,8 @@ impl Rollouts {
     /// End the rollouts that can be decided, whenever this node leads.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut applied = self.replica.group.applied_index();
-        let (mut position, mut row) = (0, Arc::default());
+        let (mut position, mut row) = (0, Arc::<ReleasesRow>::default());
+        let (mut term, mut leading_since) = (0, Instant::now());
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let latest = self.replica.state.head().pools_position;
@@ -59,28 +60,28 @@ impl Rollouts {
             {
                 (position, row) = (latest, releases);
             }
-            let mut is_idle = true;
-            for (pool, releases) in &row.pools {
-                if let Some(candidate) = &releases.candidate {
-                    is_idle = false;
-                    self.check(pool, candidate).await;
-                }
+            let candidates = row.pools.iter().filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
+            let candidates: Vec<_> = candidates.collect();
+            let status = self.replica.group.status();
+            if status.term != term || status.role != Role::Leader {
+                (term, leading_since) = (status.term, Instant::now());
             }
-            if is_idle && applied.changed().await.is_err() {
+            for (pool, candidate) in candidates.iter().filter(|_| status.role == Role::Leader) {
+                self.check(pool, candidate, leading_since.elapsed()).await;
+            }
+            if candidates.is_empty() && applied.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn check(&self, pool: &str, candidate: &Release) {
-        if self.replica.group.status().role != Role::Leader {
-            return;
-        }
+    /// This node has led for `led`, so it knows nothing about silence before that.
+    async fn check(&self, pool: &str, candidate: &Release, led: Duration) {
         let mut nodes = self.progress(pool, &candidate.rollout).await;
         // Nobody waits for a member that is down, or that still copies the cluster's data.
         for member in self.replica.group.status().members {
-            let is_silent = member.silence.is_some_and(|time| time > SILENCE_MAX);
-            if is_silent || !member.voter {
+            let is_silent = member.silence.is_some_and(|time| time.min(led) > SILENCE_MAX);
+            if is_silent || !(member.voter || member.change.is_empty()) {
                 let lags =
                     |node: &RolloutProgress| matches!(&*node.state, "unreachable" | "waiting");
                 nodes.retain(|node| node.node_id != member.id || !lags(node));

@@ -134,8 +134,8 @@ impl ClusterPools {
         let settings = &self.replica.settings;
         let labels = &settings.node.labels;
         let place = |name: &str, definition: &str| {
-            let pool = parse(name, definition).ok();
-            pool.filter(|pool| labels::missing(labels, &pool.placement).is_empty())
+            let pool = parse(name, definition)?;
+Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
         };
         let wanted = merge(&settings.pools, rows, labels);
         self.releases.apply(wanted, &releases, place);
@@ -181,6 +181,7 @@ impl ClusterPools {
         request: cluster::PutPoolRequest,
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
         let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
+        self.check_keeps_release(&pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
             name: pool.name,
@@ -192,6 +193,22 @@ impl ClusterPools {
             return Err(request_id_reused());
         };
         Ok((index, cluster::PutPoolResponse { version }))
+    }
+
+    /// Refuse settings with which the workers of a deployed pool would run something else under the id of its release.
+    async fn check_keeps_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
+        let row = self.replica.read_blocking(|state| state.rows().releases().map_err(invalid_data));
+        let row = row.await?;
+        let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
+        let deployed = current.and_then(|it| parse(&pool.name, &it.definition_json).ok());
+        let origin = |it: &PoolSettings| (it.interpreter(), it.cwd.clone(), it.command.clone());
+        if deployed.is_some_and(|deployed| origin(&deployed) != origin(pool)) {
+            return Err(Failure::Refused(format!(
+                "pool {} is deployed, so its release decides python, venv, cwd and command; hint: change them in pyproject.toml, and deploy",
+                pool.name
+            )));
+        }
+        Ok(())
     }
 
     /// The pools of the cluster and of this node, with their status on this node.

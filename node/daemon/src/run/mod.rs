@@ -13,6 +13,7 @@ use std::fmt::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_evidence::checkpoint::SigningKey;
@@ -285,6 +286,8 @@ pub async fn run(
     };
     stop_request.cancel();
     tracing::info!("the node is stopping");
+    let releases = &router.rollouts.local;
+    releases.is_stopping.store(true, Ordering::Relaxed);
     drain::drain(&node, jobs.as_ref(), grace, &stop, failure).await;
     // Their clients continue on other nodes. An open watch would delay the end of the servers.
     node.end_watches();

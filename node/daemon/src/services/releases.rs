@@ -1,7 +1,5 @@
 //! Requests of deployers, and of other nodes on their behalf.
 
-use std::sync::atomic::Ordering;
-
 use snakepit_machine::{
     self as machine, Body, EndRollout, PutReleasePart, RolloutOutcome, RowsExt as _, StageRelease,
 };
@@ -24,11 +22,7 @@ service! {
 
 async fn own_progress(scope: Scope, request: GetReleasesRequest) -> Reply<RolloutProgress> {
     let local = &scope.node.router.rollouts.local;
-    let mut progress = local.progress(&request.pool, &request.rollout);
-    if scope.node.is_draining.load(Ordering::Relaxed) {
-        progress.state = "stopping".into();
-    }
-    Ok((0, progress))
+    Ok((0, local.progress(&request.pool, &request.rollout)))
 }
 
 async fn plan_for_peer(scope: Scope, request: PlanReleaseRequest) -> Reply<PlanReleaseResponse> {

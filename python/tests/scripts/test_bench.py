@@ -209,3 +209,24 @@ def test_a_job_without_its_own_result_is_lost(bench, flags, results):
     lines = table.table(results, flags("--jobs --cells many"))
     assert lines[3].startswith("| celery | 200 | 5.00 (5.00 to 5.00) |")
     assert lines[-1] == "**Wrong result: celery, job, round 1: 2 jobs gave no result.**\n"
+
+
+def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
+    chats = bench("programs.chats")
+
+    class Forgetful(chats.Chats):
+        """Stores nothing, and cuts the answers of one session short."""
+
+        async def count(self, session):
+            return 0
+
+        async def tokens(self, session, text):
+            async for token in chats.model([chats.message("user", text)], 0):
+                yield "" if session == "cut" else token
+
+    load = bench("programs.steps").Load(Forgetful("stream"), ["whole", "cut"], [0, 0])
+    window = bench("programs.driver").Window("stream", chats.MESSAGE_CHARS, 0, 1)
+    window.over = iter([False, False, True, True]).__next__
+    result = asyncio.run(load.run(2, window))
+    assert (result["calls"], result["errors"]) == (1, {"ValueError": 1})
+    assert asyncio.run(load.check()) == {"lost": 1, "surplus": 0}

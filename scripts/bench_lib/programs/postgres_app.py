@@ -14,6 +14,7 @@ import asyncpg  # type: ignore[import-not-found]
 
 CONNECTIONS = 8
 Message = dict[str, Any]
+Send = Callable[[Message], Awaitable[None]]
 
 
 class Service:
@@ -25,7 +26,7 @@ class Service:
         self,
         scope: Message,
         receive: Callable[[], Awaitable[Message]],
-        send: Callable[[Message], Awaitable[None]],
+        send: Send,
     ) -> None:
         """Handle a request, or the start and the end of the process."""
         if scope["type"] == "lifespan":
@@ -43,12 +44,15 @@ class Service:
             message = await receive()
             body, has_more = body + message.get("body", b""), message.get("more_body", False)
         _, _, session, handler = scope["path"].split("/")
-        answer = b"%d" % await self._handle(handler, session, json.loads(body))
+        await self._respond(handler, session, json.loads(body), send)
+
+    async def _respond(self, handler: str, session: str, text: str, send: Send) -> None:
+        answer = json.dumps(await self._handle(handler, session, text)).encode()
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(answer))]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await send({"type": "http.response.body", "body": answer})
 
-    async def _handle(self, handler: str, session: str, text: str) -> int:
+    async def _handle(self, handler: str, session: str, text: str) -> object:
         if handler == "step":
             return await self._step(session, text)
         if handler == "create":

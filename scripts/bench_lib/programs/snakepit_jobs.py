@@ -20,12 +20,12 @@ DAY_S = 86_400
 class Jobs:
     """Jobs without a session."""
 
-    def __init__(self, client: AsyncClient) -> None:
-        self.client = client
+    def __init__(self, client: AsyncClient, tool: str = "quick") -> None:
+        self.client, self.tool = client, tool
 
     async def submit(self, number: int) -> AsyncJob:
         """Submit a job."""
-        return await self.client.submit("quick", number=number)
+        return await self.client.submit(self.tool, number=number)
 
     async def result(self, job: AsyncJob) -> Sequence[float]:
         """Wait for its result."""

@@ -25,7 +25,7 @@ BATCH = 8
 class Service(Protocol):
     """The client of a system. Successive calls go to successive nodes."""
 
-    async def create(self, session: str, variables: int, value_bytes: int) -> None:
+    async def create(self, session: str, variables: int, value_bytes: int, /) -> None:
         """Create a session with this number of variables, which includes `count` and `last`."""
 
     async def step(self, op: str, session: str, text: str) -> object:
@@ -68,7 +68,7 @@ class Load:
 
     async def check(self) -> dict[str, int]:
         """Compare the stored counts with the answers."""
-        after = await _for_all(self.service.count, self.sessions)
+        after = await for_all(self.service.count, self.sessions)
         gains = {name: new - old for name, old, new in zip(self.sessions, self.before, after, strict=True)}
         return differences(gains, self.acknowledged, self.failed)
 
@@ -102,7 +102,7 @@ async def serve(service: Service, out: Callable[[object], None]) -> None:
             if request["sessions"] not in created:
                 created[request["sessions"]] = await _create(service, request)
             sessions = created[request["sessions"]]
-            load = Load(service, sessions, await _for_all(service.count, sessions))
+            load = Load(service, sessions, await for_all(service.count, sessions))
             out({})
         elif action == "load":
             window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
@@ -117,11 +117,12 @@ async def _create(service: Service, request: Mapping[str, Any]) -> list[str]:
         await service.step(request["op"], session, "first")
 
     sessions = [f"bench-{secrets.token_hex(8)}" for _ in range(request["sessions"])]
-    await _for_all(create, sessions)
+    await for_all(create, sessions)
     return sessions
 
 
-async def _for_all(function: Callable[[str], Awaitable[T]], sessions: list[str]) -> list[T]:
+async def for_all(function: Callable[[str], Awaitable[T]], sessions: list[str]) -> list[T]:
+    """Return the result of a function for each session."""
     results: list[T] = []
     for first in range(0, len(sessions), BATCH):
         results += await asyncio.gather(*map(function, sessions[first : first + BATCH]))

@@ -10,6 +10,7 @@ import sys
 
 # The modules of this folder. Only the chosen one is imported, because some need further packages.
 MODULES = {
+    "chat": "an LLM chat, tools and jobs beside Postgres with the same number of copies",
     "compare": "several builds or settings, in turn",
     "flood": "a client beside a flood of requests",
     "many_sessions": "the memory, disk and start time of a node with a million sessions",

@@ -1,4 +1,4 @@
-"""A service in two ASGI processes on one Postgres server."""
+"""A service in two ASGI processes on a Postgres server, which may have standbys."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ create table sessions (id text primary key, count bigint not null default 0, las
 create table audit (
     id bigint generated always as identity primary key, at timestamptz not null default now(),
     session text not null, count bigint not null, last text not null
+);
+create table messages (
+    chat text, number int, role text not null, content text not null, primary key (chat, number)
 );
 """
 # Clients use the Unix socket. fsync and synchronous_commit are on by default.
@@ -46,6 +49,10 @@ class Postgres(Served):
 
     name = "postgres"
     home: Path | None = None
+    # The application's module in `bench_lib.programs`.
+    application = "postgres_app"
+    # With standbys, a commit waits until one of them has flushed it.
+    standbys = 0
 
     def start(self, folder: Path) -> None:
         """Create a database, and start the server, the service and the driver."""
@@ -62,14 +69,27 @@ class Postgres(Served):
                 say(f"warning: Postgres has another disk than the others; use --results {TEMPORARY}/bench")
         initdb = [programs() / "initdb", "--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust"]
         processes.output_of([*initdb, "-U", "postgres", "-D", data], user=user)
-        command = [programs() / "postgres", "-D", data, "-k", home, *(f"--{text}" for text in SETTINGS)]
-        self.servers.append(Child(command, folder / "postgres.log", user=user))
+        server = [programs() / "postgres", "-k", home, *(f"--{text}" for text in SETTINGS)]
+        self.servers.append(Child([*server, "-D", data], folder / "postgres.log", user=user))
         psql = [str(programs() / "psql"), "-X", "-h", str(home), "-U", "postgres", "-c"]
         self.wait_until(lambda: subprocess.run([*psql, ""], capture_output=True, check=False).returncode == 0)
         # The checkpoint writes the new files now, instead of during a measurement.
         processes.output_of([*psql, SCHEMA, "-c", "checkpoint"])
+        for number in range(1, self.standbys + 1):
+            copy = data.with_name(f"standby-{number}")
+            backup = [programs() / "pg_basebackup", "-h", home, "-U", "postgres", "-R", "-c", "fast"]
+            processes.output_of([*backup, "-D", copy], user=user)
+            # The port only names its Unix socket.
+            self.servers.append(
+                Child([*server, "-D", copy, "-p", number], folder / f"{copy.name}.log", user=user)
+            )
+        if self.standbys:
+            quorum = "alter system set synchronous_standby_names = 'ANY 1 (*)'"
+            processes.output_of([*psql, quorum, "-c", "select pg_reload_conf()"])
+            count = [*psql, "select count(*) from pg_stat_replication where sync_state = 'quorum'", "-At"]
+            self.wait_until(lambda: int(processes.output_of(count)) == self.standbys)
         for port in ports:
-            self.serve("postgres_app", port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
+            self.serve(self.application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
         self.drive(ports, folder)
 
     def stop(self) -> None:

@@ -1,0 +1,129 @@
+"""The model and the main loop of the drivers of `scripts/bench chat`. It needs only the standard library."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Any
+
+from bench_lib.programs import jobs, steps
+from bench_lib.programs.driver import Window
+
+MODEL_S = 0.2
+TOKENS = 50
+MESSAGE_CHARS = 500
+# The number of messages with which the sessions of an operation begin.
+HISTORIES = {"chat": 100, "stream": 20, "first_token": 20}
+HISTORIES |= {"last_plain": 200, "last_atomic": 200, "last_plain_long": 2000, "last_atomic_long": 2000}
+# The time for each token, for the operations that stream.
+TOKEN_S = {"stream": MODEL_S / TOKENS, "first_token": 0.0, "hold": 0.1}
+# Sessions that are filled at the same time.
+BATCH = 100
+
+
+def message(role: str, content: str = "") -> dict[str, str]:
+    """Return a message. By default its text is new, so that no system can compress it."""
+    return {"role": role, "content": content or secrets.token_urlsafe(MESSAGE_CHARS * 3 // 4)}
+
+
+async def model(messages: Sequence[Mapping[str, str]], token_s: float) -> AsyncIterator[str]:
+    """Yield the tokens of an answer, which is the last message backwards."""
+    text, size = messages[-1]["content"][::-1], MESSAGE_CHARS // TOKENS
+    for number in range(TOKENS):
+        await asyncio.sleep(token_s)
+        yield text[number * size :][:size]
+
+
+class Chats:
+    """The client of a system, for one operation. It is a `steps.Service`."""
+
+    def __init__(self, op: str) -> None:
+        self.op = op
+        # Whether each step adds two messages. Otherwise, it adds one to `count`.
+        self.appends = op == "chat" or op in TOKEN_S
+
+    async def create(self, session: str, variables: int, value_bytes: int, /) -> None:
+        """Create an empty session."""
+        raise NotImplementedError
+
+    async def append(self, session: str) -> None:
+        """Add a question and an answer."""
+        raise NotImplementedError
+
+    async def count(self, session: str) -> int:
+        """Return the number of steps that the session has stored."""
+        raise NotImplementedError
+
+    async def call(self, session: str, text: str) -> object:
+        """Run a step that does not stream."""
+        raise NotImplementedError
+
+    def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Run a step that streams."""
+        raise NotImplementedError
+
+    async def step(self, op: str, session: str, text: str) -> float:
+        """Run a step, and return when its first response arrived."""
+        if op not in TOKEN_S:
+            await self.call(session, text)
+            return time.perf_counter()
+        first, tokens = 0.0, []
+        async for token in self.tokens(session, text):
+            first = first or time.perf_counter()
+            tokens.append(token)
+        if "".join(tokens) != text[::-1]:
+            raise ValueError("the stream differs from the answer of the model")
+        return first
+
+
+class Runner:
+    """Prepares, runs and checks measurements, like `steps.serve`."""
+
+    load: steps.Load
+
+    def __init__(self, client_for: Callable[[str], Chats]) -> None:
+        self.client_for = client_for
+        self.created: dict[tuple[int, int], list[str]] = {}
+
+    async def prepare(self, request: Mapping[str, Any]) -> object:
+        """Create the sessions if they are missing, and note their counts."""
+        client, messages = self.client_for(request["op"]), HISTORIES.get(request["op"], 0)
+        key = (request["sessions"], messages)
+        if key not in self.created:
+            self.created[key] = [f"bench-{secrets.token_hex(8)}" for _ in range(request["sessions"])]
+
+            async def fill(sessions: Sequence[str]) -> None:
+                for session in sessions:
+                    await client.create(session, 0, 0)
+                    # Turn by turn, so that the messages are stored like those of a real chat.
+                    for _ in range(messages // 2):
+                        await client.append(session)
+
+            await asyncio.gather(*(fill(self.created[key][first::BATCH]) for first in range(BATCH)))
+        sessions = self.created[key]
+        self.load = steps.Load(client, sessions, await steps.for_all(client.count, sessions))
+        return {}
+
+    async def measure(self, clients: int, window: Window) -> dict[str, Any]:
+        """Measure under load, or with a pause before each step of a single caller."""
+        if window.op not in ("first_token", "sets"):
+            return await self.load.run(clients, window)
+        client, sessions = self.client_for(window.op), itertools.cycle(self.load.sessions)
+        while not window.over():
+            await asyncio.sleep(jobs.IDLE_S)
+            session, text, started = next(sessions), message("user")["content"], time.perf_counter()
+            responded = await client.step(window.op, session, text)
+            window.done(started + time.perf_counter() - responded)
+            self.load.acknowledged[session] += window.op == "first_token"
+        return window.row(clients) | {"calls": len(window.latencies_s)}
+
+    async def check(self, _request: object) -> object:
+        """Compare what is stored with the answers."""
+        return await self.load.check() if self.load.sessions else {}
+
+    async def serve(self, out: Callable[[object], None]) -> None:
+        """Answer requests until standard input ends."""
+        await jobs.serve(self.measure, out, {"prepare": self.prepare, "check": self.check})

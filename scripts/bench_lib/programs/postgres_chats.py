@@ -1,0 +1,77 @@
+"""The service of `postgres_app`, with chats.
+
+It holds no connection while the model answers. A lock in the process orders the turns of a chat, and the
+primary key refuses a turn whose history is outdated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import defaultdict
+
+from bench_lib.programs.chats import MODEL_S, TOKEN_S, message, model
+from bench_lib.programs.postgres_app import Send, Service
+
+LAST = "select number, role, content from messages where chat = $1 order by number desc limit $2"
+APPEND = "insert into messages values ($1, $2::int + 1, 'user', $3), ($1, $2::int + 2, 'assistant', $4)"
+
+
+class ChatService(Service):
+    """The handlers have the names of the operations."""
+
+    def __init__(self) -> None:
+        self.locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def _respond(self, handler: str, session: str, text: str, send: Send) -> None:
+        if handler not in TOKEN_S:
+            await super()._respond(handler, session, text, send)
+            return
+        async with self.locks[session]:
+            length, history = await self._last(session, 20)
+            headers, reply = [(b"content-type", b"text/event-stream")], ""
+            await send({"type": "http.response.start", "status": 200, "headers": headers})
+            async for token in model([*history, message("user", text)], TOKEN_S[handler]):
+                reply += token
+                event = f"data: {json.dumps(token)}\n\n".encode()
+                await send({"type": "http.response.body", "body": event, "more_body": True})
+            await self.pool.execute(APPEND, session, length, text, reply)
+        await send({"type": "http.response.body", "body": b""})
+
+    async def _handle(self, handler: str, session: str, text: str) -> object:
+        if handler == "chat":
+            return await self._chat(session, text)
+        if handler == "plain":
+            return await self._plain(session, text)
+        if handler not in ("append", "turns"):
+            return await super()._handle(handler, session, text)
+        length, _ = await self._last(session, 1)
+        if handler == "append":
+            await self.pool.execute(APPEND, session, length, *(message("")["content"] for _ in range(2)))
+        return length // 2
+
+    async def _chat(self, session: str, text: str) -> str:
+        async with self.locks[session]:
+            length, history = await self._last(session, 100)
+            messages = [*history, message("user", text)]
+            await asyncio.sleep(MODEL_S)
+            reply = messages[-1]["content"][::-1]
+            await self.pool.execute(APPEND, session, length, text, reply)
+        return reply
+
+    async def _last(self, session: str, count: int) -> tuple[int, list[dict[str, str]]]:
+        """Return the length of a chat, and its last messages."""
+        rows = await self.pool.fetch(LAST, session, count)
+        return rows[0][0] if rows else 0, [{"role": row[1], "content": row[2]} for row in reversed(rows)]
+
+    async def _plain(self, session: str, text: str) -> int:
+        """Like a plain tool, commit each statement by itself."""
+        async with self.pool.acquire() as database:
+            count: int = await database.fetchval("select count from sessions where id = $1", session) + 1
+            await database.fetchval("select last from sessions where id = $1", session)
+            await database.execute("update sessions set count = $2 where id = $1", session, count)
+            await database.execute("update sessions set last = $2 where id = $1", session, text)
+        return count
+
+
+app = ChatService()

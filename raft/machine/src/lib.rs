@@ -65,7 +65,7 @@ pub use limits::{
     SEALED_EXTRA_BYTES, SEALED_PREFIX, SEEN_MAX, USER_NAME_BYTES_MAX, USER_ROLES_MAX,
     USER_SESSIONS_MAX, USERS_MAX, WORKER_ID_BYTES_MAX,
 };
-pub use list::ListKey;
+pub use list::{Chunks, ListKey};
 pub use list_items::ListItems;
 pub use memory::MemoryRows;
 pub use origin::Origin;

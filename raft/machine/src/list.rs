@@ -17,6 +17,9 @@ const CHUNK_BYTES: u64 = 16 << 10;
 const DROP_CHUNKS_MAX: usize = 64;
 pub(crate) const DROP_BYTES_MAX: u64 = 1 << 20;
 
+/// Chunks of a list, each with the index of its first item.
+pub type Chunks<'a> = Box<dyn Iterator<Item = Result<(u64, ChunkRow), RowsError>> + 'a>;
+
 /// The rows of one list.
 #[derive(Clone, Copy, Debug)]
 pub struct ListKey<'a> {
@@ -58,19 +61,17 @@ impl ListKey<'_> {
         let from = span.start.item.saturating_add(skip);
         let until = span.end.length.min(from.saturating_add(limit));
         let (mut items, mut bytes) = (ListItems::default(), 0);
-        if from >= until {
+        if from >= until || bytes_max == 0 {
             return Ok(items);
         }
-        let mut first = self.find(rows, span, from)?;
-        while first < until && bytes < bytes_max {
-            let mut chunk = self.read(rows, first)?.items;
+        self.walk(rows, span, from, false, |first, mut chunk| {
             let next = first + chunk.len() as u64;
             let _ = chunk.split_off(index(until - first));
             let chunk = chunk.split_off(index(from.saturating_sub(first)));
             bytes += chunk.bytes();
             items.extend(chunk);
-            first = next;
-        }
+            next < until && bytes < bytes_max
+        })?;
         Ok(items)
     }
 
@@ -90,21 +91,51 @@ impl ListKey<'_> {
         if from >= until {
             return Ok(items);
         }
-        let mut first = self.find(rows, span, until - 1)?;
-        loop {
-            let ChunkRow {
-                previous,
-                items: mut chunk,
-            } = self.read(rows, first)?;
+        self.walk(rows, span, until - 1, true, |first, mut chunk| {
             let _ = chunk.split_off(index(until.saturating_sub(first)));
             let mut chunk = chunk.split_off(index(from.saturating_sub(first)));
             chunk.reverse();
             bytes += chunk.bytes();
             items.extend(chunk);
-            if first <= from || bytes >= bytes_max {
-                return Ok(items);
+            first > from && bytes < bytes_max
+        })?;
+        Ok(items)
+    }
+
+    /// Give `visit` the chunk with this item, and then its neighbours while it returns true.
+    fn walk<R: Rows + ?Sized>(
+        &self,
+        rows: &R,
+        span: ListSpan,
+        mut item: u64,
+        backwards: bool,
+        mut visit: impl FnMut(u64, ListItems) -> bool,
+    ) -> Result<(), RowsError> {
+        let mut chunks = rows.list_chunks(*self, item, backwards);
+        let mut next = match chunks {
+            Some(_) => item,
+            None => self.find(rows, span, item)?,
+        };
+        loop {
+            let found = match &mut chunks {
+                Some(chunks) => chunks.next().transpose()?,
+                None => Some((next, self.read(rows, next)?)),
+            };
+            // An iterator would step over a missing row.
+            let has_item = |(first, chunk): &(u64, ChunkRow)| {
+                (*first..first + chunk.items.len() as u64).contains(&item)
+            };
+            let Some((first, chunk)) = found.filter(has_item) else {
+                return Err(missing(&self.chunk(next)));
+            };
+            let end = first + chunk.items.len() as u64;
+            (item, next) = match backwards {
+                true => (first.saturating_sub(1), chunk.previous),
+                false => (end, end),
+            };
+            if !visit(first, chunk.items) {
+                return Ok(());
             }
-            first = previous;
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Row, RowKey,
-    RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    Answer, BackupRow, Chunks, HeadRow, Kept, Lifetime, ListKey, NodesRow, PoolRow, ProgramRow,
+    Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.
@@ -28,6 +28,11 @@ pub trait Rows {
     /// Whether the store caches a row that was just read.
     fn keeps(&self, _key: &RowKey, _row: &Row) -> bool {
         false
+    }
+    /// The chunks of a list, from the one with this item to the end or to the start. `None` if the store has no faster way
+    /// than to read each row.
+    fn list_chunks(&self, _list: ListKey<'_>, _item: u64, _backwards: bool) -> Option<Chunks<'_>> {
+        None
     }
 }
 
@@ -245,6 +250,10 @@ impl<R: Rows + ?Sized> Rows for &R {
 
     fn keeps(&self, key: &RowKey, row: &Row) -> bool {
         (**self).keeps(key, row)
+    }
+
+    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
+        (**self).list_chunks(list, item, backwards)
     }
 }
 

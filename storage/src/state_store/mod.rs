@@ -3,6 +3,7 @@
 mod apply;
 mod archive;
 mod cache;
+mod chunks;
 mod columns;
 mod commit;
 mod configs;

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
-use rocksdb::{ColumnFamily, ErrorKind};
-use snakepit_machine::{Row, RowKey, Rows, RowsError};
+use rocksdb::{ColumnFamily, ErrorKind, ReadOptions, ReadTier};
+use snakepit_machine::{Chunks, ListKey, Row, RowKey, Rows, RowsError};
 
 use super::cache;
 use super::commit::stored_key;
@@ -46,6 +46,13 @@ impl CachedRows {
 impl Rows for CachedRows {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
         cache::read_shared(self.0.db.cache(), key, || self.0.get(key))
+    }
+
+    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::BlockCache);
+        let missed = Some(&self.0.missed);
+        super::chunks::read((&self.0.db, options), list, item, backwards, missed)
     }
 }
 

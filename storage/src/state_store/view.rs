@@ -7,8 +7,8 @@ use rocksdb::{
     DBIteratorWithThreadMode, Direction, IteratorMode, PrefixRange, ReadOptions, Snapshot,
 };
 use snakepit_machine::{
-    PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow, SessionRow,
-    SubjectRow, ToolRow, VariableRow, glob,
+    Chunks, ListKey, PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow,
+    SessionRow, SubjectRow, ToolRow, VariableRow, glob,
 };
 
 use super::columns;
@@ -292,5 +292,9 @@ impl Rows for StateView<'_> {
         super::rows::read(self.db, key, |family, bytes| {
             self.snapshot.get_pinned_cf(family, bytes)
         })
+    }
+
+    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
+        super::chunks::read(self.reader(), list, item, backwards, None)
     }
 }

@@ -8,6 +8,7 @@ mod deleting;
 mod identity;
 mod jobs;
 mod kill;
+mod lists;
 mod reading;
 mod restore;
 mod stores;

@@ -36,7 +36,8 @@ pub(crate) fn add_values(message: &mut Calls, due: Vec<DueValues>, bytes_max: us
         left = left.saturating_sub(values.encoded_len() + FIELD_BYTES);
         let call = &mut message.calls[due.position];
         if let Some(reads) = due.reads {
-            let sent = values.variables.iter().map(|variable| CallRead {
+            let sent = values.variables.iter().chain(&values.tails);
+            let sent = sent.map(|variable| CallRead {
                 session_id: call.session_id.clone(),
                 name: variable.name.clone(),
                 version: u64::try_from(variable.version).unwrap_or(0),

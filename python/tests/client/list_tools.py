@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 from snakepit import AsyncSession, AsyncTransaction, Session, Transaction, tool
+from snakepit._client import _sent_values
+from snakepit._running import current
 
 
 @tool
@@ -22,6 +25,18 @@ def reply(session: Transaction, keep: int) -> Any:
     (last,) = session.last("chat", 1)
     session.append("chat", last[:2], keep_last=keep)
     return len(session["chat"])
+
+
+@tool
+async def recall(session: AsyncTransaction) -> Any:
+    """The last items, the size of what came with the call, and whether a request was necessary."""
+    invocation: Any = current.get()
+    with mock.patch.object(_sent_values, "FRESH_S", float("inf")):
+        last = await session.last("numbers", 20)
+    session.add("turns")
+    values = invocation.call.values
+    sent = sum(len(variable.value.value) for variable in (*values.variables, *values.tails))
+    return last, sent, invocation.sent.has_requested
 
 
 @tool

@@ -263,3 +263,18 @@ def test_the_events_of_a_list_have_its_items(client: snakepit.Client, session: S
 def test_the_longer_default_of_the_node_is_the_time_to_live(client: snakepit.Client) -> None:
     assert client.create_session(f"s-{uuid.uuid4()}").info().ttl_s == YEAR_S
     assert client.create_session(f"s-{uuid.uuid4()}", ttl_s=600).info().ttl_s == 600
+
+
+def test_an_atomic_tool_gets_only_the_end_of_a_chat_of_any_length(client: snakepit.Client) -> None:
+    costs = []
+    for length in (30, 300):
+        session = client.create_session(f"s-{uuid.uuid4()}")
+        numbers = list(range(1000, 1000 + length))
+        for first in range(0, length, 15):
+            session.extend("numbers", numbers[first : first + 15])
+        # The node learns from the first calls.
+        for _ in range(4):
+            last, *cost = client.call("recall", session).value
+            assert last == numbers[-20:]
+        costs.append(cost)
+    assert costs == [[len("[]") + 20 * len("1000,") - 1, False]] * 2

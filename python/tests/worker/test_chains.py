@@ -143,6 +143,30 @@ def test_only_used_values_are_named(bench: Bench, name: str) -> None:
     assert (commit(result).state, commit(result).whole) == (values.state, False)
 
 
+def with_tail(bench: Bench, items: list[int]) -> wire.SessionValues:
+    bench.store(chat=list(range(10)))
+    values = bench.values("chat")
+    values.tails.append(values.variables.pop())
+    values.tails[0].value.CopyFrom(_encoding.encode(items)[0])
+    return values
+
+
+def test_the_sent_end_of_a_list_serves_only_reads_that_it_covers(bench: Bench) -> None:
+    values = with_tail(bench, [7, 8, 9])
+    result = bench.run(do(["last", "chat", 3], ["last", "chat", 2], ["append", "chat", 10]), values)
+    assert (outcome(result), bench.requests, dict(result.tails)) == ([[7, 8, 9], [8, 9]], 0, {"chat": 3})
+    assert (used(result), seen(result)) == ([("chat", 1)], {"chat": ("id-chat", 1)})
+    for read in ("get", "peek"):
+        result = bench.run(do(["last", "chat", 1], [read, "chat"]), values)
+        assert (outcome(result), dict(result.tails)) == ([[9], list(range(10))], {})
+
+
+def test_no_read_combines_the_sent_end_of_a_list_with_a_later_version(bench: Bench) -> None:
+    values = with_tail(bench, [9])
+    bench.store(chat=[1])
+    assert outcome(bench.run(do(["last", "chat", 1], ["get", "chat"]), values)) == OUTDATED
+
+
 def test_all_reads_use_values(bench: Bench) -> None:
     bench.store(a=1, b=2, c=3, d=[1, 2, 3], e=5, f=6)
     steps = do(

@@ -241,7 +241,9 @@ impl Dispatcher {
                     let names = used.chain(&outcome.result.asked);
                     self.prefetcher
                         .habits
-                        .learn(tool, names.map(String::as_str));
+                        .learn(tool, names.map(String::as_str), |name| {
+                            outcome.result.tails.get(name).copied()
+                        });
                 }
                 Ok(self.response(call_id, started, outcome))
             }

@@ -60,6 +60,7 @@ impl State {
         if worker.is_external() {
             result.used.clear();
             result.asked.clear();
+            result.tails.clear();
         } else if let (Some(_), Some(reads)) = (&call.values, &call.reads) {
             reads.confirm(call.session_id(), &result.used);
         }

@@ -29,7 +29,7 @@ from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.watches import WatchState
-from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._client._scope import DEFAULT, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import AsyncTransaction
@@ -81,7 +81,7 @@ class AsyncSession(AsyncSessionBase):
         caller: str = "",
     ) -> None:
         self._id = session_id
-        self._scope = Scope(session_id, codec or Codec(), metadata, caller)
+        self._scope = Scope(session_id, codec or DEFAULT, metadata, caller)
         self._sender = AsyncSender(transport, timeout_s)
 
     @property

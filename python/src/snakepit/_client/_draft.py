@@ -68,12 +68,12 @@ class Draft:
     """
 
     __slots__ = (
+        "_copies",
         "_has_ended",
         "_scope",
         "_snapshot",
         "_submits",
         "_written",
-        "copies",
         "is_sent",
         "may_submit",
     )
@@ -91,7 +91,8 @@ class Draft:
         self.is_sent = False
         # A node that does not know jobs would commit the changes of an atomic tool without them.
         self.may_submit = True
-        self.copies = _lost_changes.Copies()
+        # Created when a list or a map is handed out.
+        self._copies: _lost_changes.Copies | None = None
 
     @property
     def scope(self) -> Scope:
@@ -190,7 +191,8 @@ class Draft:
         stored = None if variable is None or written.deleted else variable.value
         source = written.value[0] if written.value else stored
         if source is None or len(source.value) <= _lost_changes.VALUE_BYTES_MAX:
-            self.copies.watch(name, copy, partial(self._current, name, variable, written), _place())
+            self._copies = self._copies or _lost_changes.Copies()
+            self._copies.watch(name, copy, partial(self._current, name, variable, written), _place())
 
     def _current(self, name: str, variable: pb.Variable | None, written: Written) -> Any:
         """A new copy of the value with the changes of this transaction."""
@@ -277,7 +279,8 @@ class Draft:
         change.at = _place()
         change.deleted |= self._written.get(name, _NOTHING).deleted
         self._written[name] = change
-        self.copies.forget(name)
+        if self._copies is not None:
+            self._copies.forget(name)
 
     def submit(self, tool: str, arguments: Mapping[str, Any], options: JobOptions) -> jobs.Address:
         """Keep a job, which exists after the commit."""
@@ -310,6 +313,11 @@ class Draft:
                 hint="use it after the transaction, or submit the next step with when_ended",
             )
         self._snapshot.before_other_request()
+
+    def warn_of_lost_changes(self) -> None:
+        """Report the lists and maps that the program has changed, but not written."""
+        if self._copies is not None:
+            self._copies.warn()
 
     def changes(self) -> list[tuple[str, Written]]:
         """The changes by name."""

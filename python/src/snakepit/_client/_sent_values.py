@@ -12,6 +12,7 @@ from snakepit._proto.worker_v1_pb2 import Call
 # The limit of `Result.asked`.
 _ASKED_MAX: Final = 64
 _NAME_CHARS_MAX: Final = 256
+_COUNT_MAX: Final = 2**32 - 1
 # A tool that reads later asks its node. So slow work before its reads does not make conflicts more likely.
 FRESH_S = 0.05
 
@@ -38,8 +39,10 @@ class Sent:
         "has_requested",
         "is_void",
         "state",
+        "tails",
         "used",
         "variables",
+        "wholes",
     )
 
     def __init__(self, call: Call, changes: Mapping[str, Uncommitted | None]) -> None:
@@ -61,6 +64,9 @@ class Sent:
         self.used: dict[str, pb.Variable | None] = {}
         self.chained: list[str] = []
         self.asked: dict[str, None] = {}
+        # How many last items the tool has wanted of each list, and the names that it has read in another way.
+        self.tails: dict[str, int] = {}
+        self.wholes: set[str] = set()
 
     @property
     def reader(self) -> tuple[str, str]:
@@ -84,6 +90,12 @@ class Sent:
             and not any(variable is not None and variable.id == name for variable in self.variables.values())
         )
 
+    def tail(self, name: str) -> pb.Variable | None:
+        """A list with only its last items, if the node has sent it and the tool may use it."""
+        if name in self.changes or not self.is_usable():
+            return None
+        return next((tail for tail in self._call.values.tails if tail.name == name), None)
+
     def change(self, name: str) -> Uncommitted | None:
         """The result of a name in `changes`. None if it is not known, or if this call may not see it."""
         change = self.changes[name]
@@ -102,6 +114,11 @@ class Sent:
         self.chained.append(name)
         self.used[name] = change.variable
         return True
+
+    def note_tail(self, name: str, count: int) -> None:
+        """Note a read of the last items of a list, so that the node can send these with later calls."""
+        if len(self.tails) < _ASKED_MAX and _is_name(name):
+            self.tails[name] = max(self.tails.get(name, 0), min(count, _COUNT_MAX))
 
     def note_asked(self, name: str) -> None:
         """Note a name that needs a request, so that the node can send it with later calls."""

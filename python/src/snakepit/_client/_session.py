@@ -30,7 +30,7 @@ from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, Named
 from snakepit._client._ops.watches import WatchState
 from snakepit._client._optimization import Optimization
 from snakepit._client._programs import Programs
-from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
+from snakepit._client._scope import DEFAULT, Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import Transaction
@@ -78,7 +78,7 @@ class Session(SessionBase):
         caller: str = "",
     ) -> None:
         self._id = session_id
-        self._scope = Scope(session_id, codec or Codec(), metadata, caller)
+        self._scope = Scope(session_id, codec or DEFAULT, metadata, caller)
         self._sender = Sender(transport, timeout_s)
 
     @property

@@ -39,7 +39,7 @@ class Snapshot:
         self._sent = sent
         # The variables as they were read. None: there was none.
         self._seen: dict[str, pb.Variable | None] = {}
-        # Those of them that have only an id and a version, because only their last items were read.
+        # Those of them of which only the id and the version count, because only their last items were read.
         self._tails: set[str] = set()
         # A state of the session in which all of them were as they were read, if one is known.
         self._state: pb.SessionState | None = None
@@ -62,14 +62,27 @@ class Snapshot:
 
     def is_at_hand(self, name: str) -> bool:
         """Read a variable with its whole value, unless that needs a request."""
+        sent, seen = self._sent, self._seen
+        if sent is not None:
+            sent.wholes.add(name)
+            # Nearly all reads of atomic tools are first reads of sent values, so `_take` has this shortcut.
+            is_new = name not in seen and name not in sent.used and len(seen) + len(sent.used) < _SEEN_MAX
+            if is_new and name in sent.variables and not (sent.changes or self._whole) and sent.is_usable():
+                self._state = sent.state
+                # The node sends only whole values.
+                seen[name] = sent.used[name] = sent.variables[name]
+                return True
         if not self._knows(name) and not self._take((name,)):
             return False
-        variable = self._seen.get(name)
+        variable = seen.get(name)
         return variable is None or not variable.unsent_items
 
     def load(self, names: Iterable[str]) -> Steps[None]:
         """Read variables that were not read yet."""
-        missing = [name for name in dict.fromkeys(names) if not self._knows(name)]
+        names = dict.fromkeys(names)
+        if self._sent is not None:
+            self._sent.wholes.update(names)
+        missing = [name for name in names if not self._knows(name)]
         if not missing or self._take(missing):
             return
         self._ask(missing)
@@ -95,6 +108,8 @@ class Snapshot:
         """The same. But if the variable was not read before, it need not stay as it is."""
         if self._whole or name in self._seen:
             return (yield from self.variable(name))
+        if self._sent is not None:
+            self._sent.wholes.add(name)
         # A tool that peeks again may be waiting for a change.
         if self._sent is not None and name not in self._sent.used and self._use(self._sent, (name,)):
             return self._sent.used[name]
@@ -105,19 +120,24 @@ class Snapshot:
     def last(self, name: str, count: int) -> Steps[list[Any]]:
         """The last items of a list. Raises Invalid if the variable has another value."""
         decode = self._scope.codec.decode
+        if self._sent is not None:
+            self._sent.note_tail(name, count)
         if not self._knows(name) and not self._take((name,)) and len(self._seen) < _SEEN_MAX:
+            if (items := self._take_tail(name, count)) is not None:
+                return items
             self._ask((name,))
             tail = yield from self._tail(name, count)
             if tail is not None and tail.id:
                 yield from self._note_tail(name, tail)
-                return [decode(item) for item in tail.items]
-        yield from self.load((name,))
+                return lists.decode(tail.items)
+        if not self._knows(name):
+            yield from self.load((name,))
         variable = self._seen.get(name)
         if variable is None:
             return []
         if lists.is_unsent(variable):
             steps = lists.last_of(self._scope, variable, min(count, variable.unsent_items))
-            return [decode(item) for item in (yield from self._of_its_version(name, steps))]
+            return lists.decode((yield from self._of_its_version(name, steps)))
         value = decode(variable.value, variable.binary_value or None)
         if not isinstance(value, list):
             raise Invalid(f"variable {name} is not a list", hint="read it with get")
@@ -180,6 +200,19 @@ class Snapshot:
         for name in names:
             self._seen[name] = sent.used[name]
         return True
+
+    def _take_tail(self, name: str, count: int) -> list[Any] | None:
+        """The last items of a list, if enough of them were sent."""
+        sent = self._sent
+        if sent is None or (tail := sent.tail(name)) is None:
+            return None
+        items: list[Any] = self._scope.codec.decode(tail.value)
+        if len(items) < count:
+            return None
+        self._state = sent.state
+        self._seen[name] = sent.used[name] = tail
+        self._tails.add(name)
+        return items[-count:]
 
     def _use(self, sent: Sent, names: Collection[str]) -> bool:
         if not sent.is_usable() or len(sent.used) + len(names) > _SEEN_MAX:

@@ -36,7 +36,7 @@ def add_changes(result: Result, draft: Draft, invocation: Invocation, bytes_max:
     """End a transaction, and add its changes to the result. Raises Conflict if it is outdated."""
     request = draft.request()
     if result.success:
-        draft.copies.warn()
+        draft.warn_of_lost_changes()
     if request is None or not result.success:
         return
     for submit in request.submits:
@@ -61,10 +61,13 @@ def add_reads(result: Result, draft: Draft, sent: Sent, bytes_max: int) -> Resul
         add(name=name, version=0 if variable is None else variable.version)
     if sent.asked:
         result.asked.extend(list(sent.asked))
+    if sent.tails:
+        result.tails.update({name: n for name, n in sent.tails.copy().items() if name not in sent.wholes})
     limit = bytes_max - FRAME_BYTES // 2
     if result.ByteSize() <= limit:
         return result
     result.ClearField("asked")
+    result.ClearField("tails")
     if (size := result.ByteSize()) <= limit:
         return result
     draft.is_outdated |= bool(sent.chained)

@@ -7,7 +7,7 @@ use snakepit_machine::{
 };
 use snakepit_storage::{StateStore, StateView};
 
-use super::habits::Wanted;
+use super::habits::{Tails, Wanted};
 use crate::failure::Failure;
 use crate::replica::Replica;
 
@@ -17,6 +17,8 @@ const BYTES_MAX: u64 = 64 << 10;
 const SMALL_SESSION_MAX: u64 = 32;
 /// Maximum number of items of a list that is sent. Each item is a row, and the tool may need only the last ones.
 const ITEMS_MAX: u64 = 64;
+/// The same for a tool that is known to read so many of the last items.
+const TAIL_ITEMS_MAX: u64 = 256;
 
 /// A variable with the items of its list, if these have rows of their own.
 #[derive(Debug)]
@@ -29,7 +31,10 @@ pub(super) struct WholeVariable {
 pub(super) struct Moment {
     pub(super) session: Arc<SessionRow>,
     pub(super) variables: Vec<WholeVariable>,
+    /// Lists with only their last items.
+    pub(super) tails: Vec<WholeVariable>,
     pub(super) missing: Vec<String>,
+    wanted_tails: Tails,
     bytes: u64,
 }
 
@@ -37,7 +42,7 @@ impl Moment {
     /// Reads the rows of this node. `None` if the session cannot be read: then the tool asks, and gets the error.
     pub(super) async fn take(replica: &Replica, session_id: &str, wanted: Wanted) -> Option<Self> {
         let names = || wanted.names.iter().map(String::as_str);
-        if let Some(moment) = Self::in_memory(&replica.state, session_id, names())
+        if let Some(moment) = Self::in_memory(&replica.state, session_id, names(), &wanted.tails)
             && !(wanted.is_unsure && moment.could_be_complete())
         {
             return Some(moment);
@@ -50,7 +55,8 @@ impl Moment {
 
     /// Whether the session has other variables, and is small enough to send them too.
     fn could_be_complete(&self) -> bool {
-        (self.variables.len() as u64 + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
+        let known = (self.variables.len() + self.tails.len()) as u64;
+        (known + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
     }
 
     /// The same variables as they are now, without waiting for the disk. `None` if that is not possible.
@@ -58,9 +64,10 @@ impl Moment {
         if self.is_current(&state.cached_rows()) {
             return Some(self);
         }
-        let existing = self.variables.iter().map(|variable| &variable.row.name);
+        let existing = self.variables.iter().chain(&self.tails);
+        let existing = existing.map(|variable| &variable.row.name);
         let names = existing.chain(&self.missing).map(String::as_str);
-        Self::in_memory(state, &self.session.id, names).map(Arc::new)
+        Self::in_memory(state, &self.session.id, names, &self.wanted_tails).map(Arc::new)
     }
 
     /// Each change of a session raises its revision, in the same write.
@@ -74,10 +81,11 @@ impl Moment {
         state: &StateStore,
         session_id: &str,
         names: impl Iterator<Item = &'a str> + Clone,
+        tails: &Tails,
     ) -> Option<Self> {
         let rows = state.cached_rows();
         for _ in 0..3 {
-            let moment = Self::read(&rows, session_id, names.clone()).ok()??;
+            let moment = Self::read(&rows, session_id, names.clone(), tails).ok()??;
             if moment.is_current(&rows) {
                 return Some(moment);
             }
@@ -91,7 +99,7 @@ impl Moment {
         wanted: &Wanted,
     ) -> Result<Option<Self>, Failure> {
         let names = wanted.names.iter().map(String::as_str);
-        let Some(mut moment) = Self::read(view, session_id, names)? else {
+        let Some(mut moment) = Self::read(view, session_id, names, &wanted.tails)? else {
             return Ok(None);
         };
         if wanted.is_unsure && moment.could_be_complete() {
@@ -109,6 +117,7 @@ impl Moment {
         rows: &impl Rows,
         session_id: &str,
         names: impl Iterator<Item = &'a str>,
+        tails: &Tails,
     ) -> Result<Option<Self>, Failure> {
         let is_usable = |session: &Arc<SessionRow>| incomplete::import_id(session).is_none();
         let Some(session) = rows.session(session_id)?.filter(is_usable) else {
@@ -117,7 +126,9 @@ impl Moment {
         let mut moment = Self {
             session,
             variables: Vec::new(),
+            tails: Vec::new(),
             missing: Vec::new(),
+            wanted_tails: tails.clone(),
             bytes: 0,
         };
         for name in names {
@@ -134,23 +145,36 @@ impl Moment {
     /// Adds a variable, if it fits.
     fn add(&mut self, rows: &impl Rows, row: Arc<VariableRow>) -> Result<(), Failure> {
         let left = BYTES_MAX - self.bytes;
-        let items = match row.value.list_span() {
-            Some(span) if span.length() > ITEMS_MAX || span.is_larger_than(left) => return Ok(()),
-            Some(span) => {
-                let key = ListKey {
-                    session_id: &self.session.id,
-                    name: &row.name,
-                };
-                Some(key.items(rows, span, 0, u64::MAX, left + 1)?)
+        let key = ListKey {
+            session_id: &self.session.id,
+            name: &row.name,
+        };
+        let tail = self.wanted_tails.get(&row.name).copied().map(u64::from);
+        let tail = tail.filter(|count| *count <= TAIL_ITEMS_MAX);
+        let mut is_whole = true;
+        let items = match (row.value.list_span(), tail) {
+            (Some(span), Some(count)) => {
+                is_whole = span.length() <= count;
+                let skip = span.length().saturating_sub(count);
+                Some(key.items(rows, span, skip, count, left + 1)?)
             }
-            None => None,
+            (Some(span), _) if span.length() > ITEMS_MAX || span.is_larger_than(left) => {
+                return Ok(());
+            }
+            (Some(span), _) => Some(key.items(rows, span, 0, u64::MAX, left + 1)?),
+            (None, _) => None,
         };
         let bytes = items
             .as_ref()
             .map_or(row.value.size_bytes(), ListItems::bytes);
         if bytes <= left {
             self.bytes += bytes;
-            self.variables.push(WholeVariable { row, items });
+            let sent = if is_whole {
+                &mut self.variables
+            } else {
+                &mut self.tails
+            };
+            sent.push(WholeVariable { row, items });
         }
         Ok(())
     }

@@ -59,9 +59,14 @@ impl ValueSource for SentValues {
             left = rest.unwrap_or(left);
             rest.is_some()
         };
-        let variables = moment.variables.iter();
-        let allowed = variables.filter_map(|variable| self.show(&moment, variable).ok());
-        let variables: Vec<_> = allowed.filter(|shown| fits(shown.encoded_len())).collect();
+        let [variables, tails] = [&moment.variables, &moment.tails].map(|variables| {
+            let allowed = variables
+                .iter()
+                .filter_map(|variable| self.show(&moment, variable).ok());
+            allowed
+                .filter(|shown| fits(shown.encoded_len()))
+                .collect::<Vec<_>>()
+        });
         let missing = moment.missing.iter().filter(|name| fits(name.len()));
         let session = &moment.session;
         Some(SessionValues {
@@ -69,6 +74,7 @@ impl ValueSource for SentValues {
             complete: variables.len() as u64 == session.variables,
             missing: missing.cloned().collect(),
             variables,
+            tails,
         })
     }
 }

@@ -43,7 +43,7 @@ class Attempts:
 def commit(draft: Draft) -> Steps[None]:
     """Write all changes of a transaction, or raise Conflict."""
     request = draft.request()
-    draft.copies.warn()
+    draft.warn_of_lost_changes()
     if request is not None:
         draft.is_sent = True
         try:
@@ -101,7 +101,7 @@ def last(scope: Scope, name: str, count: int) -> Steps[list[Any]]:
             if not attempts:
                 raise
         else:
-            return [scope.decode(item, b"") for item in tail.items]
+            return lists.decode(tail.items)
     return []
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
@@ -35,9 +35,18 @@ def complete(scope: Scope, variable: pb.Variable) -> Steps[pb.Variable]:
     """Give the variable its value, if a node has left it out. Returns the same object."""
     if is_unsent(variable):
         items = yield from last_of(scope, variable, variable.unsent_items)
-        text = b"[%b]" % b",".join(item.value for item in items)
-        variable.value.CopyFrom(AnyMessage(type_url=f"{_encoding.URL_PREFIX}list", value=text))
+        variable.value.CopyFrom(AnyMessage(type_url=f"{_encoding.URL_PREFIX}list", value=_joined(items)))
     return variable
+
+
+def decode(items: list[AnyMessage]) -> list[Any]:
+    """The values of items. One text for all of them takes much less time than one for each."""
+    values: list[Any] = _encoding.decode_json(_joined(items))
+    return values
+
+
+def _joined(items: list[AnyMessage]) -> bytes:
+    return b"[%b]" % b",".join([item.value for item in items])
 
 
 def last_of(scope: Scope, variable: pb.Variable, count: int) -> Steps[list[AnyMessage]]:
@@ -52,7 +61,7 @@ def tail(scope: Scope, name: str, count: int) -> Steps[Tail]:
     request = _request(scope, name, count)
     first: sessions.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda part: part)
     count = min(count, first.length)
-    newest = list(first.items)
+    newest = first.items[:]
     if len(newest) >= count:
         return Tail(first.variable_id, first.version, newest[:count][::-1])
     request = _request(scope, first.variable_id or name, count)

@@ -45,6 +45,7 @@ mod reasons;
 mod selection;
 mod settings;
 mod settings_struct;
+mod starvation;
 mod state;
 mod status;
 mod stop;

@@ -204,7 +204,11 @@ impl Pools {
 
     /// State and counters of each pool on this node.
     pub fn stats(&self) -> Vec<cluster::Pool> {
-        self.all().iter().map(|pool| stats(pool)).collect()
+        let explained = |pool: &Arc<Pool>| cluster::Pool {
+            starvation: self.starvation_of(pool),
+            ..stats(pool)
+        };
+        self.all().iter().map(explained).collect()
     }
 
     /// Wait until each pool has a ready worker. Never returns if an adapter does not load: use a timeout, and

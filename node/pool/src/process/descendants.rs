@@ -20,7 +20,10 @@ struct Stat {
 
 impl Stat {
     fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        Self::parse(pid, &fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    }
+
+    fn parse(pid: i32, stat: &str) -> Option<Self> {
         // The process name is in parentheses and may contain any character. The state, parent and group follow.
         let (_, fields) = stat.rsplit_once(')')?;
         let mut fields = fields.split_whitespace();
@@ -59,6 +62,24 @@ pub(crate) fn children(pid: Pid) -> Vec<Pid> {
 /// Whether a process sleeps or has ended. One that only waits for a processor or a disk is not idle.
 pub(crate) fn is_idle(pid: Pid) -> bool {
     Stat::read(pid.as_raw_pid()).is_none_or(|stat| stat.is_idle)
+}
+
+/// The ids of a process and its descendants, if all their threads are idle.
+pub(crate) fn sleeping_tree(root: u32) -> Option<Vec<u32>> {
+    let (mut tree, mut pending) = (Vec::new(), vec![Pid::from_raw(root.cast_signed())?]);
+    while let Some(pid) = pending.pop() {
+        let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).ok()?;
+        let texts = threads
+            .flatten()
+            .filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
+        let mut stats = texts.filter_map(|text| Stat::parse(pid.as_raw_pid(), &text));
+        if stats.any(|stat| !stat.is_idle) {
+            return None;
+        }
+        tree.push(pid.as_raw_pid().cast_unsigned());
+        pending.extend(children(pid));
+    }
+    Some(tree)
 }
 
 /// Whether this process started the given process, directly or indirectly. If a process in between has ended,

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::worker::Progress;
 
 use crate::error::CallError;
@@ -101,6 +102,17 @@ impl State {
         }
         tools.sort_unstable();
         tools
+    }
+
+    /// If jobs have all the slots that they may use: the tools, each with its `running_max`.
+    pub(crate) fn tools_without_job_slots(&self) -> Vec<(String, u32)> {
+        if self.has_slot_for_job() {
+            return Vec::new();
+        }
+        let limit = |spec: &ToolSpec| spec.durable.unwrap_or_default().running_max;
+        self.specs()
+            .map(|spec| (spec.name.clone(), limit(spec)))
+            .collect()
     }
 
     fn shares_of(&self, ticket: &Ticket) -> u32 {

@@ -41,7 +41,8 @@ use self::jobs::Credit;
 use self::quarantine::Quarantine;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
-use crate::settings::PoolSettings;
+use crate::settings::{Concurrency, PoolSettings};
+use crate::starvation::Starvation;
 use crate::stream::connection::WorkerKey;
 
 /// The key of a call, unique on this node. Later calls have higher keys.
@@ -109,6 +110,7 @@ pub(crate) struct State {
     /// When the heartbeats of the workers were last checked.
     heartbeats_checked_at: Option<Instant>,
     draining: bool,
+    pub(crate) starvation: Starvation,
     /// What must follow the latest changes, without the lock.
     pub(crate) effects: Effects,
 }
@@ -141,6 +143,15 @@ impl State {
     pub(crate) fn queued(&self) -> usize {
         let bound: usize = self.bound.values().map(BTreeMap::len).sum();
         bound + self.waiting.len() - self.waiting_jobs
+    }
+
+    /// Whether calls wait that more slots or threads would let start. Tools that ask for one thread get no more.
+    pub(crate) fn calls_lack_slots(&self) -> bool {
+        let has_threads = self.settings.concurrency == Concurrency::Thread;
+        let bound = self.bound.values().flat_map(BTreeMap::values);
+        let mut calls = self.waiting.values().chain(bound).filter(|it| !it.is_job());
+        let is_confined = |tool| has_threads && self.ready().any(|it| it.is_single_thread(tool));
+        calls.any(|ticket| !is_confined(ticket.call.tool()))
     }
 
     pub(crate) fn running(&self) -> usize {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, Pool, Worker};
 use snakepit_evidence::format::human_ms;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
-use snakepit_machine::wording::is_kill_by_node;
+use snakepit_machine::wording::{is_kill_by_node, split_hint};
 use tokio::time::{Instant, sleep};
 
 /// Origin of a pool that `snakepit pool add` created. Other pools come from a node's settings file, or from a process
@@ -114,6 +114,19 @@ fn merge(pools: Vec<Pool>) -> Result<Vec<PoolStatus>> {
 }
 
 impl PoolStatus {
+    /// The problem and its remedy, if work waits for slots on some nodes although their workers are mostly idle.
+    pub fn starvation(&self) -> Option<(String, &str)> {
+        let starved = self.nodes.iter().filter(|pool| !pool.starvation.is_empty());
+        let (problem, hint) = split_hint(&starved.clone().next()?.starvation);
+        let nodes: Vec<_> = starved
+            .map(|pool| format!("node {}", pool.node_id))
+            .collect();
+        Some((
+            format!("{}: {problem}", nodes.join(", ")),
+            hint.unwrap_or_default(),
+        ))
+    }
+
     /// Add up a number over all nodes.
     pub fn sum(&self, number: impl Fn(&Pool) -> u32) -> u64 {
         self.nodes.iter().map(|pool| u64::from(number(pool))).sum()

@@ -295,6 +295,9 @@ fn check_pool(checks: &mut Checks, pool: &PoolStatus) {
     let name = &pool.name;
     let remedy = format!("check `snakepit pool show {name}` and `snakepit worker ls --wide`");
     checks.add(&format!("pool {name}"), verdict, found, remedy);
+    if let Some((problem, hint)) = pool.starvation() {
+        checks.warn(&format!("slots {name}"), problem, hint);
+    }
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ mod lost_calls;
 mod optional_arguments;
 mod placement;
 mod response;
+mod starvation;
 mod streams;
 
 use std::sync::Arc;
@@ -209,6 +210,8 @@ impl Router {
     pub(crate) fn start(&self, stop: &CancellationToken) {
         tokio::spawn(self.cluster_pools.clone().run_pool_updates(stop.clone()));
         tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
+        let starvation = starvation::watch(self.replica.clone(), self.cluster_pools.pools.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(starvation));
         let lost_calls = LostCalls {
             replica: self.replica.clone(),
             peers: self.peers.clone(),

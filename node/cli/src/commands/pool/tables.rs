@@ -9,7 +9,7 @@ use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, print_note};
-use crate::{Context, Result};
+use crate::{Context, Result, note};
 
 const POOLS: &[Column<PoolStatus>] = &[
     ("pool", "name", |p| Cell::text(&p.name)),
@@ -95,6 +95,7 @@ const NODES: &[Column<Pool>] = &[
     ("", "problem_log", |p| Cell::text(&p.problem_log)),
     ("", "starting_ms", |p| Cell::json(p.starting_ms)),
     ("", "tools", |p| Cell::json(p.tools.clone())),
+    ("", "starvation", |p| Cell::text(&p.starvation)),
 ];
 
 /// Titles of the columns that `show` shows.
@@ -210,5 +211,11 @@ pub(super) async fn stats(context: &Context, name: Option<&str>) -> Result {
     }
     // Nodes that do not run a pool have no statistics of it.
     let nodes = pools.iter().flat_map(|pool| &pool.nodes);
-    context.table_of(&STATISTICS, NODES, nodes.filter(|pool| pool.placed))
+    context.table_of(&STATISTICS, NODES, nodes.filter(|pool| pool.placed))?;
+    for pool in &pools {
+        if let Some((problem, hint)) = pool.starvation() {
+            note!("warning: pool {}, {problem}\nhint: {hint}", pool.name);
+        }
+    }
+    Ok(())
 }

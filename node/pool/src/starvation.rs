@@ -12,38 +12,8 @@ use crate::settings::{Concurrency, PoolSettings, SLOTS_MAX};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval while no pool is suspected.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-/// So many of the last 32 samples must show waiting work beside a sleeping worker. This takes more than five seconds.
-const IDLE_SAMPLES_MIN: u32 = 22;
-const LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// The default of projects.
 const SLOTS_SUGGESTED: u32 = 100;
-
-/// The latest samples of a pool.
-#[derive(Default)]
-pub(crate) struct Starvation {
-    /// One bit for each sample, the newest one last.
-    idle: u32,
-    /// The workers that have work are sampled in turn.
-    turn: usize,
-    logged_at: Option<Instant>,
-}
-
-impl Starvation {
-    pub(crate) fn is_starved(&self) -> bool {
-        self.idle.count_ones() >= IDLE_SAMPLES_MIN
-    }
-
-    /// Returns whether to log the problem.
-    fn record(&mut self, is_idle: bool, now: Instant) -> bool {
-        self.idle = (self.idle << 1) | u32::from(is_idle);
-        self.turn = self.turn.wrapping_add(1);
-        let is_due = self.is_starved() && self.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL);
-        if is_due {
-            self.logged_at = Some(now);
-        }
-        is_due
-    }
-}
 
 impl Pools {
     /// Sample each pool, and return the time until the next call. This reads files. `jobs_wait` gets a tool and its
@@ -138,28 +108,6 @@ fn remedy(settings: &PoolSettings, is_of_cluster: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_lasting_starvation_is_reported_and_rarely_logged() {
-        let (mut starvation, mut now) = (Starvation::default(), Instant::now());
-        // Of each `period` samples, the first `idle` ones show the problem.
-        let mut run = |samples: u32, idle, period| {
-            let logs = (0..samples).filter(|sample| {
-                now += SAMPLE_INTERVAL;
-                starvation.record(sample % period < idle, now)
-            });
-            (logs.count(), starvation.is_starved())
-        };
-        assert_eq!(run(640, 20, 64), (0, false), "bursts of five seconds");
-        assert_eq!(
-            run(640, 1, 2),
-            (0, false),
-            "workers that compute half the time"
-        );
-        assert_eq!(run(2_000, 9, 10), (1, true));
-        assert_eq!(run(1_000, 1, 1), (1, true));
-        assert_eq!(run(12, 0, 1), (0, false));
-    }
 
     #[test]
     fn the_remedy_fits_the_origin_and_the_settings() {

@@ -65,7 +65,7 @@ pub use limits::{
     SEALED_EXTRA_BYTES, SEALED_PREFIX, SEEN_MAX, USER_NAME_BYTES_MAX, USER_ROLES_MAX,
     USER_SESSIONS_MAX, USERS_MAX, WORKER_ID_BYTES_MAX,
 };
-pub use list::{Chunks, ListKey};
+pub use list::ListKey;
 pub use list_items::ListItems;
 pub use memory::MemoryRows;
 pub use origin::Origin;
@@ -77,7 +77,7 @@ pub use row::{
     RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
     VariableRow,
 };
-pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
+pub use rows::{Chunks, Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{

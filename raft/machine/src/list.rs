@@ -17,9 +17,6 @@ const CHUNK_BYTES: u64 = 16 << 10;
 const DROP_CHUNKS_MAX: usize = 64;
 pub(crate) const DROP_BYTES_MAX: u64 = 1 << 20;
 
-/// Chunks of a list, each with the index of its first item.
-pub type Chunks<'a> = Box<dyn Iterator<Item = Result<(u64, ChunkRow), RowsError>> + 'a>;
-
 /// The rows of one list.
 #[derive(Clone, Copy, Debug)]
 pub struct ListKey<'a> {
@@ -111,7 +108,7 @@ impl ListKey<'_> {
         backwards: bool,
         mut visit: impl FnMut(u64, ListItems) -> bool,
     ) -> Result<(), RowsError> {
-        let mut chunks = rows.list_chunks(*self, item, backwards);
+        let mut chunks = rows.list_chunks(&self.chunk(item), backwards);
         let mut next = match chunks {
             Some(_) => item,
             None => self.find(rows, span, item)?,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, Chunks, HeadRow, Kept, Lifetime, ListKey, NodesRow, PoolRow, ProgramRow,
-    Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    Answer, BackupRow, ChunkRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Row,
+    RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.
@@ -18,6 +18,9 @@ pub struct RowsError {
     pub reason: String,
 }
 
+/// Chunks of a list, each with the index of its first item.
+pub type Chunks<'a> = Box<dyn Iterator<Item = Result<(u64, ChunkRow), RowsError>> + 'a>;
+
 /// Read access to rows: in RocksDB on a node, in a map in tests and simulations.
 pub trait Rows {
     /// Read one row.
@@ -29,9 +32,9 @@ pub trait Rows {
     fn keeps(&self, _key: &RowKey, _row: &Row) -> bool {
         false
     }
-    /// The chunks of a list, from the one with this item to the end or to the start. `None` if the store has no faster way
-    /// than to read each row.
-    fn list_chunks(&self, _list: ListKey<'_>, _item: u64, _backwards: bool) -> Option<Chunks<'_>> {
+    /// The chunks of a list, to its end or to its start. The first has the item that `key`, a [`RowKey::Chunk`], names.
+    /// `None` if the store has no faster way than to read each row.
+    fn list_chunks(&self, _key: &RowKey, _backwards: bool) -> Option<Chunks<'_>> {
         None
     }
 }
@@ -252,8 +255,8 @@ impl<R: Rows + ?Sized> Rows for &R {
         (**self).keeps(key, row)
     }
 
-    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
-        (**self).list_chunks(list, item, backwards)
+    fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
+        (**self).list_chunks(key, backwards)
     }
 }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io;
 
 use rocksdb::{DBRawIterator, ErrorKind, PrefixRange, ReadOptions};
-use snakepit_machine::{ChunkRow, Chunks, ListKey, Row, RowKey, RowsError};
+use snakepit_machine::{ChunkRow, Chunks, Row, RowKey, RowsError};
 
 use super::db::StateDb;
 use crate::codec::{self, keys};
@@ -13,12 +13,11 @@ use crate::error::{damaged, rocksdb_error};
 /// See [`snakepit_machine::Rows::list_chunks`]. `missed` is set if `options` forbid a necessary read from the disk.
 pub(super) fn read<'a>(
     (db, mut options): (&'a StateDb, ReadOptions),
-    list: ListKey<'_>,
-    item: u64,
+    key: &RowKey,
     backwards: bool,
     missed: Option<&'a Cell<bool>>,
 ) -> Option<Chunks<'a>> {
-    let key = RowKey::Chunk(list.session_id.to_owned(), list.name.to_owned(), item);
+    let key = key.clone();
     let (column, start) = keys::row_key(&key).ok()?;
     // The key of a chunk ends with the index of its first item.
     options.set_iterate_range(PrefixRange(&start[..start.len() - size_of::<u64>()]));

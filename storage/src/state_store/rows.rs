@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use rocksdb::{ColumnFamily, ErrorKind, ReadOptions, ReadTier};
-use snakepit_machine::{Chunks, ListKey, Row, RowKey, Rows, RowsError};
+use snakepit_machine::{Chunks, Row, RowKey, Rows, RowsError};
 
 use super::cache;
 use super::commit::stored_key;
@@ -48,11 +48,11 @@ impl Rows for CachedRows {
         cache::read_shared(self.0.db.cache(), key, || self.0.get(key))
     }
 
-    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
+    fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::BlockCache);
         let missed = Some(&self.0.missed);
-        super::chunks::read((&self.0.db, options), list, item, backwards, missed)
+        super::chunks::read((&self.0.db, options), key, backwards, missed)
     }
 }
 

@@ -7,8 +7,8 @@ use rocksdb::{
     DBIteratorWithThreadMode, Direction, IteratorMode, PrefixRange, ReadOptions, Snapshot,
 };
 use snakepit_machine::{
-    Chunks, ListKey, PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow,
-    SessionRow, SubjectRow, ToolRow, VariableRow, glob,
+    Chunks, PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow, SessionRow,
+    SubjectRow, ToolRow, VariableRow, glob,
 };
 
 use super::columns;
@@ -294,7 +294,7 @@ impl Rows for StateView<'_> {
         })
     }
 
-    fn list_chunks(&self, list: ListKey<'_>, item: u64, backwards: bool) -> Option<Chunks<'_>> {
-        super::chunks::read(self.reader(), list, item, backwards, None)
+    fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
+        super::chunks::read(self.reader(), key, backwards, None)
     }
 }

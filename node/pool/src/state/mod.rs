@@ -24,6 +24,7 @@ mod jobs;
 pub(crate) mod model;
 mod quarantine;
 mod results;
+mod starvation;
 mod ticket;
 mod worker;
 mod workers;
@@ -39,10 +40,10 @@ use self::circuit::Circuits;
 pub(crate) use self::effects::Effects;
 use self::jobs::Credit;
 use self::quarantine::Quarantine;
+use self::starvation::Starvation;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
 use crate::settings::{Concurrency, PoolSettings};
-use crate::starvation::Starvation;
 use crate::stream::connection::WorkerKey;
 
 /// The key of a call, unique on this node. Later calls have higher keys.

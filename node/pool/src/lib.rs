@@ -47,6 +47,7 @@ mod selection;
 mod settings;
 mod settings_struct;
 mod standby;
+mod starvation;
 mod state;
 mod status;
 mod stop;

@@ -82,7 +82,7 @@ pub use row::{
     RowKey, RowPrefix, SegmentRow, SessionConfig, SessionRow, SubjectRow, ToolRow, UserRow,
     VariableRow,
 };
-pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
+pub use rows::{Chunks, Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release,
-    ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release, ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow, ChunkRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.
@@ -18,6 +17,9 @@ pub struct RowsError {
     pub reason: String,
 }
 
+/// Chunks of a list, each with the index of its first item.
+pub type Chunks<'a> = Box<dyn Iterator<Item = Result<(u64, ChunkRow), RowsError>> + 'a>;
+
 /// Read access to rows: in RocksDB on a node, in a map in tests and simulations.
 pub trait Rows {
     /// Read one row.
@@ -28,6 +30,11 @@ pub trait Rows {
     /// Whether the store caches a row that was just read.
     fn keeps(&self, _key: &RowKey, _row: &Row) -> bool {
         false
+    }
+    /// The chunks of a list, to its end or to its start. The first has the item that `key`, a [`RowKey::Chunk`], names.
+    /// `None` if the store has no faster way than to read each row.
+    fn list_chunks(&self, _key: &RowKey, _backwards: bool) -> Option<Chunks<'_>> {
+        None
     }
 }
 
@@ -262,6 +269,10 @@ impl<R: Rows + ?Sized> Rows for &R {
 
     fn keeps(&self, key: &RowKey, row: &Row) -> bool {
         (**self).keeps(key, row)
+    }
+
+    fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
+        (**self).list_chunks(key, backwards)
     }
 }
 

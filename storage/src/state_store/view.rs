@@ -7,7 +7,7 @@ use rocksdb::{
     DBIteratorWithThreadMode, Direction, IteratorMode, PrefixRange, ReadOptions, Snapshot,
 };
 use snakepit_machine::{
-    PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow, SessionRow,
+    Chunks, PoolRow, ProgramRow, Row, RowKey, RowPrefix, Rows, RowsError, SegmentRow, SessionRow,
     SubjectRow, ToolRow, VariableRow, glob,
 };
 
@@ -293,5 +293,9 @@ impl Rows for StateView<'_> {
         super::rows::read(self.db, key, |family, bytes| {
             self.snapshot.get_pinned_cf(family, bytes)
         })
+    }
+
+    fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
+        super::chunks::read(self.reader(), key, backwards, None)
     }
 }

@@ -54,6 +54,10 @@ pub struct Cause {
     pub worker: String,
     /// The node that received the request.
     pub node: u64,
+    /// The code identity of the worker; empty if it is not known.
+    pub code: String,
+    /// The version that the worker declares for the tool.
+    pub tool_version: String,
 }
 
 include!(concat!(env!("OUT_DIR"), "/payload_names.rs"));
@@ -67,6 +71,8 @@ pub struct EventCall<'a> {
     pub tool: &'a str,
     /// The worker that ran it.
     pub worker: &'a str,
+    /// The code identity of that worker.
+    pub code: &'a str,
     /// Who sent it, if that is not the event's principal.
     pub principal: &'a str,
 }
@@ -163,6 +169,7 @@ impl Payload {
                 id: &body.call_id,
                 tool: &body.tool,
                 worker: &body.worker,
+                code: &body.code,
                 ..EventCall::default()
             }]),
             Self::CallChunksPut(body) => calls(vec![EventCall {
@@ -178,6 +185,7 @@ impl Payload {
                     id: &call.call_id,
                     tool: &call.tool,
                     worker: &call.worker,
+                    code: &call.code,
                     principal: &call.principal,
                 });
                 calls(records.collect())

@@ -14,7 +14,7 @@
 //! | 8 | A commit can depend on a value that an earlier link of its chain writes |
 //! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
-//! | 11 | Releases |
+//! | 11 | Releases; the worker of a command carries its code identity |
 
 use std::ops::RangeInclusive;
 
@@ -40,6 +40,9 @@ pub const ISOLATION_SINCE: u32 = 10;
 
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;
+
+/// The first version whose nodes all split a [`WorkerLabel`](crate::WorkerLabel).
+pub const CODE_SINCE: u32 = 11;
 
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;

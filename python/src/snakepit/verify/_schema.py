@@ -73,6 +73,8 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         3: ("tool", "string"),
         4: ("worker", "string"),
         5: ("node", "uint64"),
+        6: ("code", "string"),
+        7: ("tool_version", "string"),
     },
     "Value": {
         1: ("float_value", "double", "kind"),
@@ -217,6 +219,8 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         15: ("idempotency_key", "string"),
         16: ("reads", "repeated CallRead"),
         17: ("reads_left_out", "uint64"),
+        18: ("code", "string"),
+        19: ("tool_version", "string"),
     },
     "CallRead": {1: ("session_id", "string"), 2: ("name", "string"), 3: ("version", "uint64")},
     "CallChunksPut": {
@@ -286,6 +290,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         16: ("queued_us", "uint64"),
         17: ("reads", "repeated CallRead"),
         18: ("reads_left_out", "uint64"),
+        19: ("code", "string"),
     },
     "JobSubmitted": {
         1: ("name", "string"),

@@ -1,7 +1,8 @@
 //! Status, load and control of all pools.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::tools::ANY_TOOL;
@@ -66,9 +67,11 @@ impl Pools {
     pub fn running_calls(&self, tool: &str) -> Vec<cluster::RunningCall> {
         let (now, mut calls) = (Instant::now(), Vec::new());
         for pool in self.all().iter() {
-            for (worker_id, ticket) in pool.state().calls() {
+            let state = pool.state();
+            for (worker_id, ticket) in state.calls() {
                 let call = &ticket.call;
                 if tool.is_empty() || call.tool() == tool {
+                    let worker = state.workers.iter().find(|worker| worker.id == worker_id);
                     calls.push(cluster::RunningCall {
                         call_id: call.call_id.clone(),
                         tool: call.tool().to_owned(),
@@ -78,6 +81,7 @@ impl Pools {
                         pool: pool.name.clone(),
                         worker_id: worker_id.to_owned(),
                         age_ms: ms(now.saturating_duration_since(ticket.admitted)),
+                        code: worker.map(|it| it.hello.code.clone()).unwrap_or_default(),
                     });
                 }
             }
@@ -334,6 +338,7 @@ fn stats(pool: &Pool) -> cluster::Pool {
     };
     let mut tools: Vec<_> = state.specs().map(|spec| spec.name.clone()).collect();
     tools.sort_unstable();
+    let code: BTreeSet<_> = state.ready().map(|worker| &worker.hello.code).collect();
     cluster::Pool {
         name: pool.name.clone(),
         definition_json: serde_json::to_string(&*state.settings).unwrap_or_default(),
@@ -367,6 +372,12 @@ fn stats(pool: &Pool) -> cluster::Pool {
         problem_log: problem.map_or_else(String::new, |problem| problem.log.clone()),
         starting_ms: ms(start_elapsed.unwrap_or_default()),
         tools,
+        code: code
+            .into_iter()
+            .filter(|code| !code.is_empty())
+            .cloned()
+            .collect(),
+        generation: pool.generation.load(Ordering::Relaxed),
         ..cluster::Pool::default()
     }
 }
@@ -420,6 +431,7 @@ fn worker_status(worker: &Worker, now: Instant) -> cluster::Worker {
         python_version: worker.hello.python_version.clone(),
         sdk_version: worker.hello.sdk_version.clone(),
         gil: worker.hello.gil,
+        code: worker.hello.code.clone(),
         principal: worker.principal.clone(),
         ..cluster::Worker::default()
     }

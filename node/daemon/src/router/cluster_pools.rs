@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use snakepit_machine::{Answer, Body, PoolRow, PutPool, json};
@@ -113,9 +114,16 @@ fn field_errors(
 pub(crate) struct ClusterPools {
     pub(super) replica: Arc<Replica>,
     pub(super) pools: Pools,
+    /// Position of the last change that `pools` has got.
+    pub(super) applied: AtomicU64,
 }
 
 impl ClusterPools {
+    /// Whether the state has a change that the running pools do not reflect yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
+    }
+
     /// Runs the pools from the settings and the state of this node, and applies changes until `stop`.
     pub async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
         let mut applied_index = self.replica.group.applied_index();
@@ -130,6 +138,7 @@ impl ClusterPools {
                         let settings = &self.replica.settings;
                         let wanted = merge(&settings.pools, rows, &settings.node.labels);
                         self.pools.apply(wanted);
+                        self.applied.store(position, Ordering::Release);
                         last_position = Some(position);
                     }
                     Err(failure) => tracing::error!(?failure, "cannot read the pools"),
@@ -175,6 +184,7 @@ impl ClusterPools {
     /// The pools of the cluster and of this node, with their status on this node.
     pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
         let rows = self.pool_rows().await?;
+        let pending = self.is_pending();
         let stats = self.pools.stats().into_iter();
         let mut pools: BTreeMap<String, cluster::Pool> =
             stats.map(|pool| (pool.name.clone(), pool)).collect();
@@ -187,7 +197,7 @@ impl ClusterPools {
                     ..cluster::Pool::default()
                 });
             pool.origin = "cluster".into();
-            pool.version = row.version;
+            (pool.version, pool.pending) = (row.version, pending);
             pool.definition_json = row.definition_json;
         }
         Ok(pools.into_values().collect())

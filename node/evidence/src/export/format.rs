@@ -51,7 +51,9 @@ impl ExportFormat {
     pub fn of(form: Form) -> Self {
         match form {
             Form::Jsonl => Self::First,
-            Form::Cloudevents | Form::Parquet => Self::Second,
+            Form::Cloudevents => Self::Second,
+            // Its tables have more columns than those of the second format.
+            Form::Parquet => Self::Third,
         }
     }
 
@@ -142,7 +144,11 @@ mod tests {
             ExportFormat::First.with(&recorded_call(1)),
             ExportFormat::First
         );
-        for later in [recorded_call(99), list_changed, committed_answer] {
+        assert_eq!(
+            ExportFormat::First.with(&recorded_call(19)),
+            ExportFormat::Third
+        );
+        for later in [list_changed, committed_answer] {
             let format = ExportFormat::First.with(&later).with(&recorded_call(1));
             assert_eq!(format, ExportFormat::Second, "{later:?}");
         }

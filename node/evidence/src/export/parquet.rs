@@ -53,10 +53,14 @@ const SCHEMA: &str = "message event {
     required int64 raft_term (integer(64, false));
     required binary hash;
     required binary bytes;
+    optional binary cause_code (string);
+    optional binary cause_tool_version (string);
 }";
+/// Tables of the second format have only this many of the columns.
+const SECOND_FORMAT_COLUMNS: usize = 18;
 
 /// The columns of an event, in the order of the schema.
-fn fields(event: &Event, stored: &StoredEvent) -> [Field; 18] {
+fn fields(event: &Event, stored: &StoredEvent) -> [Field; 20] {
     let text = |text: &str| Field::Str(text.into());
     let text_or_null = |value: &str| match value {
         "" => Field::Null,
@@ -88,6 +92,8 @@ fn fields(event: &Event, stored: &StoredEvent) -> [Field; 18] {
         Field::ULong(event.raft_term),
         Field::Bytes(stored.hash.to_vec().into()),
         Field::Bytes(stored.event.to_vec().into()),
+        text_or_null(&cause.code),
+        text_or_null(&cause.tool_version),
     ]
 }
 
@@ -131,7 +137,7 @@ fn writer(out: NewFile) -> TableResult<SerializedFileWriter<NewFile>> {
 
 fn write_group(
     writer: &mut SerializedFileWriter<NewFile>,
-    rows: &[[Field; 18]],
+    rows: &[[Field; 20]],
 ) -> TableResult<()> {
     let mut group = writer.next_row_group()?;
     for index in 0.. {
@@ -198,7 +204,11 @@ pub(crate) fn unpack(table: &Path, lines: &Path) -> Result {
 /// metadata instead of the rows, and nobody verifies these.
 fn has_only_rows(metadata: &ParquetMetaData) -> bool {
     let (file, groups) = (metadata.file_metadata(), metadata.row_groups());
-    parse_message_type(SCHEMA).is_ok_and(|s| s.get_fields() == file.schema().get_fields())
+    let has_known_columns = parse_message_type(SCHEMA).is_ok_and(|schema| {
+        let (all, found) = (schema.get_fields(), file.schema().get_fields());
+        found == all || found == &all[..SECOND_FORMAT_COLUMNS]
+    });
+    has_known_columns
         && file.key_value_metadata().is_none()
         && file.num_rows() == groups.iter().map(|group| group.num_rows()).sum::<i64>()
         && groups.iter().all(|group| {

@@ -235,18 +235,21 @@ impl State {
         if let Some(job) = &ticket.call.job {
             ticket.deadline = job.begin(now);
         }
+        if let Some(reads) = &ticket.call.reads {
+            reads.set_worker(None, worker.label(ticket.call.tool()));
+        }
         if let Some(assignment) = &ticket.call.assignment {
             assignment.set(Assigned {
                 node: None,
                 pool: self.settings.name.clone(),
-                worker_id: worker.id.clone(),
+                label: worker.label(ticket.call.tool()),
                 queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
             });
         }
         if events::listened() {
             self.effects.dispatched.push(Dispatched {
                 queue_time,
-                context: ticket.context(&worker.id),
+                context: ticket.context(worker),
                 correlation_id: ticket.call.correlation_id.clone(),
             });
         }

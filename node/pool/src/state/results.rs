@@ -66,7 +66,7 @@ impl State {
         if running.cancelled {
             return self.end_cancelled(running.ticket);
         }
-        let worker_id = worker.id.clone();
+        let (worker_id, worker_label) = (worker.id.clone(), worker.label(call.tool()));
         if worker.hello.revision < STREAM_RESULTS_SINCE && running.ticket.is_stream() {
             result.value = None;
         }
@@ -105,6 +105,7 @@ impl State {
                 queued_us: u64::try_from(queue_time.as_micros()).unwrap_or(u64::MAX),
                 result,
                 worker_id,
+                label: worker_label,
                 pool: self.settings.name.clone(),
             })
         };
@@ -204,7 +205,7 @@ impl State {
             workers.find_map(|worker| Some((worker, worker.running.get(&key)?)))?;
         // Compare the whole secret, so that the time reveals no matching prefix.
         let is_valid = running.ticket.secret ^ secret == 0 && !running.cancelled;
-        is_valid.then(|| running.ticket.context(&worker.id))
+        is_valid.then(|| running.ticket.context(worker))
     }
 
     /// The workers that have sent no heartbeat for too long, and how long.

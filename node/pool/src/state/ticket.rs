@@ -170,11 +170,11 @@ impl Ticket {
     }
 
     /// The call, as its state callbacks need it.
-    pub(super) fn context(&self, worker_id: &str) -> CallContext {
+    pub(super) fn context(&self, worker: &super::Worker) -> CallContext {
         CallContext {
             call_id: self.call.call_id.clone(),
             tool: self.call.tool().to_owned(),
-            worker_id: worker_id.to_owned(),
+            label: worker.label(self.call.tool()),
             session_id: self.call.session_id().to_owned(),
             principal: self.call.principal.clone(),
             reads: self.call.reads.clone(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use snakepit_machine::{WorkerLabel, is_code};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
@@ -127,6 +128,8 @@ pub(crate) struct Worker {
     /// What the worker reported when it connected for the first time, except its tools.
     pub(crate) hello: Hello,
     pub(crate) tools: Arc<ToolSet>,
+    /// Its labels for the tools that declare a version, and for all others.
+    labels: (HashMap<String, Arc<str>>, Arc<str>),
     /// Maximum number of running calls.
     pub(crate) slots: usize,
     /// Maximum number of running and waiting calls.
@@ -188,8 +191,25 @@ impl Worker {
             0 => slots,
             _ => settings.credits().max(slots),
         };
+        if !is_code(&hello.code) {
+            hello.code.clear();
+        }
+        let label = |tool_version: &str| -> Arc<str> {
+            let label = WorkerLabel {
+                worker: &id,
+                code: &hello.code,
+                tool_version,
+            };
+            label.encode().into()
+        };
+        let versioned = hello
+            .tools
+            .iter()
+            .filter_map(|spec| Some((spec.name.clone(), label(spec.metadata.get("version")?))));
+        let labels = (versioned.collect(), label(""));
         Self {
             id,
+            labels,
             connection,
             tools: Arc::new(ToolSet::new(std::mem::take(&mut hello.tools))),
             slots: slots as usize,
@@ -220,6 +240,14 @@ impl Worker {
             rss_bytes: 0,
             events_dropped: 0,
         }
+    }
+
+    /// What the log says about this worker in calls of a tool, see [`WorkerLabel`].
+    pub(super) fn label(&self, tool: &str) -> Arc<str> {
+        let (versioned, plain) = &self.labels;
+        let is_named = self.tools.names.contains(tool);
+        let tool = if is_named { tool } else { ANY_TOOL };
+        versioned.get(tool).unwrap_or(plain).clone()
     }
 
     pub(crate) fn key(&self) -> WorkerKey {

@@ -274,6 +274,9 @@ impl State {
             let error = self.bound_worker_gone(ticket.bound_to());
             self.fail(ticket, error, now);
         } else {
+            if let Some(reads) = &ticket.call.reads {
+                reads.set_worker(None, Default::default());
+            }
             // Callbacks with the old token are refused from now on.
             ticket.secret = rand::random();
             if ticket.is_job() {

@@ -18,7 +18,7 @@ from snakepit._running import current
 from snakepit._tools._callables import take_places
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _tool_errors
-from snakepit.errors import Exhausted, Invalid
+from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker import _atomic, _children, _failure_log, _jobs, _outcome, _stop_iteration
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._chains import Chain, Chains
@@ -78,6 +78,25 @@ class Runner:
         """Create and initialise the instance that lives as long as the worker, if the adapter has one."""
         if self._host.per_worker:
             await self._run_on_main(self._create_worker_instance)
+
+    async def check_constructor(self) -> None:
+        """If each call creates an instance, create one now, so that a broken constructor fails the start."""
+        if not self._host.per_worker:
+            # A constructor that asks for the running call is refused, and can only be tried in a call.
+            with contextlib.suppress(Refused):
+                await self._run_on_main(self._try_constructor)
+
+    def _try_constructor(self) -> None:
+        async def on_loop() -> None:
+            self._host.new_instance()
+
+        try:
+            self._host.new_instance()
+        except RuntimeError:
+            # For async tools, it may rely on a running event loop.
+            if not self._host.is_async:
+                raise
+            self._run_hook(on_loop)
 
     def start_here(self) -> None:
         """Like `start`, on this thread, for callers without an event loop."""

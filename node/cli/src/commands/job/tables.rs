@@ -89,6 +89,8 @@ const ATTEMPTS: &[Column<JobAttempt>] = &[
     ("node", "node", |a| Cell::node(a.node)),
     ("pool", "pool", |a| Cell::text(&a.pool)),
     ("worker", "worker", |a| Cell::text(&a.worker)),
+    ("code", "code", |a| Cell::text(&a.code)),
+    ("", "tool_version", |a| Cell::text(&a.tool_version)),
     ("started", "started_ms", |a| Cell::time_ms(a.started_ms)),
     ("", "ended_ms", |a| Cell::time_ms(a.ended_ms)),
     ("duration", "duration_ms", |a| {
@@ -110,7 +112,9 @@ const ATTEMPTS: &[Column<JobAttempt>] = &[
 ];
 
 /// Titles of the columns of attempts without `--wide`.
-const ATTEMPTS_LISTED: [&str; 6] = ["attempt", "node", "started", "duration", "outcome", "error"];
+const ATTEMPTS_LISTED: [&str; 7] = [
+    "attempt", "node", "code", "started", "duration", "outcome", "error",
+];
 
 /// The time of its end, or of its submit if it is open.
 pub(super) fn time_ms(job: &Job) -> u64 {

@@ -48,6 +48,9 @@ pub(crate) struct Filters {
     /// Only calls on this worker, and the changes they made
     #[arg(long, value_name = "ID")]
     worker: Option<String>,
+    /// Only calls that ran this code, and the changes they made
+    #[arg(long, value_name = "CODE")]
+    code: Option<String>,
     /// Only events from requests that this node received
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
@@ -79,6 +82,7 @@ impl Filters {
             until_ms: self.until.unwrap_or_default(),
             call_id: self.call.unwrap_or_default(),
             request_id: self.request.unwrap_or_default(),
+            code: self.code.unwrap_or_default(),
         };
         filter::check(&filter).map_err(Error::usage)?;
         Ok(filter)

@@ -387,6 +387,7 @@ fn history(
                 attempt.error_message = shortened(message);
             }
             (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
+            (attempt.code, attempt.tool_version) = (call.code, call.tool_version);
         }
         attempts.push(JobAttempt {
             number: started.attempt,

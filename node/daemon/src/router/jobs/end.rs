@@ -22,7 +22,7 @@ use super::JobAttempts;
 use crate::failure::Failure;
 use crate::messages::requests;
 use crate::router::atomic::{JobTurn, lasting_refusal, pause_after_conflict, refused};
-use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result};
+use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result, label_of};
 
 /// The pause before the first retry, unless the submit or the tool has one.
 const RETRY_DELAY_MS: u64 = 1_000;
@@ -198,7 +198,7 @@ impl JobAttempts {
         origin.call_id.clone_from(call_id);
         origin.tool.clone_from(&row.tool);
         if let Ok(response) = &mut end.result {
-            origin.worker.clone_from(&response.worker_id);
+            origin.worker = label_of(response);
             response.attempts = row.attempts;
         }
         let (mut commit, mut submit) = (Commit::default(), Vec::new());

@@ -35,7 +35,7 @@ impl Streams {
         repetition: Repetition,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let call = Arc::new(call);
-        let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
+        let open = OpenCall::start(&self.journal, &call).await?;
         let run = StreamRun::begin(&call, self.replica.id());
         let chunks = match self.start_stream(&call).await {
             Ok(chunks) => chunks,

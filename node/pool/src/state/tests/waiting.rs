@@ -22,7 +22,7 @@ fn calls_use_free_slots_then_wait_then_are_refused() {
     assert_eq!(sent, HashSet::from([first, second]));
     assert_eq!((bench.state.queued(), bench.state.free()), (2, 0));
     // Calls are assigned in order.
-    let worker = if bench.state.context(first, SECRET).unwrap().worker_id == "w1" {
+    let worker = if &*bench.state.context(first, SECRET).unwrap().label == "w1" {
         1
     } else {
         2

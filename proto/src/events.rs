@@ -71,6 +71,8 @@ pub fn to_stored(event: Event) -> stored::Event {
             tool: event.cause.tool,
             worker: event.cause.worker,
             node: event.cause.node,
+            code: event.cause.code,
+            tool_version: event.cause.tool_version,
         }),
         answer: event.answer.map(answers::to_stored),
         payload: Some(event.payload),
@@ -88,6 +90,8 @@ impl From<&Event> for ChangeCause {
             tool: event.cause.tool.clone(),
             worker: event.cause.worker.clone(),
             node: event.cause.node,
+            code: event.cause.code.clone(),
+            tool_version: event.cause.tool_version.clone(),
         }
     }
 }
@@ -116,6 +120,8 @@ fn from_stored(stored: stored::Event) -> Result<Event, DecodeError> {
             tool: cause.tool,
             worker: cause.worker,
             node: cause.node,
+            code: cause.code,
+            tool_version: cause.tool_version,
         },
         answer: stored.answer.map(answers::from_stored).transpose()?,
         payload,

@@ -33,6 +33,8 @@ fn main() {
         .extern_path(format!("{PACKAGE}.Value"), "crate::Value")
         .extern_path(format!("{PACKAGE}.Sealed"), "crate::Sealed")
         .type_attribute(format!("{PACKAGE}.CallRecord"), calls)
+        // Commands must keep their bytes. They have the code in `worker`.
+        .field_attribute(format!("{PACKAGE}.CallRecord.code"), "#[serde(skip)]")
         .type_attribute(format!("{PACKAGE}.CallRead"), calls)
         .type_attribute(format!("{PACKAGE}.Token"), calls)
         .type_attribute(format!("{PACKAGE}.JobOptions"), calls)

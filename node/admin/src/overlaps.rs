@@ -1,5 +1,5 @@
-//! Finds tools that several pools offer although their adapters are different. A call that names no pool goes to any of
-//! them, so two teams can get each other's calls.
+//! Finds tools that several pools offer although their adapters or their code are different. A call that names no pool
+//! goes to any of them, so two teams can get each other's calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub fn pools_by_tool(pools: &[PoolStatus]) -> BTreeMap<&str, BTreeSet<&str>> {
     tools
 }
 
-/// A sentence for each group of pools with different adapters and a tool of the same name. If `wanted` is given, only
+/// A sentence for each group of pools with different adapters or code, and a tool of the same name. If `wanted` is given, only
 /// for groups with this pool.
 pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
     let adapters = pools.iter().map(|pool| {
@@ -28,17 +28,25 @@ pub fn overlaps(pools: &[PoolStatus], wanted: Option<&str>) -> Vec<String> {
         (pool.name.as_str(), adapter.unwrap_or(&pool.name))
     });
     let adapters: BTreeMap<_, _> = adapters.collect();
-    let mut groups: BTreeMap<BTreeSet<&str>, Vec<&str>> = BTreeMap::new();
+    let code = pools.iter().map(|pool| (pool.name.as_str(), pool.code()));
+    let code: BTreeMap<_, _> = code.filter(|(_, code)| !code.is_empty()).collect();
+    let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (tool, pools) in pools_by_tool(pools) {
         let different: BTreeSet<_> = pools.iter().map(|pool| adapters[pool]).collect();
-        if different.len() > 1 && wanted.is_none_or(|wanted| pools.contains(wanted)) {
-            groups.entry(pools).or_default().push(tool);
+        let codes: BTreeSet<_> = pools.iter().filter_map(|pool| code.get(pool)).collect();
+        let what = match (different.len(), codes.len()) {
+            (2.., _) => "adapters",
+            (_, 2..) => "code",
+            _ => continue,
+        };
+        if wanted.is_none_or(|wanted| pools.contains(wanted)) {
+            groups.entry((pools, what)).or_default().push(tool);
         }
     }
-    let groups = groups.into_iter().map(|(pools, tools)| {
+    let groups = groups.into_iter().map(|((pools, what), tools)| {
         let pools: Vec<_> = pools.into_iter().collect();
         format!(
-            "the pools {} have different adapters, but tools with the same name: {}",
+            "the pools {} have different {what}, but tools with the same name: {}",
             pools.join(" and "),
             tools.join(", ")
         )
@@ -82,5 +90,10 @@ mod tests {
         assert_eq!(overlaps(&pools, Some("test")).len(), 1);
         assert_eq!(overlaps(&pools, Some("other")), [""; 0]);
         assert_eq!(overlaps(&pools[..2], None), [""; 0]);
+        let mut pair = pools[..2].to_vec();
+        pair[0].nodes[0].code = vec!["a".into()];
+        assert_eq!(overlaps(&pair, None), [""; 0], "old workers report no code");
+        pair[1].nodes[0].code = vec!["b".into()];
+        assert!(overlaps(&pair, None)[0].contains("live and more have different code"));
     }
 }

@@ -1,6 +1,6 @@
 //! Gets the pools of all nodes, merges them by name, and checks whether their workers are ready.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
@@ -119,6 +119,12 @@ impl PoolStatus {
         self.nodes.iter().map(|pool| u64::from(number(pool))).sum()
     }
 
+    /// The different code identities of its ready workers.
+    pub fn code(&self) -> BTreeSet<&str> {
+        let all = self.nodes.iter().flat_map(|pool| &pool.code);
+        all.map(String::as_str).collect()
+    }
+
     /// The readiness on the node where it is worst.
     pub fn readiness(&self) -> Readiness {
         let placed: Vec<_> = self.nodes.iter().filter(|pool| pool.placed).collect();
@@ -157,26 +163,44 @@ impl PoolStatus {
     }
 }
 
-/// Fetch pools until each of them is ready or has a problem, or until the time limit. `progress` is called after each
-/// check that does not end the wait.
-pub async fn wait_for_workers(
-    fetch: impl AsyncFn() -> Result<Vec<PoolStatus>>,
-    time_limit: Option<Duration>,
-    mut progress: impl FnMut(&[PoolStatus]),
-) -> Result<Vec<PoolStatus>> {
-    let began = Instant::now();
-    loop {
-        let pools = fetch().await?;
-        let must_wait = |pool: &PoolStatus| match pool.readiness() {
+/// Workers that a command can wait for.
+pub trait Awaited {
+    /// Whether they have neither become ready nor failed, after waiting for this time.
+    fn is_starting(&self, waited: Duration) -> bool;
+}
+
+impl Awaited for PoolStatus {
+    fn is_starting(&self, waited: Duration) -> bool {
+        let is_starting = match self.readiness() {
             Readiness::Starting(_) => true,
-            Readiness::NotPlaced => began.elapsed() < PLACEMENT_TIMEOUT,
+            Readiness::NotPlaced => waited < PLACEMENT_TIMEOUT,
             Readiness::Ready | Readiness::Broken(_) => false,
         };
-        let is_over = time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit);
-        if is_over || !pools.iter().any(must_wait) {
-            return Ok(pools);
+        is_starting || self.nodes.iter().any(|pool| pool.pending)
+    }
+}
+
+impl Awaited for Replacement {
+    fn is_starting(&self, _waited: Duration) -> bool {
+        matches!(self, Self::Starting(_))
+    }
+}
+
+/// Fetch pools or replacements until each of them is ready or has a problem, or until the time limit. `progress` is
+/// called after each check that does not end the wait.
+pub async fn wait_for_workers<T: Awaited>(
+    mut fetch: impl AsyncFnMut() -> Result<Vec<T>>,
+    time_limit: Option<Duration>,
+    mut progress: impl FnMut(&[T]),
+) -> Result<Vec<T>> {
+    let began = Instant::now();
+    loop {
+        let (all, waited) = (fetch().await?, began.elapsed());
+        let is_over = time_limit.is_some_and(|time_limit| waited >= time_limit);
+        if is_over || !all.iter().any(|one| one.is_starting(waited)) {
+            return Ok(all);
         }
-        progress(&pools);
+        progress(&all);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -215,6 +239,31 @@ impl Replacement {
         match starting {
             0 => Self::Replaced,
             starting => Self::Starting(starting),
+        }
+    }
+
+    /// The outcome on one node, `elapsed` after a pool's settings got this `version`. `workers` may be of any pool.
+    pub fn of_settings(pool: &Pool, version: u64, workers: &[Worker], elapsed: Duration) -> Self {
+        let desired = pool.desired as usize;
+        let is_own = |worker: &&Worker| worker.pool == pool.name && worker.node_id == pool.node_id;
+        let own = workers.iter().filter(is_own);
+        // Earlier releases report no generation.
+        let is_unknown = pool.placed && pool.generation == 0;
+        if pool.version < version || pool.pending || is_unknown || own.clone().count() < desired {
+            return Self::Starting(desired.max(1));
+        }
+        let old = own.clone().filter(|it| it.generation < pool.generation);
+        let old: Vec<_> = old.map(|worker| worker.id.clone()).collect();
+        Self::of(&old, own, elapsed)
+    }
+
+    /// The error of a command that was asked to wait for these workers.
+    pub fn check(&self) -> Result {
+        match self {
+            Self::Replaced => Ok(()),
+            Self::Starting(count) => Err(failed!("{count} new workers are still starting")
+                .hint("the old ones keep serving until then; check them with `snakepit pool ls`, or raise --wait")),
+            Self::Failed(reason) => Err(failed!("a new worker failed to start: {reason}")),
         }
     }
 }

@@ -44,6 +44,8 @@ pub struct ListedCall {
     pub pool: String,
     /// Empty if it has had no worker, or if that is not known.
     pub worker: String,
+    /// The code identity of its worker; empty if that is not known.
+    pub code: String,
     /// The node of its worker; 0 if that is not known.
     pub node: u64,
     /// Its time in the queue and in the worker, up to now if it has not ended. `None` if that is not known.
@@ -121,6 +123,7 @@ impl ListedCall {
             error_type: String::new(),
             pool: call.pool,
             worker: call.worker_id,
+            code: call.code,
             node: call.node_id,
             duration_ms: Some(call.age_ms),
             ended_ms: 0,
@@ -151,6 +154,7 @@ impl ListedCall {
                         error_type: call.error_type,
                         pool: call.pool,
                         worker: call.worker,
+                        code: call.code,
                         node: call.node,
                         duration_ms: (call.duration_us > 0).then_some(duration_ms),
                         ended_ms: call.started_ms.saturating_add(duration_ms),
@@ -167,6 +171,7 @@ impl ListedCall {
                 error_type: call.error_type,
                 pool: call.pool,
                 worker: call.worker,
+                code: call.code,
                 node: call.node,
                 duration_ms: (call.duration_us > 0)
                     .then_some(call.queued_us.saturating_add(call.duration_us) / 1_000),

@@ -98,7 +98,16 @@ pub(crate) fn through(cause: &ChangeCause, session: &str) -> Text {
     match (cause.call_id.as_str(), cause.node) {
         ("", 0) => Text::none(),
         ("", node) => Text::dim(format!("request to node\u{a0}{node}")),
-        (id, _) => call_link(&cause.tool, id, session),
+        (id, _) if cause.code.is_empty() => call_link(&cause.tool, id, session),
+        (id, _) => call_link(&cause.tool, id, session) + " " + code_link(&cause.code),
+    }
+}
+
+/// A code identity, with a link to what it has done.
+pub(crate) fn code_link(code: &str) -> Text {
+    match code {
+        "" => Text::none(),
+        code => Text::link(code, links::url("/log", &[("code", code)])).code(),
     }
 }
 

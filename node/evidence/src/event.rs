@@ -52,6 +52,9 @@ fn cause(cause: &Cause) -> String {
     if !cause.worker.is_empty() {
         parts.push(format!("worker {}", cause.worker));
     }
+    if !cause.code.is_empty() {
+        parts.push(format!("code {}", cause.code));
+    }
     if parts.is_empty() && !cause.request_id.is_empty() {
         let mut letters = cause.request_id.char_indices().rev();
         let start = letters.nth(REQUEST_CHARS - 1).map_or(0, |(start, _)| start);
@@ -143,6 +146,8 @@ impl Serialize for CauseJson<'_> {
             ("call", &cause.call_id),
             ("tool", &cause.tool),
             ("worker", &cause.worker),
+            ("code", &cause.code),
+            ("tool_version", &cause.tool_version),
         ];
         for (name, text) in texts {
             if !text.is_empty() {
@@ -200,6 +205,7 @@ mod tests {
             worker: "w-1".into(),
             request_id: "0192-abcdefgh".into(),
             node: 2,
+            ..Cause::default()
         };
         assert_eq!(
             row(&event(payload.clone(), by_tool.clone())).join(" | "),

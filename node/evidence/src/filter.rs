@@ -46,6 +46,7 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         until_ms,
         call_id,
         request_id,
+        code,
     } = filter;
     let cause = &event.cause;
     let (job_tool, attempt) = tool_and_attempt(&event.payload);
@@ -64,6 +65,9 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         && (unset(worker)
             || cause.worker == *worker
             || concerns_call(&event.payload, |call| call.worker == worker))
+        && (unset(code)
+            || cause.code == *code
+            || concerns_call(&event.payload, |call| call.code == code))
         && (*node == 0 || cause.node == *node)
         && (unset(call_id)
             || cause.call_id == *call_id
@@ -110,6 +114,8 @@ mod tests {
                 tool: "train".into(),
                 worker: "w".into(),
                 node: 2,
+                code: "0123456789ab".into(),
+                tool_version: String::new(),
             },
             answer: None,
             payload,
@@ -137,6 +143,7 @@ mod tests {
             until_ms: 1_001,
             call_id: text("c"),
             request_id: text("r"),
+            code: text("0123456789ab"),
         };
         assert!(passes(&matching, &set));
         let others = [

@@ -114,6 +114,11 @@ impl Journal {
                     call.pool = end.pool;
                 }
                 (call.worker, call.node) = (end.worker, end.node);
+                call.code = end.code;
+                // Earlier releases have it in the start.
+                if !end.tool_version.is_empty() {
+                    call.tool_version = end.tool_version;
+                }
                 (call.outcome, call.error_type) = (end.outcome, end.error_type);
                 (call.duration_us, call.queued_us) = (end.duration_us, end.queued_us);
                 (call.reads, call.reads_left_out) = (end.reads, end.reads_left_out);

@@ -1,5 +1,7 @@
 //! Which worker got a streaming call. Its chunks do not say so.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 
 /// The worker of a call.
@@ -9,8 +11,8 @@ pub struct Assigned {
     pub node: Option<u64>,
     /// The pool of the worker.
     pub pool: String,
-    /// The worker.
-    pub worker_id: String,
+    /// The [`WorkerLabel`](snakepit_machine::WorkerLabel) of the worker.
+    pub label: Arc<str>,
     /// Time from admission until the worker was chosen, in microseconds.
     pub queued_us: u64,
 }

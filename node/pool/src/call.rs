@@ -123,6 +123,8 @@ pub struct CallOutcome {
     pub queued_us: u64,
     /// The worker that ran the call.
     pub worker_id: String,
+    /// Its [`WorkerLabel`](snakepit_machine::WorkerLabel).
+    pub label: Arc<str>,
     /// The pool that ran the call.
     pub pool: String,
 }
@@ -150,8 +152,8 @@ pub struct CallContext {
     pub call_id: String,
     /// The tool's name.
     pub tool: String,
-    /// The worker that runs the call.
-    pub worker_id: String,
+    /// The [`WorkerLabel`](snakepit_machine::WorkerLabel) of the worker that runs the call.
+    pub label: Arc<str>,
     /// The caller's session; empty if there is none.
     pub session_id: String,
     /// Who made the call.

@@ -6,6 +6,7 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use snakepit_machine::WorkerLabel;
 
 use crate::call::CallResult;
 use crate::events;
@@ -209,7 +210,7 @@ impl Meters {
             if !queue_time.is_zero() {
                 events::queue_dequeued(&self.pool, queue_time, tool, correlation_id);
             }
-            let (worker, id) = (&context.worker_id, &context.call_id);
+            let (worker, id) = (WorkerLabel::parse(&context.label).worker, &context.call_id);
             events::call_dispatched(&self.pool, queue_time, tool, worker, id, correlation_id);
         }
         self.moved.increment(effects.calls_moved);

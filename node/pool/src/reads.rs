@@ -1,6 +1,7 @@
 //! Records which variables a running call reads, for the journal.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use snakepit_machine::{CALL_READS_MAX, CallRead, CallReads};
@@ -14,9 +15,21 @@ pub struct Reads {
     written: Mutex<BTreeMap<String, u64>>,
     /// The variables that a worker got with the call, until it says which of them the tool has read.
     sent: Mutex<Vec<CallRead>>,
+    /// Who made the reads. A call that ends without a response has no other record of its worker.
+    worker: Mutex<(Option<u64>, Arc<str>)>,
 }
 
 impl Reads {
+    /// Record the node of the call's worker, `None` for this one, and its label, empty if it is not known.
+    pub fn set_worker(&self, node: Option<u64>, label: Arc<str>) {
+        *self.worker.lock() = (node, label);
+    }
+
+    /// The last arguments of [`Self::set_worker`].
+    pub fn worker(&self) -> (Option<u64>, Arc<str>) {
+        self.worker.lock().clone()
+    }
+
     /// Record that the call read this version of a variable. Keeps the first [`CALL_READS_MAX`] different reads
     /// and only counts the others.
     pub fn note(&self, session_id: &str, name: &str, version: u64) {

@@ -167,6 +167,9 @@ fn full_events_have_all_fields() {
         let mut missing = find_missing_fields(shape, "", &bytes);
         // Some events belong to no session, and only the last event of a request has an answer.
         missing.retain(|field| !["answer", "session_id", "revision"].contains(&field.as_str()));
+        // Only the events that were recorded for it have a code identity.
+        let is_code = |field: &str| field.ends_with(".code") || field.ends_with(".tool_version");
+        missing.retain(|field| name.ends_with("-code") || !is_code(field));
         assert_eq!(missing, Vec::<String>::new(), "{name}");
     }
 }

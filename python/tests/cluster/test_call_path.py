@@ -299,8 +299,7 @@ def test_log_has_worker_and_duration_of_streams(each: list[Client], tmp_path: Pa
         assert list(stream) == ["once", "upon", "a time"]
         end = end_of(client, stream.call_id)
         assert (end["worker"] in workers, end["node"] in "123", int(end["duration_us"]) > 0) == (True,) * 3
-        first = next(iter(client.log(call_id=stream.call_id))).change
-        assert first.get("calls", [first])[-1]["tool_version"] == "2.1"
+        assert (end["tool_version"], len(end["code"])) == ("2.1", 12)
 
 
 @pytest.mark.parametrize("samples", [False, True])

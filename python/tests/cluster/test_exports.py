@@ -42,6 +42,8 @@ TABLE_COLUMNS = [
     ("uint64", "raft_term", False),
     ("binary", "hash", False),
     ("binary", "bytes", False),
+    ("string", "cause_code", True),
+    ("string", "cause_tool_version", True),
 ]
 
 

@@ -7,7 +7,8 @@
 pub mod access;
 mod answer;
 mod array;
-pub mod commands;
+pub mod code;
+mod commands;
 mod details;
 mod event;
 pub mod evolve;
@@ -44,6 +45,7 @@ pub mod stored {
 
 pub use answer::{Answer, ChangedList, EndedCall, Outcome, VariableVersion};
 pub use array::{Array, DIMENSIONS_MAX, Dtype, special_number};
+pub use code::{CODE_DIGITS, WorkerLabel, is_code};
 pub use commands::*;
 pub use details::{Details, Reason};
 pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Past, Payload, Principal};
@@ -81,6 +83,6 @@ pub use rows::{Rows, RowsError, RowsExt, RowsMut, variable_id, variable_number};
 pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{
-    CHAINS_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE,
+    CHAINS_SINCE, CODE_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, Stamp, TRIMS_SINCE,
     VALUE_DIGESTS_SINCE, VERSIONS,
 };

@@ -17,7 +17,7 @@ pub struct Origin {
     pub call_id: String,
     /// The tool of that call.
     pub tool: String,
-    /// The worker of that call.
+    /// The worker of that call, as a [`WorkerLabel`](crate::WorkerLabel).
     pub worker: String,
     /// The node that received the request.
     pub node: u64,

@@ -7,7 +7,7 @@ use crate::rows::RowsExt;
 use crate::version::PERSONAL_IDS_SINCE;
 use crate::{
     Answer, Body, Cause, Command, Event, ID_BYTES_MAX, Kept, Outcome, Payload, Rejection, Rows,
-    RowsError, RowsMut, SessionRow, Stamp, incomplete,
+    RowsError, RowsMut, SessionRow, Stamp, WorkerLabel, incomplete,
 };
 
 /// Position of a command in the Raft log.
@@ -119,6 +119,7 @@ pub fn step<R: RowsMut>(
     };
 
     let last = decision.events.len().saturating_sub(1);
+    let label = WorkerLabel::parse(&command.origin.worker);
     let mut revision = revision_before;
     let mut events = Vec::with_capacity(decision.events.len());
     for (number, payload) in decision.events.into_iter().enumerate() {
@@ -138,8 +139,10 @@ pub fn step<R: RowsMut>(
                 request_id: command.origin.request_id.clone(),
                 call_id: command.origin.call_id.clone(),
                 tool: command.origin.tool.clone(),
-                worker: command.origin.worker.clone(),
+                worker: label.worker.to_owned(),
                 node: command.origin.node,
+                code: label.code.to_owned(),
+                tool_version: label.tool_version.to_owned(),
             },
             answer: (number == last && !command.origin.request_id.is_empty())
                 .then(|| decision.answer.without_messages()),

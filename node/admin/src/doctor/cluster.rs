@@ -295,6 +295,17 @@ fn check_pool(checks: &mut Checks, pool: &PoolStatus) {
     let name = &pool.name;
     let remedy = format!("check `snakepit pool show {name}` and `snakepit worker ls --wide`");
     checks.add(&format!("pool {name}"), verdict, found, remedy);
+    if pool.code().len() > 1 {
+        let nodes = pool.nodes.iter().filter(|node| !node.code.is_empty());
+        let nodes =
+            nodes.map(|node| format!("node {} has {}", node.node_id, node.code.join(" and ")));
+        let nodes = nodes.collect::<Vec<_>>().join(", ");
+        let found = format!("the workers of pool {name} run different code: {nodes}");
+        let remedy = format!(
+            "unless a rollout is in progress, install the same code everywhere, and run `snakepit worker restart --pool {name}`"
+        );
+        checks.warn("code", found, remedy);
+    }
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ pub(super) async fn run(
     let mut run = json!({
         "call": call.call_id,
         "tool_version": call.tool_version,
+        "code": call.code,
         "pool": pool.unwrap_or(&call.pool),
         "worker": call.worker,
         "node": call.node,

@@ -43,12 +43,13 @@ const COLUMNS: &[Column<ListedCall>] = &[
     ("node", "node", |c| Cell::node(c.node)),
     ("pool", "pool", |c| Cell::text(&c.pool)),
     ("worker", "worker", |c| Cell::text(&c.worker)),
+    ("code", "code", |c| Cell::text(&c.code)),
     ("call", "call", |c| Cell::text(&c.id)),
 ];
 
 /// Titles of the columns that are shown without `--wide`.
-const LISTED: [&str; 7] = [
-    "tool", "outcome", "error", "duration", "ended", "session", "who",
+const LISTED: [&str; 8] = [
+    "tool", "outcome", "error", "duration", "ended", "session", "who", "code",
 ];
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {

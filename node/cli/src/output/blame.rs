@@ -22,6 +22,17 @@ struct BlamedWrite {
     reads: Vec<Json>,
 }
 
+impl BlamedWrite {
+    /// Only events of earlier releases need the journal, whose record may be of a later attempt.
+    fn tool_version(&self) -> &str {
+        let cause = &self.event.cause;
+        match cause.code.is_empty() && cause.tool_version.is_empty() {
+            true => &self.call.tool_version,
+            false => &cause.tool_version,
+        }
+    }
+}
+
 const COLUMNS: &[Column<BlamedWrite>] = &[
     ("variable", "variable", |w| {
         Cell::text(variable(&w.event.payload).0)
@@ -62,10 +73,11 @@ const COLUMNS: &[Column<BlamedWrite>] = &[
     ("", "time_ms", |w| Cell::json(w.event.time_ms)),
     ("tool", "tool", |w| {
         let tool = &w.event.cause.tool;
-        let text = format!("{tool} {}", w.call.tool_version);
+        let text = format!("{tool} {}", w.tool_version());
         Cell::text(text.trim()).with_json(tool.as_str())
     }),
-    ("", "tool_version", |w| Cell::text(&w.call.tool_version)),
+    ("", "tool_version", |w| Cell::text(w.tool_version())),
+    ("code", "code", |w| Cell::text(&w.event.cause.code)),
     ("worker", "worker", |w| Cell::text(&w.event.cause.worker)),
     ("", "worker_node", |w| Cell::json(w.call.node)),
     ("node", "node", |w| Cell::number(w.event.cause.node)),
@@ -100,8 +112,8 @@ const COLUMNS: &[Column<BlamedWrite>] = &[
 ];
 
 /// Titles of the columns that are shown without `--wide`. The arguments take the last place if the log has them.
-const LISTED: [&str; 7] = [
-    "variable", "version", "value", "who", "time", "tool", "node",
+const LISTED: [&str; 8] = [
+    "variable", "version", "value", "who", "time", "tool", "code", "node",
 ];
 
 /// Print all writes of a variable, newest first, or only the given version. Without a variable, print the last write of

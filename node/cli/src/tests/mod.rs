@@ -80,6 +80,7 @@ fn pool_worker_and_call_arguments_are_parsed() {
         "snakepit cluster remove 4 5",
         "snakepit cluster up --address 10.0.0.1",
         "snakepit cluster invite --for 2h",
+        "snakepit cluster join t --adapter a --workers 2 --workers 0",
         "snakepit cluster join snakepit://t@h:1/?key=k --address ::1 --workers 0 --detach",
         "snakepit pool ls -o json",
         "snakepit pool add a --adapter m --size 0 --env A=-1 --set x=-1",

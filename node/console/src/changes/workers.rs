@@ -16,7 +16,7 @@ const SELECTION: [&str; 3] = ["node", "pool", "worker"];
 /// Maximum number of workers in the table.
 const ROWS: usize = 100;
 const COLUMNS: &[&str] = &[
-    "Worker", "Node", "Pool", "State", "Running", "Calls", "Memory", "Age", "Action",
+    "Worker", "Node", "Pool", "Code", "State", "Running", "Calls", "Memory", "Age", "Action",
 ];
 
 /// The selected workers. With the field `action`, the page asks whether to do this to them.
@@ -156,6 +156,7 @@ fn row(worker: &Worker) -> Vec<Text> {
         },
         Text::link(&node, url("/workers", &[("node", &node)])),
         Text::link(&worker.pool, url("/workers", &[("pool", &worker.pool)])),
+        crate::events::code_link(&worker.code),
         match worker.problem.as_str() {
             "" => state,
             problem => state + " " + Text::bad(problem),

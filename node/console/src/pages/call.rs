@@ -102,6 +102,7 @@ fn facts(journal: &Journal) -> Block {
             ("Ran", milliseconds(call.duration_us)),
             ("Pool", Text::plain(&call.pool)),
             ("Worker", worker + &*format!(" on node {}", call.node)),
+            ("Code", events::code_link(&call.code)),
         ]);
     }
     let calls = Text::link("its calls", url("/calls", &[("tool", &call.tool)]));

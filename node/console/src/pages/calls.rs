@@ -14,7 +14,7 @@ use crate::request::Request;
 
 const FILTERS: [&str; 3] = ["outcome", "tool", "session"];
 const COLUMNS: &[&str] = &[
-    "Call", "Outcome", "Duration", "Session", "Who", "Node", "Ended",
+    "Call", "Outcome", "Duration", "Session", "Who", "Node", "Code", "Ended",
 ];
 
 pub(crate) async fn page(request: Request) -> Result {
@@ -128,6 +128,7 @@ fn row(call: &ListedCall) -> Vec<Text> {
             0 => Text::none(),
             node => Text::count(node),
         },
+        crate::events::code_link(&call.code),
         Text::time(call.ended_ms),
     ]
 }

@@ -12,12 +12,13 @@ use crate::live::{self, Subject};
 use crate::request::Request;
 
 /// The filters that are text: their names in the address, and their labels.
-const FILTERS: [(&str, &str); 6] = [
+const FILTERS: [(&str, &str); 7] = [
     ("principal", "Who"),
     ("tool", "Tool"),
     ("session", "Session"),
     ("variable", "Variable"),
     ("worker", "Worker"),
+    ("code", "Code"),
     ("call", "Call"),
 ];
 
@@ -39,6 +40,7 @@ pub(crate) async fn page(request: Request) -> Result {
             tool: text("tool"),
             variable: text("variable"),
             worker: text("worker"),
+            code: text("code"),
             call_id: text("call"),
             ..EventFilter::default()
         },

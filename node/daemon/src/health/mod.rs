@@ -41,6 +41,11 @@ pub struct Check {
 pub trait ReadyChecks: Send + Sync + 'static {
     /// All checks, always in the same order.
     fn checks(&self) -> Vec<Check>;
+
+    /// Why some of these pools are not ready; empty if all are. No names select all pools that the node should run.
+    fn unready_pools(&self, _names: &[&str]) -> String {
+        String::new()
+    }
 }
 
 /// Whether a node with these results is ready.

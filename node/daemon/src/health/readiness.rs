@@ -64,6 +64,13 @@ impl ReadyChecks for ProcessChecks {
         }));
         checks
     }
+
+    fn unready_pools(&self, names: &[&str]) -> String {
+        match &*self.progress.borrow() {
+            Progress::Up(readiness) => readiness.unready_pools(names),
+            _ => "the node is starting".into(),
+        }
+    }
 }
 
 /// Maximum number of committed entries that a ready node may not have applied yet.
@@ -113,6 +120,20 @@ impl ReadyChecks for Readiness {
             // The node still serves sessions, and the tools of all other pools.
             check("workers", warn_unless(problems.is_empty()), problems),
         ]
+    }
+
+    fn unready_pools(&self, names: &[&str]) -> String {
+        let router = &self.0.router;
+        let pools = router.pools.stats();
+        let is_missing = |name: &&&str| pools.iter().all(|pool| pool.name != **name);
+        let missing = names.iter().filter(is_missing);
+        let missing = missing.map(|name| format!("pool {name:?} does not run on this node"));
+        let selected = pools
+            .iter()
+            .filter(|pool| names.is_empty() || names.contains(&pool.name.as_str()));
+        let empty = selected.filter(|pool| pool.ready == 0 && pool.desired > 0);
+        let empty = empty.map(|pool| format!("pool {} has no ready worker", pool.name));
+        missing.chain(empty).collect::<Vec<_>>().join("; ")
     }
 }
 

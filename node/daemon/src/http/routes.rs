@@ -9,13 +9,14 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::health::{ReadyChecks, report};
+use crate::health::{Check, ReadyChecks, Verdict, report};
 use crate::telemetry::{HTTP_REQUESTS, Metrics};
 
 /// The list of endpoints that `/` prints.
 const ENDPOINTS: &str = "\
 /livez           200 while the process runs
-/readyz          200 if the node can serve, otherwise 503; ?verbose lists the checks
+/readyz          200 if the node can serve, otherwise 503; ?verbose lists the checks,
+                 ?pools or ?pools=a,b also requires a ready worker in all pools, or in these
 /metrics         metrics in the Prometheus text format
 ";
 
@@ -48,7 +49,17 @@ async fn readyz(
     State(checks): State<Arc<dyn ReadyChecks>>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
-    let (ready, page) = report(&checks.checks());
+    let mut results = checks.checks();
+    if let Some(names) = query.get("pools") {
+        let names: Vec<_> = names.split(',').filter(|name| !name.is_empty()).collect();
+        let detail = checks.unready_pools(&names);
+        results.push(Check {
+            name: "pools",
+            verdict: Verdict::of(detail.is_empty()),
+            detail,
+        });
+    }
+    let (ready, page) = report(&results);
     let status = if ready {
         StatusCode::OK
     } else {

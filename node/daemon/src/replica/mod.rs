@@ -244,6 +244,9 @@ impl Replica {
         }
         let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
         let mut command = Command { origin, body };
+        if self.machine_version() < snakepit_machine::CODE_SINCE {
+            command.remove_code();
+        }
         let mut copy = None;
         if oversized::seems_to_fit(self, &command.body) {
             copy = prepare::copy_for_retry(&command, has_callers_id);

@@ -117,7 +117,7 @@ impl Replica {
             principal,
             call_id: call.call_id,
             tool: call.tool,
-            worker: call.worker_id,
+            worker: (*call.label).to_owned(),
             node: self.id(),
             optimization_id: options.optimization_id,
         };

@@ -201,6 +201,9 @@ impl Dispatcher {
             return self.run_here(call).await;
         };
         let reads = call.reads.clone();
+        if let Some(reads) = &reads {
+            reads.set_worker(Some(node), Arc::default());
+        }
         // This future is large, and would be copied with that of every call.
         let mut result = Box::pin(self.peers.execute(node, to_peer(call))).await;
         take_reads(reads.as_ref(), &mut result);

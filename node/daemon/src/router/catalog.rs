@@ -73,13 +73,6 @@ impl Catalog {
                 .any(|is_atomic| is_atomic)
     }
 
-    /// The version in the metadata of a call's tool; empty if it has none.
-    pub(super) fn tool_version(&self, call: &ToolCall) -> String {
-        let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
-        let versions = self.read_providers(call.tool(), &call.pool, version);
-        versions.flatten().next().unwrap_or_default()
-    }
-
     /// What the log contains about a call.
     pub(super) fn journal_of(&self, call: &ToolCall) -> Journal {
         self.treatment_of(call).0

@@ -52,7 +52,7 @@ impl Router {
 
     /// Logs the start of a call, runs it, and logs its end before the response.
     async fn run_with_log(&self, call: Arc<ToolCall>) -> Result<ExecuteToolResponse, Failure> {
-        let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
+        let open = OpenCall::start(&self.journal, &call).await?;
         let mut call_end = CallEnd::Event;
         let result = self.executor.run(&call, &mut call_end).await;
         match call_end {

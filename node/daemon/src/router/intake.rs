@@ -44,6 +44,6 @@ impl Intake {
 
     /// Begins the record of a call.
     pub(super) fn recorder(&self, call: &ToolCall) -> CallRecorder {
-        CallRecorder::start(&self.journal, call, &self.catalog.tool_version(call))
+        CallRecorder::start(&self.journal, call)
     }
 }

@@ -92,6 +92,7 @@ impl Router {
         let cluster_pools = Arc::new(ClusterPools {
             replica: replica.clone(),
             pools: pools.clone(),
+            applied: Default::default(),
         });
         let catalog = Arc::new(Catalog {
             replica: replica.clone(),

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use snakepit_machine::WorkerLabel;
 use snakepit_pool::CallOutcome;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::values::{self, Arrays};
@@ -65,6 +66,7 @@ impl Dispatcher {
             result: outcome,
             queued_us,
             worker_id,
+            label,
             pool,
         }: CallOutcome,
     ) -> ExecuteToolResponse {
@@ -75,6 +77,7 @@ impl Dispatcher {
         metadata.insert("execution_time".into(), execution_ms.to_string());
         metadata.insert("total_time_ms".into(), total_ms.to_string());
         metadata.insert("tool_type".into(), "remote".into());
+        let label = WorkerLabel::parse(&label);
         ExecuteToolResponse {
             success: outcome.success,
             result: outcome.value,
@@ -96,6 +99,8 @@ impl Dispatcher {
             call_reads: Default::default(),
             commit: outcome.commit,
             outdated: outcome.outdated,
+            code: label.code.to_owned(),
+            tool_version: label.tool_version.to_owned(),
         }
     }
 }

@@ -7,9 +7,20 @@ use snakepit_machine::{Payload, Value, json};
 use snakepit_proto::events::schema::{Content, Field, Shape, Type, Wire, shapes};
 use snakepit_proto::{events, hex, values};
 
-/// Events that have got more fields since their first release, and the number of the first such field. These fields appear
+/// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
-const ADDED_FIELDS: [(&str, u32); 2] = [("ClusterRestored", 4), ("ListChanged", 11)];
+const ADDED_FIELDS: [(&str, u32); 4] = [
+    ("ClusterRestored", 4),
+    ("ListChanged", 11),
+    ("CallEnded", 18),
+    ("CallRecord", 19),
+];
+
+fn first_added(message: &str) -> u32 {
+    let name = message.rsplit('.').next();
+    let added = ADDED_FIELDS.iter().find(|(added, _)| Some(*added) == name);
+    added.map_or(u32::MAX, |(_, number)| *number)
+}
 
 /// Serializes a change as the field `change`.
 pub(crate) struct Change<'a>(pub &'a Payload);
@@ -33,12 +44,10 @@ impl Serialize for Change<'_> {
         else {
             return Err(S::Error::custom("the payload is not in the schema"));
         };
-        let added = ADDED_FIELDS.iter().find(|(name, _)| *name == self.0.name());
-        let first_added = added.map_or(u32::MAX, |(_, number)| *number);
         Message {
             shape,
             bytes,
-            first_added,
+            first_added: first_added(self.0.name()),
         }
         .serialize(serializer)
     }
@@ -169,7 +178,7 @@ impl Serialize for Item<'_> {
                 Some(shape) => Message {
                     shape,
                     bytes,
-                    first_added: u32::MAX,
+                    first_added: first_added(&field.message),
                 }
                 .serialize(serializer),
                 None => Err(S::Error::custom("the message is not in the schema")),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use prost::Message as _;
-use snakepit_machine::ID_BYTES_MAX;
+use snakepit_machine::{CODE_DIGITS, ID_BYTES_MAX, is_code};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::headers::{self, PRINCIPAL};
 use snakepit_proto::worker::worker_service_server::{WorkerService, WorkerServiceServer};
@@ -237,6 +237,11 @@ fn needed_part(hello: Hello) -> Hello {
         credits: hello.credits,
         gil: hello.gil,
         revision: hello.revision,
+        // Hashed again, so that a client cannot pass its writes off as those of a pool's code.
+        code: match is_code(&hello.code) {
+            true => blake3::hash(hello.code.as_bytes()).to_hex()[..CODE_DIGITS].to_owned(),
+            false => String::new(),
+        },
         ..Hello::default()
     }
 }

@@ -36,6 +36,7 @@ impl Log {
                 tool: "train".into(),
                 worker: "w-1".into(),
                 node: 2,
+                ..Cause::default()
             },
             answer,
             payload,
@@ -225,7 +226,28 @@ pub(super) fn log() -> Vec<(String, Event)> {
     for (session, suffix, payload, answer) in super::jobs::events(log.events.len() as u64 + 1) {
         log.add(session, suffix, payload, answer);
     }
+    add_code_events(&mut log);
     log.events
+}
+
+/// Earlier events of calls again, with code identities.
+fn add_code_events(log: &mut Log) {
+    let (code, tool_version) = ("0123456789ab", "1.2");
+    let mut events = log.events.iter().map(|(_, event)| event.payload.clone());
+    let Some(Payload::CallEnded(mut end)) = events.find(|it| it.name() == "CallEnded") else {
+        panic!("the log has no end of a call");
+    };
+    (end.code, end.tool_version) = (code.into(), tool_version.into());
+    let calls = vec![CallRecord {
+        code: code.into(),
+        ..call_record()
+    }];
+    let recorded = Payload::CallsRecorded(stored::CallsRecorded { calls });
+    for payload in [Payload::CallEnded(end), recorded] {
+        log.add("", "code", payload, None);
+        let cause = &mut log.events.last_mut().unwrap().1.cause;
+        (cause.code, cause.tool_version) = (code.into(), tool_version.into());
+    }
 }
 
 fn add_variable_events(log: &mut Log) {
@@ -408,6 +430,7 @@ fn call_record() -> CallRecord {
         queued_us: 20,
         reads: reads().noted,
         reads_left_out: reads().left_out,
+        code: String::new(),
     }
 }
 
@@ -486,6 +509,7 @@ fn add_call_events(log: &mut Log) {
         idempotency_key: "once".into(),
         reads: reads().noted,
         reads_left_out: reads().left_out,
+        ..Default::default()
     });
     let answer = Answer::CallEnded {
         outcome: "raised".into(),

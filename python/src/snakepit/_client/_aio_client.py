@@ -328,6 +328,7 @@ class AsyncClient:
         principal: str = "",
         tool: str = "",
         worker: str = "",
+        code: str = "",
         node: int = 0,
         since: datetime | None = None,
         until: datetime | None = None,
@@ -344,6 +345,7 @@ class AsyncClient:
 
         - `events`: event kinds, such as `VariableSet`.
         - `principal`, `tool`: the caller and the tool that made the change.
+        - `code`: the code identity of the worker.
         - `node`: the node that received the request.
         - `since`, `until`: a time range that includes `since` and excludes `until`.
 
@@ -357,6 +359,7 @@ class AsyncClient:
             principal=principal,
             tool=tool,
             worker=worker,
+            code=code,
             node=node,
             since=since,
             until=until,

@@ -327,6 +327,7 @@ class Client:
         principal: str = "",
         tool: str = "",
         worker: str = "",
+        code: str = "",
         node: int = 0,
         since: datetime | None = None,
         until: datetime | None = None,
@@ -343,6 +344,7 @@ class Client:
 
         - `events`: event kinds, such as `VariableSet`.
         - `principal`, `tool`: the caller and the tool that made the change.
+        - `code`: the code identity of the worker.
         - `node`: the node that received the request.
         - `since`, `until`: a time range that includes `since` and excludes `until`.
 
@@ -356,6 +358,7 @@ class Client:
             principal=principal,
             tool=tool,
             worker=worker,
+            code=code,
             node=node,
             since=since,
             until=until,

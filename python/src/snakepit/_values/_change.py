@@ -19,6 +19,7 @@ class Cause:
     """Who made a change, and in which call. Fields that aren't known are empty or 0.
 
     `principal` is the name that the caller supplied. It is authenticated only if `principal_verified` is set.
+    `code` identifies the code of the worker, and `tool_version` is the version that it declares for the tool.
     """
 
     principal: str = ""
@@ -28,6 +29,8 @@ class Cause:
     tool: str = ""
     worker: str = ""
     node: int = 0
+    code: str = ""
+    tool_version: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +134,8 @@ def decode_cause(cause: pb.ChangeCause) -> Cause:
         tool=cause.tool,
         worker=cause.worker,
         node=cause.node,
+        code=cause.code,
+        tool_version=cause.tool_version,
     )
 
 

@@ -8,7 +8,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
 from struct import unpack
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ._documents import document
 from ._reals import Real, reals
@@ -206,11 +206,22 @@ _RENDERERS: Final[dict[str, Render]] = {
 # The name of each event and the fields of `change`, by the field of the payload.
 _EVENTS: Final = {field: (name, _table(name)) for field, name in NAMES.items()}
 
-_CAUSES: Final = (("request", "request_id"), ("call", "call_id"), ("tool", "tool"), ("worker", "worker"))
+_CAUSES: Final = (
+    ("request", "request_id"),
+    ("call", "call_id"),
+    ("tool", "tool"),
+    ("worker", "worker"),
+    ("code", "code"),
+    ("tool_version", "tool_version"),
+)
 
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
-_ADDED: Final = {"ClusterRestored": ("line", "rank", "incarnation", "is_copy"), "ListChanged": ("dropped",)}
+_ADDED: Final = {
+    "ClusterRestored": ("line", "rank", "incarnation", "is_copy"),
+    "ListChanged": ("dropped",),
+    "CallEnded": ("code", "tool_version"),
+}
 
 
 def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:
@@ -218,6 +229,10 @@ def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:
     for field in _ADDED.get(name, ()):
         if not payload[field]:
             del change[field]
+    if name == "CallsRecorded":
+        for call in cast("list[dict[str, object]]", change["calls"]):
+            if not call["code"]:
+                del call["code"]
     return change
 
 

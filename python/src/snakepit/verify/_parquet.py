@@ -8,6 +8,7 @@ from ._fault import Unusable
 
 _MAGIC: Final = b"PAR1"
 # It joins texts, because DuckDB's own JSON output rounds numbers.
+# The union adds the columns that format 2 lacks.
 STATEMENT: Final = """\
 COPY (
   SELECT concat('{"position":', position,
@@ -15,10 +16,12 @@ COPY (
     ',"session":', to_json(session), ',"revision":', revision, ',"event":"', event, '","change":', change,
     ',"principal":', {'name': principal, 'verified': principal_verified}::JSON,
     ',"cause":', json_merge_patch('{}', {'request': cause_request, 'call': cause_call, 'tool': cause_tool,
-      'worker': cause_worker, 'node': cause_node}::JSON),
+      'worker': cause_worker, 'node': cause_node, 'code': cause_code,
+      'tool_version': cause_tool_version}::JSON),
     ',"raft_index":', raft_index, ',"raft_term":', raft_term,
     ',"hash":"', lower(hex(hash)), '","bytes":"', base64(bytes), '"}')
-  FROM 'events.parquet' ORDER BY position
+  FROM (FROM 'events.parquet' UNION ALL BY NAME
+    SELECT '' AS cause_code, '' AS cause_tool_version WHERE false) ORDER BY position
 ) TO 'events.jsonl' (FORMAT csv, HEADER false, QUOTE '');"""
 
 

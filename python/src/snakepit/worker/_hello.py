@@ -43,6 +43,7 @@ def hello(
         python_version=platform.python_version(),
         sdk_version=__version__,
         concurrency=concurrency or ("thread" if slots > 1 else "process"),
+        code=host.code,
         gil=has_gil(),
         single_thread_tools=single_thread_tools,
     )

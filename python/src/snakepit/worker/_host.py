@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
+import functools
 import importlib
 import inspect
 import os
@@ -17,6 +18,7 @@ from snakepit._client._adapter import Adapter
 from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
 from snakepit._tools._importing import importing
 from snakepit.errors import Invalid, NotFound
+from snakepit.worker import _code
 from snakepit.worker._constructor import refuse_arguments
 from snakepit.worker._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source
 from snakepit.worker._settings import Concurrency, Instance
@@ -83,6 +85,11 @@ class Host:
         """The import path of the class or module."""
         return name_of_source(self.source)
 
+    @functools.cached_property
+    def code(self) -> str:
+        """The code identity; empty if it is not known."""
+        return _code.identify(self.source, (entry.function for entry in self.entries.values()))
+
     @property
     def is_async(self) -> bool:
         """Whether a tool or hook is a coroutine function, and so needs a running event loop."""
@@ -147,7 +154,7 @@ def preload(path: str) -> None:
 def _import(path: str) -> type | ModuleType:
     # The zygote may have looked for the module before it was written.
     importlib.invalidate_caches()
-    with log_stacks():
+    with log_stacks(), _code.observing(path):
         return _find(path)
 
 

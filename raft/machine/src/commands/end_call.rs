@@ -5,7 +5,7 @@ use super::call::{
     check_texts,
 };
 use super::{CallReads, CommandBody, Context, DecideError, Decision};
-use crate::{Answer, Payload, Rows, stored};
+use crate::{Answer, Payload, Rows, WorkerLabel, stored};
 
 /// Journal the end of a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct EndCall {
     pub pool: String,
     /// The tool: 1 to 256 bytes.
     pub tool: String,
-    /// The worker that ran it, or empty: at most 256 bytes.
+    /// The [`WorkerLabel`] of the worker that ran it, or empty. The id has at most 256 bytes.
     pub worker: String,
     /// The node of that worker.
     pub node: u64,
@@ -57,10 +57,11 @@ impl CommandBody for EndCall {
     fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;
         check_names(&self.call_id, &self.tool)?;
+        let label = WorkerLabel::parse(&self.worker);
         check_texts(&[
             ("of_session", &self.of_session),
             ("pool", &self.pool),
-            ("worker", &self.worker),
+            ("worker", label.worker),
             ("idempotency_key", &self.idempotency_key),
         ])?;
         check_outcome(&self.outcome, &self.error_type)?;
@@ -78,7 +79,7 @@ impl CommandBody for EndCall {
                 call_id: self.call_id.clone(),
                 pool: self.pool.clone(),
                 tool: self.tool.clone(),
-                worker: self.worker.clone(),
+                worker: label.worker.to_owned(),
                 node: self.node,
                 outcome: self.outcome.clone(),
                 error_type: self.error_type.clone(),
@@ -91,6 +92,8 @@ impl CommandBody for EndCall {
                 idempotency_key: self.idempotency_key.clone(),
                 reads: self.reads.noted.clone(),
                 reads_left_out: self.reads.left_out,
+                code: label.code.to_owned(),
+                tool_version: label.tool_version.to_owned(),
             })],
         })
     }

@@ -3,13 +3,15 @@ use serde::{Deserialize, Serialize};
 use super::call::{CALL_BYTES, check_digest, check_names, check_outcome, check_reads, check_texts};
 use super::{CommandBody, Context, DecideError, Decision};
 use crate::{
-    Answer, CallRecord, Payload, RECORDED_CALLS_MAX, RECORDED_READS_MAX, Rejection, Rows, stored,
+    Answer, CallRecord, Payload, RECORDED_CALLS_MAX, RECORDED_READS_MAX, Rejection, Rows,
+    WorkerLabel, stored,
 };
 
 /// Journal calls that have ended: all or none. The event belongs to no session.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RecordCalls {
-    /// At most [`crate::RECORDED_CALLS_MAX`] calls, with at most [`crate::RECORDED_READS_MAX`] reads in total.
+    /// At most [`crate::RECORDED_CALLS_MAX`] calls, with at most [`crate::RECORDED_READS_MAX`] reads in total. Their
+    /// `worker` is a [`WorkerLabel`].
     pub calls: Vec<CallRecord>,
 }
 
@@ -43,10 +45,17 @@ impl CommandBody for RecordCalls {
         Ok(Decision {
             answer,
             events: vec![Payload::CallsRecorded(stored::CallsRecorded {
-                calls: self.calls.clone(),
+                calls: self.calls.iter().map(with_code).collect(),
             })],
         })
     }
+}
+
+fn with_code(call: &CallRecord) -> CallRecord {
+    let (label, mut record) = (WorkerLabel::parse(&call.worker), call.clone());
+    record.worker.truncate(label.worker.len());
+    label.code.clone_into(&mut record.code);
+    record
 }
 
 fn check(call: &CallRecord) -> Result<(), Rejection> {
@@ -55,7 +64,7 @@ fn check(call: &CallRecord) -> Result<(), Rejection> {
         ("session_id", &call.session_id),
         ("pool", &call.pool),
         ("tool_version", &call.tool_version),
-        ("worker", &call.worker),
+        ("worker", WorkerLabel::parse(&call.worker).worker),
         ("principal", &call.principal),
         ("request_id", &call.request_id),
     ])?;

@@ -67,6 +67,7 @@ fn end_payload() -> Payload {
         idempotency_key: "key".into(),
         reads: call_reads(2).noted,
         reads_left_out: call_reads(2).left_out,
+        ..Default::default()
     })
 }
 

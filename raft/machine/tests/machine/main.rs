@@ -7,6 +7,7 @@ mod backups;
 mod batches;
 mod bindings;
 mod calls;
+mod code;
 mod commits;
 mod conditions;
 mod dependencies;

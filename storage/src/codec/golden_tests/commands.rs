@@ -382,6 +382,7 @@ pub(super) fn pool_and_call_commands() -> Vec<(&'static str, Body)> {
                     queued_us: 300,
                     reads: reads().noted,
                     reads_left_out: reads().left_out,
+                    code: String::new(),
                 }],
             }),
         ),

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value as Json, json};
 use snakepit_admin::tokens::new_access;
-use snakepit_client::PutUserRequest;
+use snakepit_client::{Pool, PutUserRequest};
 use snakepit_evidence::format::human_ms;
+use snakepit_local::POOL;
 
 use crate::input::{ClusterDir, duration, millis};
 use crate::{Context, Result, failed, note};
@@ -29,6 +30,7 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         return Err(failed!("other machines cannot connect to this cluster")
             .hint("stop it, and start it again with `snakepit cluster up --address HOST`"));
     }
+    let options = pool_options(&client.list_pools().await?.value);
     let is_known = users.users.iter().any(|user| user.name == INVITATION);
     let request = PutUserRequest {
         name: INVITATION.to_owned(),
@@ -42,7 +44,46 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         let time = human_ms(lifetime_ms);
         note!("on each new machine, run this within {time}:");
     }
-    let command = format!("snakepit cluster join '{connection_string}'");
-    let json = json!({ "connection_string": connection_string, "expires_ms": expires_ms });
+    let command = format!("snakepit cluster join '{connection_string}' {options}");
+    let json = json!({ "connection_string": connection_string, "expires_ms": expires_ms, "command": command });
     context.done(&command, &json)
+}
+
+/// The options that give a new node the default pool of this one. It gets the cluster's own pools by itself.
+fn pool_options(pools: &[Pool]) -> String {
+    let is_default = |pool: &&Pool| pool.name == POOL && pool.origin == "file";
+    let Some(pool) = pools.iter().find(is_default) else {
+        // Otherwise it would run the demo.
+        return "--workers 0".into();
+    };
+    let settings: Json = serde_json::from_str(&pool.definition_json).unwrap_or_default();
+    let adapter = settings["adapter"].as_str().unwrap_or_default();
+    let adapter = adapter.replace('\'', r"'\''");
+    let slots = settings["slots"].as_u64().filter(|slots| *slots > 1);
+    let slots = slots.map_or_else(String::new, |slots| format!(" --slots {slots}"));
+    format!("--adapter '{adapter}' --workers {}{slots}", pool.desired)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_carries_the_default_pool() {
+        let options = |origin: &str, settings: Json| {
+            pool_options(&[Pool {
+                name: POOL.into(),
+                origin: origin.into(),
+                desired: 3,
+                definition_json: settings.to_string(),
+                ..Pool::default()
+            }])
+        };
+        let mine = json!({ "adapter": "it's $x", "slots": 8 });
+        let expected = r"--adapter 'it'\''s $x' --workers 3 --slots 8";
+        assert_eq!(options("file", mine.clone()), expected);
+        assert_eq!(options("cluster", mine), "--workers 0");
+        let plain = json!({ "adapter": "a.b", "slots": 1 });
+        assert_eq!(options("file", plain), "--adapter 'a.b' --workers 3");
+    }
 }

@@ -4,17 +4,24 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::members::NewNode;
+use snakepit_admin::pools::{fetch, wait_for_workers};
 use snakepit_admin::{Connect as _, change};
 use snakepit_client::ConnectionString;
 use snakepit_local::{BASE_PORT, settings};
 
 use super::pool_args::PoolArgs;
 use super::up::run_until_stopped;
+use super::workers::report_broken;
 use crate::input::signals::{stop_requested, stop_signals};
 use crate::input::{ClusterDir, duration};
 use crate::{Context, Error, Result};
 
+/// Maximum time to wait for the workers of the new node.
+const WORKERS_WAIT: Duration = Duration::from_secs(10);
+
 #[derive(Debug, clap::Args)]
+// Options that are appended to the printed command replace its own.
+#[command(args_override_self = true)]
 pub(crate) struct Args {
     /// Connection string printed by `snakepit cluster invite`, or a file that contains it
     #[arg(value_name = "INVITATION")]
@@ -66,8 +73,12 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         change::votes(&members)
     );
     context.done(&sentence, &json!({ "node": id, "client": address }))?;
+    let client = context.client_of(&joining.record)?;
+    // The adapter may be missing on this machine. The node has joined in any case.
+    let pools = wait_for_workers(|| fetch(&client, |_| {}), Some(WORKERS_WAIT), |_| {}).await;
+    report_broken(&pools.unwrap_or_default(), false);
     if args.detach || was_running {
         return Ok(());
     }
-    run_until_stopped(context, &layout, &context.client_of(&joining.record)?, stop).await
+    run_until_stopped(context, &layout, &client, stop).await
 }

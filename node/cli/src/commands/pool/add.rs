@@ -8,10 +8,10 @@ use snakepit_admin::overlaps::{REMEDY, overlaps};
 use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
 
 use super::settings::{Assignment, apply, assignment};
-use super::{folder, secrets};
+use super::{NOT_PLACED, folder, secrets};
 use crate::input::{duration, pair};
 use crate::output::warn;
-use crate::{Context, Error, Result, note};
+use crate::{Context, Error, Result, failed, note};
 
 /// Default time to wait for workers.
 const WAIT: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
     set: Vec<Assignment>,
     /// Maximum time to wait until every node has a worker or a worker fails; 0 returns immediately. If you pass this
-    /// option, a failed worker also fails the command [default: 10s]
+    /// option, the command fails unless the workers are ready [default: 10s]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
     /// Do not warn about secrets in environment variables
@@ -88,28 +88,25 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let workers = pool.as_ref().map(PoolStatus::readiness_json);
     let json = json!({ "name": name, "version": version, "workers": workers });
     context.done(&format!("added {name}"), &json)?;
-    match pool.map(|pool| pool.readiness()) {
+    let error = match pool.map(|pool| pool.readiness()) {
         Some(Readiness::Broken(reason)) => {
             let remedy = format!(
                 "change its settings with `snakepit pool set {name} …`, or remove it with `snakepit pool rm {name}`"
             );
-            let error = broken_pool(&name, &reason, &remedy);
-            if must_work {
-                return Err(error);
-            }
-            // The pool was added. Its workers may start later, for example after its adapter was installed.
-            warn(&error);
+            broken_pool(&name, &reason, &remedy)
         }
         Some(Readiness::Starting(time)) => {
-            note!(
-                "its workers are still starting ({time} so far); check them with `snakepit pool ls`"
-            );
+            failed!("its workers are still starting ({time} so far)")
+                .hint("check them with `snakepit pool ls`")
         }
-        Some(Readiness::NotPlaced) => {
-            note!("the pool does not run: no node has the required labels");
-        }
-        Some(Readiness::Ready) | None => {}
+        Some(Readiness::NotPlaced) => failed!("{NOT_PLACED}"),
+        Some(Readiness::Ready) | None => return Ok(()),
+    };
+    if must_work {
+        return Err(error);
     }
+    // The pool was added. Its workers may start later, for example after its adapter was installed.
+    warn(&error);
     Ok(())
 }
 

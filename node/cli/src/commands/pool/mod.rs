@@ -3,14 +3,17 @@
 mod add;
 mod folder;
 mod secrets;
+mod set;
 mod settings;
 mod tables;
 
 use serde_json::json;
 
-use self::settings::{Assignment, assignment, change};
+use self::settings::{assignment, change};
 use crate::bulk::DELETIONS_MAX;
 use crate::{Context, Error, Result, bulk};
+
+const NOT_PLACED: &str = "the pool does not run: no node has the required labels";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -24,16 +27,7 @@ pub(crate) enum Verb {
     /// Add a worker pool to the cluster
     Add(Box<add::Args>),
     /// Change a pool's settings
-    Set {
-        /// Pool name
-        name: String,
-        /// Settings in TOML syntax, such as size=4, env.A=1 or journal=full; KEY= resets a setting to its default
-        #[arg(required = true, value_parser = assignment, value_name = "KEY=VALUE")]
-        settings: Vec<Assignment>,
-        /// Do not warn about secrets in `env`
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Set(set::Args),
     /// Change the number of workers per node
     Resize {
         /// Pool name
@@ -59,20 +53,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Ls => tables::list(context).await,
         Verb::Show { name } => tables::show(context, &name).await,
         Verb::Add(args) => add::run(context, *args).await,
-        Verb::Set {
-            name,
-            settings,
-            yes,
-        } => {
-            let version = change(context, &name, settings, yes).await?;
-            context.done(
-                &format!("{name} is at version {version}"),
-                &json!({ "name": name, "version": version }),
-            )
-        }
+        Verb::Set(args) => set::run(context, args).await,
         Verb::Resize { name, size } => {
             let setting = assignment(&format!("size={size}")).map_err(Error::usage)?;
-            let version = change(context, &name, vec![setting], false).await?;
+            let (version, _) = change(context, &name, vec![setting], false).await?;
             context.done(
                 &format!("set the size of {name} to {size} on each node"),
                 &json!({ "name": name, "size": size, "version": version }),

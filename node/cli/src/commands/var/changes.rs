@@ -133,6 +133,8 @@ fn cause(cause: &ChangeCause) -> Cell {
             "call_id": cause.call_id,
             "tool": tool,
             "worker": worker,
+            "code": cause.code,
+            "tool_version": cause.tool_version,
             "node": node,
         }))
 }

@@ -50,7 +50,7 @@ pub(crate) enum Verb {
         #[arg(long)]
         all: bool,
         /// Maximum time to wait until all workers are replaced or a new one fails; 0 returns immediately. If you pass
-        /// this option, a failed worker also fails the command [default: 10s]
+        /// this option, the command fails unless the new workers are ready [default: 10s]
         #[arg(long, value_parser = duration, value_name = "TIME")]
         wait: Option<Duration>,
     },
@@ -70,6 +70,7 @@ const COLUMNS: &[Column<Worker>] = &[
     ("node", "node", |w| Cell::number(w.node_id)),
     ("worker", "id", |w| Cell::text(&w.id)),
     ("pool", "pool", |w| Cell::text(&w.pool)),
+    ("code", "code", |w| Cell::text(&w.code)),
     ("state", "state", |w| Cell::toned(&w.state, tone(&w.state))),
     ("running", "running", |w| Cell::number(w.running)),
     ("calls", "calls", |w| Cell::number(w.calls)),
@@ -99,8 +100,8 @@ const COLUMNS: &[Column<Worker>] = &[
 ];
 
 /// Titles of the columns that `ls` shows without `--wide`.
-const NARROW: [&str; 9] = [
-    "node", "worker", "pool", "state", "running", "calls", "memory", "up", "pid",
+const NARROW: [&str; 10] = [
+    "node", "worker", "pool", "code", "state", "running", "calls", "memory", "up", "pid",
 ];
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use snakepit_admin::pools::Replacement;
+use snakepit_admin::pools::{Replacement, wait_for_workers};
 use snakepit_client::{Client, Worker};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Members;
 use crate::output::warn;
-use crate::{Result, failed, note};
+use crate::{Result, note};
 
 /// Time to wait if the user gives none.
 const WAIT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Restarted workers, and when they were told to restart.
 pub(super) struct Restart {
@@ -29,9 +28,8 @@ impl Restart {
         let is_restarted = |worker: &&Worker| self.ids.contains(&worker.id);
         let restarted = before.workers.values().filter(is_restarted);
         let places: Vec<_> = restarted.map(place).collect();
-        let deadline = Instant::now() + time.unwrap_or(WAIT);
         let mut reported = before.silent.clone();
-        loop {
+        let fetch = async || {
             let members = Members::fetch(client, &reported).await?;
             reported.extend(&members.silent);
             // As far as anybody knows, a node that does not answer still has its old workers.
@@ -43,30 +41,26 @@ impl Restart {
                 current.filter(|worker| places.contains(&place(worker))),
                 self.began.elapsed(),
             );
-            if !matches!(outcome, Replacement::Starting(_)) || Instant::now() >= deadline {
-                return report(outcome, time.is_some());
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+            Ok(vec![outcome])
+        };
+        let outcomes = wait_for_workers(fetch, Some(time.unwrap_or(WAIT)), |_| {}).await?;
+        report(&outcomes[0], time.is_some())
     }
 }
 
-/// Report what did not work. With `must_work`, a failure is an error, else a warning.
-fn report(outcome: Replacement, must_work: bool) -> Result {
-    match outcome {
-        Replacement::Replaced => note!("the new workers are ready"),
-        Replacement::Starting(count) => note!(
-            "{count} new workers are still starting, and the old ones keep serving until they are ready; check them with `snakepit pool ls`"
-        ),
-        Replacement::Failed(reason) => {
-            let error = failed!("a new worker failed to start: {reason}");
-            let error = error.further_hint("until then, the old workers keep serving");
-            if must_work {
-                return Err(error);
-            }
-            warn(&error);
-        }
+/// Report what did not work. With `must_work`, that is an error, else a warning.
+fn report(outcome: &Replacement, must_work: bool) -> Result {
+    let Err(mut error) = outcome.check() else {
+        note!("the new workers are ready");
+        return Ok(());
+    };
+    if matches!(outcome, Replacement::Failed(_)) {
+        error = error.further_hint("until then, the old workers keep serving");
     }
+    if must_work {
+        return Err(error);
+    }
+    warn(&error);
     Ok(())
 }
 

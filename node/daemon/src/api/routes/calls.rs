@@ -204,6 +204,8 @@ pub(super) struct RunningCall {
     pool: String,
     /// Null while the call is queued.
     worker: Option<String>,
+    /// Code identity of the worker.
+    code: Option<String>,
     age_ms: u64,
 }
 
@@ -220,6 +222,7 @@ pub(super) async fn list(
         principal: call.principal,
         pool: call.pool,
         worker: some(call.worker_id),
+        code: some(call.code),
         age_ms: call.age_ms,
     });
     Ok(Json(RunningCalls {

@@ -78,6 +78,8 @@ macro_rules! with_filter {
             principal: String,
             tool: String,
             call_id: String,
+            /// Code identity of the worker.
+            code: String,
             $($fields)*
         }
 
@@ -89,6 +91,7 @@ macro_rules! with_filter {
                     principal: self.principal.clone(),
                     tool: self.tool.clone(),
                     call_id: self.call_id.clone(),
+                    code: self.code.clone(),
                     since_ms,
                     until_ms,
                     ..EventFilter::default()

@@ -32,6 +32,9 @@ pub(super) struct Author {
     verified: bool,
     tool: Option<String>,
     call_id: Option<String>,
+    /// Code identity of the worker that made the change.
+    code: Option<String>,
+    tool_version: Option<String>,
 }
 
 impl From<ChangeCause> for Author {
@@ -41,6 +44,8 @@ impl From<ChangeCause> for Author {
             verified: cause.principal_verified,
             tool: some(cause.tool),
             call_id: some(cause.call_id),
+            code: some(cause.code),
+            tool_version: some(cause.tool_version),
         }
     }
 }

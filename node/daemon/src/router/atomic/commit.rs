@@ -23,7 +23,8 @@ use crate::router::catalog::Catalog;
 use crate::router::jobs::JobTools;
 use crate::router::journal::CallJournal;
 use crate::router::journal::{
-    CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, other_attempt,
+    CallEnd, LoggedOutcome, end_command, end_id, ending, ending_with_result, label_of,
+    other_attempt,
 };
 
 /// What became of the changes of one attempt.
@@ -253,7 +254,7 @@ impl Committer {
         };
         call.call_id.clone_into(&mut origin.call_id);
         call.tool().clone_into(&mut origin.tool);
-        response.worker_id.clone_into(&mut origin.worker);
+        origin.worker = label_of(response);
         Ok(context)
     }
 }

@@ -225,11 +225,10 @@ impl Idempotency {
             Box::pin(self.intake.add_declared_arguments(&mut call, true)).await?;
         }
         let _running = self.journal.mark_running(&call.call_id);
-        let (version, with_arguments) =
-            (self.catalog.tool_version(&call), journal == Journal::Full);
+        let with_arguments = journal == Journal::Full;
         let start = self
             .journal
-            .log_start(&call, &version, &ids.start, ids.round, with_arguments);
+            .log_start(&call, &ids.start, ids.round, with_arguments);
         let start = start.await;
         if start.as_ref().is_err_and(Failure::maybe_done) {
             // The log may have the start of this call, which will not run.

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use snakepit_machine::{
-    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, ID_BYTES_MAX, Principal,
-    RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls,
+    Body, COMMITS_SINCE, CallRecord, Commit, CommittedCall, EndCall, ID_BYTES_MAX, Principal,
+    RECORDED_CALLS_MAX, RECORDED_READS_MAX, RecordCalls, WorkerLabel,
 };
 use snakepit_pool::{Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::digests::{arguments_digest, result_digest, unless_sealed};
-use super::outcome::{LoggedOutcome, clip, ending};
+use super::outcome::{LoggedOutcome, add_worker, ending};
 use super::reads::snapshot;
 use super::{CallJournal, RETRY_PAUSE, StreamRun, is_temporary};
 use crate::failure::Failure;
@@ -81,14 +81,13 @@ pub(crate) struct CallRecorder {
 }
 
 impl CallRecorder {
-    pub(crate) fn start(journal: &Arc<CallJournal>, call: &ToolCall, tool_version: &str) -> Self {
+    pub(crate) fn start(journal: &Arc<CallJournal>, call: &ToolCall) -> Self {
         let started = SystemTime::now().duration_since(UNIX_EPOCH);
         let record = CallRecord {
             call_id: call.call_id.clone(),
             session_id: call.session_id().to_owned(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            tool_version: clip(tool_version),
             principal: shortened(&call.principal.name),
             request_id: call.request_id.clone(),
             arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call, false)),
@@ -133,22 +132,20 @@ impl CallRecorder {
         record: CallRecord,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> CallRecord {
-        let mut record = self.with_reads(record);
-        let ending = ending(result);
-        record.outcome = ending.outcome;
-        record.error_type = ending.error_type;
+        let mut record = self.with_end(record, ending(result));
         if let Ok(response) = result {
             record.pool.clone_from(&response.pool);
-            record.worker = ending.worker;
-            record.node = ending.node;
-            record.duration_us = ending.duration_us;
-            record.queued_us = ending.queued_us;
             record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
         }
         record
     }
 
-    fn with_reads(&self, mut record: CallRecord) -> CallRecord {
+    fn with_end(&self, mut record: CallRecord, mut end: EndCall) -> CallRecord {
+        add_worker(&mut end, self.reads.as_ref(), self.journal.replica.id());
+        record.tool_version = WorkerLabel::parse(&end.worker).tool_version.to_owned();
+        (record.worker, record.node) = (end.worker, end.node);
+        (record.outcome, record.error_type) = (end.outcome, end.error_type);
+        (record.duration_us, record.queued_us) = (end.duration_us, end.queued_us);
         let reads = snapshot(self.reads.as_ref());
         (record.reads, record.reads_left_out) = (reads.noted, reads.left_out);
         record
@@ -156,11 +153,16 @@ impl CallRecorder {
 
     fn send(&mut self, outcome: LoggedOutcome) {
         if let Some(mut record) = self.record.take() {
-            record.outcome = outcome.as_str().to_owned();
+            let mut end = EndCall {
+                outcome: outcome.as_str().to_owned(),
+                pool: std::mem::take(&mut record.pool),
+                ..EndCall::default()
+            };
             if let Some(stream) = &self.stream {
-                stream.add_to_record(&mut record);
+                stream.add_to_end(&mut end);
             }
-            self.journal.records.put(self.with_reads(record));
+            record.pool = std::mem::take(&mut end.pool);
+            self.journal.records.put(self.with_end(record, end));
         }
     }
 }

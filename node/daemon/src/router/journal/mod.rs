@@ -27,10 +27,9 @@ pub(super) use self::call_log::CallRecorder;
 use self::digests::arguments_digest;
 pub(super) use self::digests::digests_of_same_call;
 pub(super) use self::open_call::OpenCall;
-use self::outcome::clip;
 pub(super) use self::outcome::{
-    LoggedOutcome, cancelled, end_command, ending, ending_with_result, failed, lost_with_node,
-    outcome_of_failure, outcome_of_status,
+    LoggedOutcome, cancelled, end_command, ending, ending_with_result, failed, label_of,
+    lost_with_node, outcome_of_failure, outcome_of_status,
 };
 pub(crate) use self::reads::{
     note_reads, send_reads, send_stream_reads, take_reads, take_stream_reads,
@@ -141,7 +140,6 @@ impl CallJournal {
     pub(super) async fn log_start(
         &self,
         call: &ToolCall,
-        tool_version: &str,
         request_id: &str,
         attempt: u32,
         with_arguments: bool,
@@ -160,7 +158,8 @@ impl CallJournal {
             call_id: call.call_id.clone(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            tool_version: clip(tool_version),
+            // No worker is chosen yet. The end of the call has the version.
+            tool_version: String::new(),
             idempotency_key: call.idempotency_key.clone(),
             arguments: arguments.unwrap_or_default(),
             arguments_digest: arguments_digest(call, by_value),

@@ -21,16 +21,13 @@ impl OpenCall {
     pub(crate) async fn start(
         journal: &Arc<CallJournal>,
         call: &Arc<ToolCall>,
-        tool_version: String,
     ) -> Result<Self, Failure> {
         let start = {
             let (journal, call) = (journal.clone(), call.clone());
             async move {
                 let running = Some(journal.mark_running(&call.call_id));
                 let request_id = start_id(&call.call_id);
-                journal
-                    .log_start(&call, &tool_version, &request_id, 1, true)
-                    .await?;
+                journal.log_start(&call, &request_id, 1, true).await?;
                 Ok(Self {
                     journal,
                     call,

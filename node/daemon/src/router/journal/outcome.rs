@@ -1,8 +1,10 @@
 //! How calls end.
 
+use std::sync::Arc;
+
 use prost::Message as _;
-use snakepit_machine::EndCall;
-use snakepit_pool::{CallError, CallErrorKind, ToolCall};
+use snakepit_machine::{EndCall, WorkerLabel};
+use snakepit_pool::{CallError, CallErrorKind, Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::{Code, Status};
 
@@ -25,7 +27,7 @@ snakepit_machine::text_enum! {
     }
 }
 
-/// Maximum length of an error's type and of a tool's version in the log, in bytes.
+/// Maximum length of an error's type in the log, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
 
 /// How a call ended, without its result and the fields that [`end_command`] adds.
@@ -34,7 +36,7 @@ pub(crate) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
         Ok(response) => EndCall {
             outcome: outcome_of_response(response).as_str().to_owned(),
             error_type: clip(response.error.as_ref().map_or("", |error| &error.r#type)),
-            worker: response.worker_id.clone(),
+            worker: label_of(response),
             node: response.node_id,
             duration_us: response.execution_time_us,
             queued_us: response.queued_us,
@@ -42,6 +44,26 @@ pub(crate) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
             ..EndCall::default()
         },
         Err(failure) => failed(failure),
+    }
+}
+
+/// The worker of a response and its code, for commands.
+pub(crate) fn label_of(response: &ExecuteToolResponse) -> String {
+    let label = WorkerLabel {
+        worker: &response.worker_id,
+        code: &response.code,
+        tool_version: &response.tool_version,
+    };
+    label.encode()
+}
+
+/// Adds the worker to the end of a call that got one, but has no response. `own_node` is this node.
+pub(super) fn add_worker(end: &mut EndCall, reads: Option<&Arc<Reads>>, own_node: u64) {
+    let is_missing = end.worker.is_empty() && end.outcome != LoggedOutcome::Refused.as_str();
+    if let Some((node, label)) = reads.filter(|_| is_missing).map(|reads| reads.worker())
+        && !label.is_empty()
+    {
+        (end.node, end.worker) = (node.unwrap_or(own_node), (*label).to_owned());
     }
 }
 
@@ -116,7 +138,8 @@ pub(crate) fn outcome_of_status(status: &Status) -> LoggedOutcome {
 }
 
 /// The command that logs the end of a call.
-pub(crate) fn end_command(call: &ToolCall, ending: EndCall) -> EndCall {
+pub(crate) fn end_command(call: &ToolCall, mut ending: EndCall) -> EndCall {
+    add_worker(&mut ending, call.reads.as_ref(), call.origin);
     let result_digest = match &*ending.result {
         [] => Vec::new(),
         result => blake3::hash(result).as_bytes().to_vec(),
@@ -134,6 +157,6 @@ pub(crate) fn end_command(call: &ToolCall, ending: EndCall) -> EndCall {
     }
 }
 
-pub(super) fn clip(text: &str) -> String {
+fn clip(text: &str) -> String {
     text[..text.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
 }

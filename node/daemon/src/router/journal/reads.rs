@@ -64,7 +64,7 @@ pub(crate) fn send_reads(
 ) {
     let Some(reads) = reads else { return };
     match result {
-        Ok(response) => response.call_reads = encode(&reads.snapshot(), &[]).into(),
+        Ok(response) => response.call_reads = encode(&reads.snapshot(), &[], "").into(),
         Err(status) => {
             let value = MetadataValue::from_bytes(&encode_for_error(reads));
             status.metadata_mut().insert_bin(headers::CALL_READS, value);
@@ -82,7 +82,7 @@ pub(crate) fn send_stream_reads(
         let reads = reads.snapshot();
         (reads != CallReads::default()).then(|| {
             Ok(ToolChunk {
-                call_reads: encode(&reads, &[]).into(),
+                call_reads: encode(&reads, &[], "").into(),
                 ..ToolChunk::default()
             })
         })
@@ -109,6 +109,9 @@ fn add(reads: Option<&Arc<Reads>>, bytes: &[u8]) {
             left_out: message.left_out,
         });
         reads.set_sent(message.sent.into_iter().map(from_peer).collect());
+        if !message.worker.is_empty() {
+            reads.set_worker(reads.worker().0, message.worker.into());
+        }
     }
 }
 
@@ -119,7 +122,7 @@ fn take_error_reads(reads: Option<&Arc<Reads>>, status: &mut Status) {
     }
 }
 
-fn encode(reads: &CallReads, sent: &[CallRead]) -> Vec<u8> {
+fn encode(reads: &CallReads, sent: &[CallRead], worker: &str) -> Vec<u8> {
     let to_peer = |read: &CallRead| peer::CallRead {
         session_id: read.session_id.clone(),
         name: read.name.clone(),
@@ -129,6 +132,7 @@ fn encode(reads: &CallReads, sent: &[CallRead]) -> Vec<u8> {
         reads: reads.noted.iter().map(to_peer).collect(),
         left_out: reads.left_out,
         sent: sent.iter().map(to_peer).collect(),
+        worker: worker.to_owned(),
     };
     message.encode_to_vec()
 }
@@ -136,13 +140,14 @@ fn encode(reads: &CallReads, sent: &[CallRead]) -> Vec<u8> {
 /// Encodes as many of the first reads as fit into an error.
 fn encode_for_error(reads: &Reads) -> Vec<u8> {
     let (noted, sent) = reads.parts();
-    let bytes = encode(&noted, &sent);
+    let (_, worker) = reads.worker();
+    let bytes = encode(&noted, &sent, &worker);
     if bytes.len() <= ERROR_BYTES_MAX {
         return bytes;
     }
     let mut reads = reads.snapshot();
     loop {
-        let bytes = encode(&reads, &[]);
+        let bytes = encode(&reads, &[], &worker);
         if bytes.len() <= ERROR_BYTES_MAX {
             return bytes;
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use snakepit_machine::{CallRecord, EndCall};
+use snakepit_machine::{EndCall, WorkerLabel};
 use snakepit_pool::{Assigned, Assignment, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::Status;
@@ -17,6 +17,8 @@ const NO_READS: &[u8] = &[0x10, 0];
 /// Keys in the metadata of this chunk.
 const POOL: &str = "pool";
 const WORKER: &str = "worker";
+const CODE: &str = "code";
+const TOOL_VERSION: &str = "tool_version";
 const QUEUED_US: &str = "queued_us";
 
 /// Measures a stream on the node that records it.
@@ -43,23 +45,11 @@ impl StreamRun {
         }
         if let Some(assigned) = self.assignment.get() {
             end.node = assigned.node.unwrap_or(self.node);
-            (end.pool, end.worker) = (assigned.pool, assigned.worker_id);
+            (end.pool, end.worker) = (assigned.pool, (*assigned.label).to_owned());
             end.queued_us = assigned.queued_us;
         }
         let elapsed_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
         end.duration_us = elapsed_us.saturating_sub(end.queued_us);
-    }
-
-    /// Like [`Self::add_to_end`], for a record.
-    pub(crate) fn add_to_record(&self, record: &mut CallRecord) {
-        let mut end = EndCall {
-            outcome: record.outcome.clone(),
-            pool: record.pool.clone(),
-            ..EndCall::default()
-        };
-        self.add_to_end(&mut end);
-        (record.node, record.pool, record.worker) = (end.node, end.pool, end.worker);
-        (record.queued_us, record.duration_us) = (end.queued_us, end.duration_us);
     }
 }
 
@@ -77,9 +67,13 @@ pub(crate) fn send_worker(
 }
 
 fn chunk_of(assigned: Assigned) -> ToolChunk {
+    // Earlier releases would log a label as the id.
+    let label = WorkerLabel::parse(&assigned.label);
     let metadata = [
         (POOL, assigned.pool),
-        (WORKER, assigned.worker_id),
+        (WORKER, label.worker.to_owned()),
+        (CODE, label.code.to_owned()),
+        (TOOL_VERSION, label.tool_version.to_owned()),
         (QUEUED_US, assigned.queued_us.to_string()),
     ];
     ToolChunk {
@@ -102,11 +96,16 @@ where
         if let (Some(assignment), Ok(chunk)) = (&assignment, item)
             && chunk.call_reads == NO_READS
         {
-            let text = |key: &str| chunk.metadata.get(key).cloned().unwrap_or_default();
+            let text = |key: &str| chunk.metadata.get(key).map_or("", String::as_str);
+            let label = WorkerLabel {
+                worker: text(WORKER),
+                code: text(CODE),
+                tool_version: text(TOOL_VERSION),
+            };
             assignment.set(Assigned {
                 node: Some(node),
-                pool: text(POOL),
-                worker_id: text(WORKER),
+                pool: text(POOL).to_owned(),
+                label: label.encode().into(),
                 queued_us: text(QUEUED_US).parse().unwrap_or(0),
             });
         }

@@ -78,6 +78,8 @@ def decode_event(stored: cluster.StoredEvent) -> LogEvent:
             tool=event.cause.tool,
             worker=event.cause.worker,
             node=event.cause.node,
+            code=event.cause.code,
+            tool_version=event.cause.tool_version,
         ),
         raft_index=event.raft_index,
         raft_term=event.raft_term,
@@ -105,6 +107,7 @@ class LogQuery:
     end: int = 0
     limit: int = 0
     follow: bool = False
+    code: str = ""
 
 
 class LogState:
@@ -162,6 +165,7 @@ class LogState:
                 principal=query.principal,
                 tool=query.tool,
                 worker=query.worker,
+                code=query.code,
                 node=query.node,
                 since_ms=_ms(query.since),
                 until_ms=_ms(query.until),

@@ -78,7 +78,7 @@ class WorkerInfo:
 
     `problem` explains why the worker's predecessor exited, unless it was stopped on request, and
     `problem_age_s` is how many seconds ago that happened. `principal` is the user running an external worker
-    (see `serve`), and is empty for workers that the node started.
+    (see `serve`), and is empty for workers that the node started. `code` identifies the code that it runs.
     """
 
     id: str
@@ -98,6 +98,7 @@ class WorkerInfo:
     place: int
     principal: str = ""
     problem_age_s: float = 0.0
+    code: str = ""
 
 
 def _listed(items: Iterable[T], left_out: int, name: str) -> list[T]:
@@ -232,6 +233,7 @@ def _worker(worker: pb.Worker) -> WorkerInfo:
         place=worker.place,
         principal=worker.principal,
         problem_age_s=worker.problem_age_ms / 1000,
+        code=worker.code,
     )
 
 

@@ -445,6 +445,7 @@ pub fn call_record(call_id: &str) -> CallRecord {
         queued_us: 300,
         reads: call_reads(1).noted,
         reads_left_out: call_reads(1).left_out,
+        code: String::new(),
     }
 }
 

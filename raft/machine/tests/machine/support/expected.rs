@@ -32,6 +32,7 @@ pub fn event(
             tool: from.tool,
             worker: from.worker,
             node: from.node,
+            ..Cause::default()
         },
         answer: request.map(|(_, answer)| answer),
         payload,

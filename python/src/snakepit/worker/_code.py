@@ -1,0 +1,114 @@
+"""Code identity: the release that a worker runs, or a digest of its adapter's source files."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import inspect
+import os
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any, Final
+
+RELEASE: Final = "SNAKEPIT_RELEASE"
+_DIGITS: Final = 12
+_STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
+# The digests of files at the time of their import, by path. Forked workers inherit them with the modules.
+_imported: Final[dict[str, bytes]] = {}
+
+
+class _Observer:
+    """A finder that only reads files. They may be replaced during a slow import, or before a fork."""
+
+    def __init__(self, adapter: str) -> None:
+        self._package = re.split("[.:]", adapter)[0]
+
+    def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
+        with contextlib.suppress(Exception):
+            spec = PathFinder.find_spec(name, path)
+            file = (spec and spec.origin) or ""
+            if file.endswith(".py") and (_top(name) == self._package or not _is_installed(file)):
+                _imported[file] = _read(file)
+        return None
+
+
+@contextlib.contextmanager
+def observing(adapter: str) -> Iterator[None]:
+    """Remember the content of the files that the block imports."""
+    observer = _Observer(adapter)
+    if not _release():
+        sys.meta_path.insert(0, observer)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ValueError):
+            sys.meta_path.remove(observer)
+
+
+def identify(source: type | ModuleType, tools: Iterable[Callable[..., Any]]) -> str:
+    """The identity of an adapter; empty if it has no readable source."""
+    if release := _release():
+        return release
+    try:
+        parts = _modules(source.__module__ if isinstance(source, type) else _name_of(source))
+        # A list of functions has no module of its own, and a notebook has no file.
+        for tool in () if parts else map(inspect.unwrap, tools):
+            parts |= _modules(tool.__module__) or {tool.__qualname__: inspect.getsource(tool).encode()}
+    except (OSError, TypeError, AttributeError):
+        return ""
+    return hashlib.sha256(repr(sorted(parts.items())).encode()).hexdigest()[:_DIGITS] if parts else ""
+
+
+def _release() -> str:
+    release = os.environ.get(RELEASE, "")
+    return release if re.fullmatch(f"[0-9a-f]{{{_DIGITS}}}", release) else ""
+
+
+def _modules(name: str) -> dict[str, bytes]:
+    """The digests of a module and of the loaded modules of its package and its folder, by module name."""
+    own_file = _file_of(sys.modules.get(name))
+    if not os.path.isfile(own_file):
+        return {}
+    root, has_siblings = _root(name, own_file), not _is_installed(own_file)
+    # The runtime isn't part of any adapter, not even of its own demo.
+    package = name.rpartition(".")[0] if _top(name) == "snakepit" else _top(name)
+    files = {name: own_file}
+    for other, module in list(sys.modules.items()):
+        if not (file := _file_of(module)).endswith(".py"):
+            continue
+        may_be_sibling = has_siblings and _top(other) not in {"snakepit", "__main__"}
+        if f"{other}.".startswith(f"{package}.") or (may_be_sibling and _root(other, file) == root):
+            files[other] = file
+    return {other: _imported.get(file) or _read(file) for other, file in files.items()}
+
+
+def _name_of(module: ModuleType) -> str:
+    return module.__name__ if sys.modules.get(module.__name__) is module else ""
+
+
+def _file_of(module: object) -> str:
+    # An ordinary lookup would load lazy modules.
+    file = inspect.getattr_static(module, "__file__", None)
+    return file if isinstance(file, str) else ""
+
+
+def _top(name: str) -> str:
+    return name.partition(".")[0]
+
+
+def _root(name: str, file: str) -> str:
+    """The folder in `sys.path` from which a module was imported."""
+    depth = name.count(".") + 1 + (os.path.basename(file) == "__init__.py")
+    return os.path.abspath(file).rsplit(os.sep, depth)[0]
+
+
+def _is_installed(file: str) -> bool:
+    return file.startswith(_STANDARD_LIBRARY) or "/site-packages/" in file or "/dist-packages/" in file
+
+
+def _read(file: str) -> bytes:
+    with open(file, "rb") as source:
+        return hashlib.sha256(source.read()).digest()

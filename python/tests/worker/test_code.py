@@ -1,0 +1,66 @@
+"""Tests of the code identity that a worker reports, and of its check of the constructor."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.fake_node import FakeNode
+
+_FILES = {
+    "app/__init__.py": "",
+    "app/tools.py": "import json, lib, sibling, app.part\nfrom snakepit import tool\n@tool\ndef one(): ...\n",
+    "app/part.py": "x = 1\n",
+    "sibling.py": "x = 1\n",
+    "unused.py": "x = 1\n",
+    "venv/site-packages/lib.py": "x = 1\n",
+}
+# As a zygote with `preload`, whose files are replaced before it forks.
+_SCRIPT = """
+import pathlib, sys
+from snakepit.worker import _host
+sys.path.append("venv/site-packages")
+_host.preload("app.tools")
+for name in sys.argv[1:]:
+    pathlib.Path(name).write_text("x = 22")
+print(_host.load("app.tools").code)
+"""
+
+
+def _code(folder: Path, *, before: tuple[str, ...] = (), after: tuple[str, ...] = (), **env: str) -> str:
+    for name, text in (_FILES | dict.fromkeys(before, "x = 22")).items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    command = [sys.executable, "-c", _SCRIPT, *after]
+    return subprocess.check_output(command, cwd=folder, env=os.environ | env, text=True).strip()
+
+
+def test_code_covers_the_adapters_files_as_they_were_imported(tmp_path: Path) -> None:
+    first = _code(tmp_path / "a")
+    assert re.fullmatch("[0-9a-f]{12}", first)
+    others, own = ("unused.py", "venv/site-packages/lib.py"), ("app/part.py", "sibling.py")
+    assert _code(tmp_path / "b/c", before=others, after=own, SNAKEPIT_RELEASE="v1") == first
+    assert len({first, *(_code(tmp_path / name[0] / "d", before=(name,)) for name in own)}) == 3
+
+
+def test_release_is_the_code(node: FakeNode) -> None:
+    link, _ = node.start(SNAKEPIT_RELEASE="0123456789ab")
+    assert link.hello.code == "0123456789ab"
+
+
+@pytest.mark.parametrize("line", ["asyncio.get_running_loop()", "self.session"])
+def test_constructor_that_needs_a_call_does_not_fail_the_start(
+    node: FakeNode, tmp_path: Path, line: str
+) -> None:
+    (tmp_path / "needy.py").write_text(
+        "import asyncio\nfrom snakepit import Adapter, tool\n"
+        f"class Tools(Adapter):\n    def __init__(self): {line}\n"
+        "    @tool\n    async def one(self): return 1\n"
+    )
+    link, _ = node.start("needy.Tools", PYTHONPATH=os.pathsep.join((str(tmp_path), *sys.path)))
+    assert link.value(link.call("one", session="s1")) == 1

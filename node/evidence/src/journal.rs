@@ -114,6 +114,11 @@ impl Journal {
                     call.pool = end.pool;
                 }
                 (call.worker, call.node) = (end.worker, end.node);
+                // Without a code identity, the log only has the version that was expected at the start.
+                if !end.code.is_empty() || !end.tool_version.is_empty() {
+                    call.tool_version = end.tool_version;
+                }
+                call.code = end.code;
                 (call.outcome, call.error_type) = (end.outcome, end.error_type);
                 (call.duration_us, call.queued_us) = (end.duration_us, end.queued_us);
                 (call.reads, call.reads_left_out) = (end.reads, end.reads_left_out);

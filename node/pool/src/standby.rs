@@ -128,6 +128,10 @@ impl Shared {
             let status = process.end().await;
             return Err(Problem::start_failure(status, process.recent_output()));
         };
+        if hello.code.is_empty() {
+            let reason = "the node's Python package is too old for releases; hint: upgrade it to the node's version";
+            return Err(Problem::new(reason, String::new(), true));
+        }
         check_support(settings, &hello)
             .map_err(|status| Problem::new(status.message(), String::new(), true))?;
         Ok(StandbyWorker {

@@ -73,11 +73,12 @@ impl Catalog {
                 .any(|is_atomic| is_atomic)
     }
 
-    /// The version in the metadata of a call's tool; empty if it has none.
+    /// The version that all nodes declare for a call's tool. Empty if they differ, because no worker is chosen yet.
     pub(super) fn tool_version(&self, call: &ToolCall) -> String {
         let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
         let versions = self.read_providers(call.tool(), &call.pool, version);
-        versions.flatten().next().unwrap_or_default()
+        let agreed = versions.reduce(|one, other| one.filter(|one| Some(one) == other.as_ref()));
+        agreed.flatten().unwrap_or_default()
     }
 
     /// What the log contains about a call.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use snakepit_machine::{Answer, Body, PoolRow, PutPool, ReleasesRow, RowsExt as _, json};
@@ -120,9 +121,16 @@ pub(crate) struct ClusterPools {
     pub(super) replica: Arc<Replica>,
     pub(super) pools: Pools,
     pub(super) releases: Arc<NodeReleases>,
+    /// Position of the last change that `pools` has got.
+    pub(super) applied: AtomicU64,
 }
 
 impl ClusterPools {
+    /// Whether the state has a change that the running pools do not reflect yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
+    }
+
     /// Runs the pools from the settings and the state of this node. Returns the releases in that state.
     pub(crate) async fn apply(&self) -> Result<Arc<ReleasesRow>, Failure> {
         let read = self.replica.read_blocking(|state| {
@@ -151,6 +159,7 @@ Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
             if last_position != Some(position) {
                 match self.apply().await {
                     Ok(releases) => {
+                        self.applied.store(position, Ordering::Release);
                         self.releases.trim_cache(&releases).await;
                         last_position = Some(position);
                     }
@@ -214,6 +223,7 @@ Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
     /// The pools of the cluster and of this node, with their status on this node.
     pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
         let rows = self.pool_rows().await?;
+        let pending = self.is_pending();
         let stats = self.pools.stats().into_iter();
         let mut pools: BTreeMap<String, cluster::Pool> =
             stats.map(|pool| (pool.name.clone(), pool)).collect();
@@ -226,7 +236,7 @@ Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
                     ..cluster::Pool::default()
                 });
             pool.origin = "cluster".into();
-            pool.version = row.version;
+            (pool.version, pool.pending) = (row.version, pending);
             pool.definition_json = row.definition_json;
         }
         Ok(pools.into_values().collect())

@@ -101,6 +101,7 @@ impl Router {
             replica: replica.clone(),
             pools: pools.clone(),
             releases: rollouts.local.clone(),
+            applied: Default::default(),
         });
         let catalog = Arc::new(Catalog {
             replica: replica.clone(),

@@ -27,10 +27,9 @@ pub(super) use self::call_log::CallRecorder;
 use self::digests::arguments_digest;
 pub(super) use self::digests::digests_of_same_call;
 pub(super) use self::open_call::OpenCall;
-use self::outcome::clip;
 pub(super) use self::outcome::{
-    LoggedOutcome, cancelled, end_command, ending, ending_with_result, failed, lost_with_node,
-    outcome_of_failure, outcome_of_status,
+    LoggedOutcome, cancelled, end_command, ending, ending_with_result, failed, label_of,
+    lost_with_node, outcome_of_failure, outcome_of_status,
 };
 pub(crate) use self::reads::{
     note_reads, send_reads, send_stream_reads, take_reads, take_stream_reads,
@@ -160,7 +159,7 @@ impl CallJournal {
             call_id: call.call_id.clone(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            tool_version: clip(tool_version),
+            tool_version: outcome::clip(tool_version),
             idempotency_key: call.idempotency_key.clone(),
             arguments: arguments.unwrap_or_default(),
             arguments_digest: arguments_digest(call, by_value),

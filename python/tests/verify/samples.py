@@ -595,5 +595,10 @@ KINDS = [
         '{"node":2,"paused":true,"reason":"maintenance"}',
         {"session_id": "", "revision": 0},
     ),
+    Sample(
+        "JobStopRequested",
+        {"job_stop_requested": pb.JobStopRequested(name="first", submitted=3, previous=4)},
+        '{"name":"first","submitted":3,"previous":4}',
+    ),
 ]
 SAMPLES = KINDS + VALUES

@@ -99,6 +99,7 @@ impl Payload {
             Self::JobStarted(body) => Some(&body.name),
             Self::JobPostponed(body) => Some(&body.name),
             Self::JobEnded(body) => Some(&body.name),
+            Self::JobStopRequested(body) => Some(&body.name),
             _ => None,
         }
     }
@@ -110,6 +111,7 @@ impl Payload {
             Self::JobStarted(body) => Some(body.previous),
             Self::JobPostponed(body) => Some(body.previous),
             Self::JobEnded(body) => Some(body.previous),
+            Self::JobStopRequested(body) => Some(body.previous),
             _ => None,
         }
     }
@@ -195,6 +197,7 @@ impl Payload {
             | Self::JobPostponed(_)
             | Self::JobEnded(_)
             | Self::JobsPaused(_)
+            | Self::JobStopRequested(_)
             | Self::SessionCreated(_)
             | Self::SessionTouched(_)
             | Self::SessionDeleted(_)

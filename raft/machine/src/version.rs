@@ -41,6 +41,9 @@ pub const ISOLATION_SINCE: u32 = 10;
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;
 
+/// The first version in which a job can be asked to stop.
+pub(crate) const STOPS_SINCE: u32 = 11;
+
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;
 

@@ -88,9 +88,9 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("snakepit.peer.v1.Raft", Node, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
-    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob"]),
+    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob", "StopJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
-    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs"]),
+    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "WatchWithJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),
     ("snakepit.session.v1.Sessions", Read, &[

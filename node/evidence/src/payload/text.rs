@@ -149,6 +149,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::JobSubmitted(body) => return of_job(&body.name, &submit_text(body)),
         Payload::JobDue(body) => body.name.clone(),
+        Payload::JobStopRequested(body) => body.name.clone(),
         Payload::JobStarted(body) => {
             let (tool, attempt, node) = (&body.tool, body.attempt, body.node);
             let text = format!("{tool}, attempt {attempt} on node {node}");

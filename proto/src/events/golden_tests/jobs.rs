@@ -90,6 +90,20 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         paused: true,
         reason: "maintenance".into(),
     });
+    let stop = Payload::JobStopRequested(stored::JobStopRequested {
+        name: name(),
+        submitted: submitted + 7,
+        previous: submitted + 9,
+    });
+    let (mut second, mut second_due, mut second_started) =
+        (submit.clone(), due.clone(), started.clone());
+    if let (Payload::JobSubmitted(job), Payload::JobDue(due), Payload::JobStarted(start)) =
+        (&mut second, &mut second_due, &mut second_started)
+    {
+        job.retried = submitted + 5;
+        (due.submitted, due.previous) = (submitted + 7, submitted + 7);
+        (start.submitted, start.previous) = (submitted + 7, submitted + 8);
+    }
     vec![
         ("u", "", submit, None),
         ("u", "", due, None),
@@ -98,5 +112,9 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         ("u", "again", again, None),
         ("u", "", ended, Some(stopped)),
         ("", "", paused, Some(Answer::Done { existed: true })),
+        ("u", "second", second, None),
+        ("u", "second", second_due, None),
+        ("u", "second", second_started, None),
+        ("u", "", stop, None),
     ]
 }

@@ -193,4 +193,16 @@ fn add_job_events(log: &mut Log) {
     };
     log.put("u", "JobEnded", Payload::JobEnded(ended));
     log.put("", "JobsPaused", Payload::JobsPaused(Default::default()));
+    let second = Payload::JobSubmitted(Default::default());
+    log.put("u", "JobSubmitted-second", second);
+    let started = stored::JobStarted {
+        previous: first + 6,
+        ..Default::default()
+    };
+    log.put("u", "JobStarted-second", Payload::JobStarted(started));
+    let stop = stored::JobStopRequested {
+        previous: first + 7,
+        ..Default::default()
+    };
+    log.put("u", "JobStopRequested", Payload::JobStopRequested(stop));
 }

@@ -65,6 +65,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         103: ("job_postponed", "JobPostponed", "payload"),
         104: ("job_ended", "JobEnded", "payload"),
         105: ("jobs_paused", "JobsPaused", "payload"),
+        106: ("job_stop_requested", "JobStopRequested", "payload"),
     },
     "Principal": {1: ("name", "string"), 2: ("verified", "bool")},
     "Cause": {
@@ -355,6 +356,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         9: ("reason", "string"),
     },
     "JobsPaused": {1: ("node", "uint64"), 2: ("paused", "bool"), 3: ("reason", "string")},
+    "JobStopRequested": {1: ("name", "string"), 2: ("submitted", "uint64"), 3: ("previous", "uint64")},
     "Rejection": {1: ("kind", "string"), 2: ("message", "string")},
     "Answer": {
         1: ("session_created", "SessionCreatedAnswer", "kind"),

@@ -128,6 +128,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("wake_job", wake),
         ("pause_jobs", pause),
         ("release_job", release),
+        ("stop_jobs_requested", stop(StopOutcome::Requested)),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! Tells the node which queues, timers, attempts and pauses a write has changed, so that it need not search them.
+//! Tells the node which queues, timers, attempts, pauses and stopped jobs a write has changed, so that it need not search them.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -35,11 +35,11 @@ impl fmt::Debug for ListenerSlot {
 
 /// The changes that a listener gets. No prefix covers these rows, so they are only deleted one by one.
 pub(crate) fn watched_rows(changes: &Changes) -> Vec<(RowKey, Option<Row>)> {
-    let rows = changes.rows.iter().filter(|(key, _)| {
+    let rows = changes.rows.iter().filter(|(key, row)| {
         matches!(
             key,
             RowKey::Ready(_) | RowKey::JobTimer(..) | RowKey::Attempt(_) | RowKey::Pauses
-        )
+        ) || matches!((key, row), (RowKey::Job(..), Some(Row::Job(job))) if job.is_stopped())
     });
     rows.map(|(key, row)| (key.clone(), row.clone())).collect()
 }

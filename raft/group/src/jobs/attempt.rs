@@ -65,6 +65,7 @@ impl<W: Workers> Attempts<W> {
             rules,
             index: 0,
             runs: 0,
+            stopped: hold.stopped.clone(),
         };
         let begun = {
             let mut begin = std::pin::pin!(self.begin(&mut attempt, next_ms, &hold));
@@ -233,6 +234,13 @@ impl<W: Workers> Attempts<W> {
         reservation: &mut W::Reservation,
     ) -> Option<Stopping> {
         loop {
+            if attempt.stopped.is_cancelled() {
+                let reason = match attempt.runs {
+                    0 => "it was stopped before it started",
+                    _ => "it was stopped, and then another caller's change kept it from committing",
+                };
+                return Some((StopOutcome::Cancelled, reason.to_owned()));
+            }
             let mut end = match self.run(attempt, hold, reservation).await {
                 Ok(end) => end,
                 Err(stopping) => return stopping,
@@ -288,6 +296,7 @@ impl<W: Workers> Attempts<W> {
             Stop::Interrupted(reason) => (StopOutcome::Interrupted, reason),
             Stop::Returned(reason) => (StopOutcome::Returned { pause_ms: 0 }, reason),
             Stop::Failed(reason) => (StopOutcome::Failed, reason),
+            Stop::Cancelled(reason) => (StopOutcome::Cancelled, reason),
             Stop::Blocked(reason) => (
                 StopOutcome::Returned {
                     pause_ms: BLOCKED_MS,

@@ -69,6 +69,7 @@ struct Known {
 #[derive(Debug)]
 struct Held {
     ended: CancellationToken,
+    stopped: CancellationToken,
     lease_end: Instant,
     released: Option<Instant>,
 }
@@ -81,6 +82,12 @@ impl Known {
             if held.released.is_some() {
                 self.held.remove(call_id);
             }
+        }
+    }
+
+    fn stop_attempt(&self, job: &JobRow) {
+        if let Some(held) = job.attempt_id().and_then(|id| self.held.get(id)) {
+            held.stopped.cancel();
         }
     }
 
@@ -111,9 +118,11 @@ impl JobIndex {
 
     /// Begin again, because a snapshot has replaced the rows.
     pub(crate) fn reload(&self, store: &impl StateStorage) -> io::Result<()> {
-        let mut attempts = BTreeMap::new();
+        let (mut attempts, mut stopped) = (BTreeMap::new(), Vec::new());
         for (call_id, ..) in store.attempts()? {
             if let Some(Row::Attempt(row)) = store.row(&RowKey::Attempt(call_id.clone()))? {
+                let job = open_job(store, &row.session_id, &row.name)?;
+                stopped.extend(job.filter(|job| job.is_stopped()));
                 attempts.insert(call_id, row);
             }
         }
@@ -123,6 +132,9 @@ impl JobIndex {
             if !known.attempts.contains_key(&call_id) {
                 known.end_attempt(&call_id);
             }
+        }
+        for job in &stopped {
+            known.stop_attempt(job);
         }
         (known.timers_from, known.queue_changes) = (first_place(0), None);
         drop(known);
@@ -141,6 +153,7 @@ impl JobIndex {
                     known.attempts.insert(call_id.clone(), row.clone());
                 }
                 (RowKey::Attempt(call_id), _) => known.end_attempt(call_id),
+                (RowKey::Job(..), Some(Row::Job(stopped))) => known.stop_attempt(stopped),
                 (RowKey::JobTimer(time_ms, ..), Some(_)) if *time_ms <= known.timers_from.0 => {
                     known.timers_from = first_place(*time_ms);
                     self.has_timers.notify_one();
@@ -221,9 +234,10 @@ impl JobIndex {
 
     /// Note an attempt before it is claimed.
     pub(crate) fn hold(self: &Arc<Self>, call_id: String, lease_end: Instant) -> Hold {
-        let ended = CancellationToken::new();
+        let (ended, stopped) = (CancellationToken::new(), CancellationToken::new());
         let held = Held {
             ended: ended.clone(),
+            stopped: stopped.clone(),
             lease_end,
             released: None,
         };
@@ -232,6 +246,7 @@ impl JobIndex {
             index: self.clone(),
             call_id,
             ended,
+            stopped,
         }
     }
 
@@ -253,6 +268,8 @@ pub(crate) struct Hold {
     pub(crate) call_id: String,
     /// Cancelled when this node applies the end of the attempt.
     pub(crate) ended: CancellationToken,
+    /// Cancelled when this node applies the request to stop its job.
+    pub(crate) stopped: CancellationToken,
 }
 
 impl Hold {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use snakepit_machine::{JobRow, JobRules};
+use tokio_util::sync::CancellationToken;
 
 /// Runs the attempts of this node, and owns their slots.
 ///
@@ -123,6 +124,8 @@ pub struct Attempt {
     pub index: u64,
     /// How often the tool has run in this attempt before, see [`Ending::RunAgain`].
     pub runs: u32,
+    /// Cancelled when the job is asked to stop. The runner starts no run after that.
+    pub stopped: CancellationToken,
 }
 
 /// Why an attempt ends without a result. The reasons are stored in plain text, so they must quote no values.
@@ -140,6 +143,8 @@ pub enum Stop {
     Blocked(String),
     /// Another attempt would not help. The job fails.
     Failed(String),
+    /// The job was asked to stop, and its tool has not returned in time. The job is cancelled.
+    Cancelled(String),
 }
 
 /// What has come of proposing the end of an attempt.

@@ -46,7 +46,8 @@ pub struct JobRow {
     pub position: u64,
     /// Position of its own last event. [`Payload::previous_of_job`](crate::Payload) leads to the earlier ones.
     pub last_event: u64,
-    /// Its rank in its queue: the position at which it became ready. A lost attempt does not change it.
+    /// Its rank in its queue: the position at which it became ready. A lost attempt does not change it. See also
+    /// [`Self::STOPPED`].
     pub order: u64,
     /// When it was submitted.
     pub submitted_ms: u64,
@@ -73,6 +74,14 @@ pub struct JobRow {
 }
 
 impl JobRow {
+    /// The `order` of a stopped job. Rows cannot get fields, and such a job never joins a queue again.
+    pub const STOPPED: u64 = u64::MAX;
+
+    /// Whether it was asked to stop while it ran.
+    pub fn is_stopped(&self) -> bool {
+        self.order == Self::STOPPED
+    }
+
     /// `NAME@SESSION`.
     pub fn id(&self) -> String {
         format!("{}@{}", self.name, self.session_id)

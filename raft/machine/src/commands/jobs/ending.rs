@@ -106,6 +106,9 @@ impl<'a> Ending<'a> {
     }
 
     fn postponed(&self, why: Postponement, due_ms: u64) -> Payload {
+        if self.job.is_stopped() {
+            return self.ended_by_stop(why);
+        }
         Payload::JobPostponed(stored::JobPostponed {
             name: self.job.name.clone(),
             submitted: self.job.submitted,
@@ -118,6 +121,22 @@ impl<'a> Ending<'a> {
             reason: short_reason(self.reason),
             due_ms,
         })
+    }
+
+    /// A stopped job ends where another one would stay open.
+    fn ended_by_stop(&self, why: Postponement) -> Payload {
+        match (why, self.call_outcome) {
+            (_, "ok") => self.ended(JobOutcome::Succeeded),
+            (Postponement::Retry | Postponement::Cron, _) => self.ended(JobOutcome::Failed),
+            _ => {
+                let reason = format!(
+                    "it was stopped, so it does not start again: {}",
+                    self.reason
+                );
+                let reason = reason.trim_end_matches([':', ' ']);
+                Ending { reason, ..*self }.ended(JobOutcome::Cancelled)
+            }
+        }
     }
 
     /// The job ends, also if it is a cron job.

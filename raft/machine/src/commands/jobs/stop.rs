@@ -6,9 +6,10 @@ use super::ending::{Ending, cancelled};
 use super::{check_name_length, check_version};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
+use crate::version::STOPS_SINCE;
 use crate::{
     Answer, JOBS_SINCE, JOBS_STOPPED_MAX, JobOutcome, JobRow, JobRows as _, Payload, Postponement,
-    Reason, Rejection, Rows, RowsError,
+    Reason, Rejection, Rows, RowsError, stored,
 };
 
 /// End jobs of one session, or their attempts, without a result. It works on full disks and after an erasure.
@@ -39,7 +40,7 @@ pub struct StoppedJob {
     pub name: String,
     /// Only if this is its [`JobRow::submitted`]; 0: whichever job has the name now.
     pub submitted: u64,
-    /// Only while this attempt runs it; empty: in any open state. Only `Cancelled` and `Failed` allow an empty one.
+    /// Only while this attempt runs it; empty: in any open state. Only `Cancelled`, `Failed` and `Requested` allow an empty one.
     pub call_id: String,
 }
 
@@ -63,12 +64,22 @@ pub enum StopOutcome {
         /// The pause before it, in milliseconds. With 0, the job is ready again at its old rank.
         pause_ms: u64,
     },
+    /// A running attempt is asked to finish early, and becomes the last one of its job, also of a cron job. A job that does
+    /// not run is cancelled.
+    Requested,
 }
 
 impl CommandBody for StopJobs {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = JOBS_SINCE;
+
+    fn since(&self) -> u32 {
+        match self.outcome {
+            StopOutcome::Requested => STOPS_SINCE,
+            _ => Self::SINCE,
+        }
+    }
 
     fn size_bytes(&self) -> usize {
         let jobs = self.jobs.iter();
@@ -93,10 +104,12 @@ impl CommandBody for StopJobs {
             let job = rows.open_job(&self.session_id, &entry.name)?;
             if let Some(job) = job.filter(|job| entry.is_about(job))
                 && stopped.insert(&entry.name)
-                && let Some(event) = self.event(rows, context, &job)?
             {
-                names.push(entry.name.clone());
-                events.push(event);
+                let event = self.event(rows, context, &job)?;
+                if event.is_some() || job.is_stopped() {
+                    names.push(entry.name.clone());
+                }
+                events.extend(event);
             }
         }
         Ok(Decision {
@@ -123,7 +136,10 @@ impl StopJobs {
             ))
             .because(Reason::TooLarge));
         }
-        let ends_jobs = matches!(self.outcome, StopOutcome::Cancelled | StopOutcome::Failed);
+        let ends_jobs = matches!(
+            self.outcome,
+            StopOutcome::Cancelled | StopOutcome::Failed | StopOutcome::Requested
+        );
         for job in &self.jobs {
             check_name_length(&job.name)?;
             if !ends_jobs {
@@ -154,6 +170,16 @@ impl StopJobs {
             StopOutcome::Returned { pause_ms } => {
                 Some(ending("refused").paused(Postponement::Returned, pause_ms))
             }
+            StopOutcome::Requested if job.attempt_id().is_none() => {
+                Some(cancelled(context, job, &self.reason))
+            }
+            StopOutcome::Requested => (!job.is_stopped()).then(|| {
+                Payload::JobStopRequested(stored::JobStopRequested {
+                    name: job.name.clone(),
+                    submitted: job.submitted,
+                    previous: job.last_event,
+                })
+            }),
         })
     }
 }

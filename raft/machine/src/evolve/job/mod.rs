@@ -242,6 +242,16 @@ impl<R: RowsMut> Jobs<'_, R> {
             .try_for_each(|dependent| self.release(dependent))
     }
 
+    pub(super) fn stopped(&mut self, body: &stored::JobStopRequested) -> Result<(), RowsError> {
+        let mut job = self.take(&body.name)?;
+        if job.last_event != body.previous || job.attempt_id().is_none() {
+            return Err(invalid_event(self.event, "its job is in another state"));
+        }
+        (job.last_event, job.order) = (self.event.position, JobRow::STOPPED);
+        self.put(job);
+        Ok(())
+    }
+
     /// A job waits for one job less, unless it was cancelled meanwhile.
     fn release(&mut self, dependent: &Dependent) -> Result<(), RowsError> {
         let job = self

@@ -4,6 +4,7 @@ mod attempts;
 mod exact;
 mod fence;
 mod lifetimes;
+mod stops;
 mod submits;
 mod users;
 mod waiting;

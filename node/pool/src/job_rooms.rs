@@ -1,7 +1,7 @@
 //! Which jobs the pools of a node can take, their reservations, and how far their attempts are.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::worker;
 use tokio::sync::oneshot;
@@ -12,6 +12,9 @@ use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Affinity;
 use crate::state::{CallKey, JOB_WAIT_MAX, ResultSender, Ticket};
+
+/// Time between two requests to stop. An attempt may not have reached its worker yet, or the worker may reconnect.
+const STOP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Capacity that a pool keeps for a job until its attempt takes it over. Dropping it frees the capacity.
 pub struct Reservation {
@@ -33,6 +36,18 @@ impl Reservation {
         let id = &self.job.description.id;
         self.pool
             .update(|state| state.free_slot(self.key, id, Instant::now()));
+    }
+
+    /// Ask the attempt in this reservation to finish early, until the pool's grace period is over. Returns that period.
+    pub async fn stop(&self) -> Duration {
+        let grace = self.pool.settings().cancel_grace(false);
+        let end = Instant::now() + grace;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            self.pool
+                .update(|state| state.stop_job(self.key, Instant::now()));
+            tokio::time::sleep(left.min(STOP_INTERVAL)).await;
+        }
+        grace
     }
 
     /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.

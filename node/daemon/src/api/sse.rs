@@ -28,6 +28,8 @@ const END_ID: &str = "end";
 pub(super) enum Event<T> {
     /// With the id after which the stream can continue, if it can.
     Message(Option<String>, T),
+    /// The event `job` of a watch, with an id as for a message.
+    Job(Option<String>, super::value::Value),
     /// All changes after this id will follow.
     Ready(String),
     /// The end of a stream that has a result.
@@ -110,13 +112,21 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
                 status = &mut end => Some(Err(Problem::from(status))),
                 next = events.next() => next,
             };
-            if needs_id && let Some(Ok(Event::Message(Some(id), _) | Event::Ready(id))) = &next {
+            if needs_id
+                && let Some(Ok(
+                    Event::Message(Some(id), _) | Event::Job(Some(id), _) | Event::Ready(id),
+                )) = &next
+            {
                 last_id = Some(id.clone());
             }
-            let goes_on = matches!(next, Some(Ok(Event::Message(..) | Event::Ready(_))));
+            let goes_on = matches!(
+                next,
+                Some(Ok(Event::Message(..) | Event::Job(..) | Event::Ready(_)))
+            );
             let state = goes_on.then(|| (events, end, last_id.take()));
             let event = match next {
                 Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
+                Some(Ok(Event::Job(id, job))) => encode(Some("job"), id, &job),
                 Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
                 Some(Ok(Event::End(result))) => {
                     encode(Some("end"), None, &BTreeMap::from([("result", result)]))

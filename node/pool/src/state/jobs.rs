@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_proto::worker::Progress;
+use snakepit_proto::worker::to_worker::Message;
+use snakepit_proto::worker::{Cancel, Progress};
 
 use crate::error::CallError;
 use crate::job::{JobAttempt, JobCapacity, SLOT_SHARES};
@@ -233,6 +234,27 @@ impl State {
         self.enqueue(key, ticket);
         self.dispatch_waiting(now);
         Ok(self.waiting.contains_key(&key))
+    }
+
+    /// Ask the worker of an attempt to finish it early. An attempt that no worker has received is refused.
+    pub(crate) fn stop_job(&mut self, key: CallKey, now: Instant) {
+        let mut workers = self.workers.iter_mut();
+        let is_sent = |worker: &Worker| worker.running.get(&key).is_some_and(|held| held.sent);
+        if let Some(worker) = workers.find(|worker| is_sent(worker)) {
+            worker.control.push_back(Message::Cancel(Cancel {
+                sequences: vec![key],
+                reason: "the job was stopped".into(),
+                unless_begun: true,
+                is_timeout: false,
+                is_stop: true,
+            }));
+            self.effects.wake.push(worker.connection.clone());
+        } else if let Some(ticket) = self.remove_unsent(key) {
+            if !ticket.is_reservation() {
+                self.refuse(ticket, CallError::Cancelled { maybe: false });
+            }
+            self.dispatch_waiting(now);
+        }
     }
 
     /// The ids of the jobs that may be claimed, but have not started.

@@ -462,6 +462,7 @@ impl Worker {
                 reason: "to run elsewhere".into(),
                 unless_begun: true,
                 is_timeout: false,
+                is_stop: false,
             }));
         }
         has_any
@@ -474,6 +475,7 @@ impl Worker {
             reason: reason.to_owned(),
             unless_begun: false,
             is_timeout,
+            is_stop: false,
         }));
     }
 }

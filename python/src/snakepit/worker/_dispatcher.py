@@ -231,12 +231,15 @@ class Dispatcher:
     def cancel(self, cancel: Cancel) -> None:
         """Cancel calls that have not started, async calls and generators. Other sync tools continue to run.
 
-        `unless_begun` cancels only calls that have not started.
+        `unless_begun` cancels only calls that have not started. `is_stop` asks the others to return.
         """
         reason = cancel.reason or "cancelled"
         for sequence in cancel.sequences:
             if cancel.unless_begun:
                 self._stop_unstarted(sequence, CANCELLED, reason)
+                invocation = self._invocations.get(sequence) if cancel.is_stop else None
+                if invocation is not None and invocation.stop_request is not None:
+                    invocation.stop_request.set()
             else:
                 self._stop(sequence, CANCELLED, reason, cancel.is_timeout or _wording.is_deadline(reason))
 

@@ -11,7 +11,7 @@ from snakepit._client._draft import Draft
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
-from snakepit._running import Stream
+from snakepit._running import StopRequest, Stream
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
 from snakepit.telemetry import Sink
@@ -62,6 +62,7 @@ class Invocation:
         "sent",
         "sequence",
         "stop_reason",
+        "stop_request",
         "task",
         "telemetry",
         "thread",
@@ -85,6 +86,8 @@ class Invocation:
         self.stop_reason: tuple[str, str] | None = None
         # Why a sync tool of a job should stop. It does so only if it is a generator.
         self.requested_stop: tuple[str, str] | None = None
+        # Set by `Job.stop`. Unlike the reasons above, it keeps the result.
+        self.stop_request = StopRequest() if call.HasField("job") else None
         # The id of the thread that runs it; 0 before and after that.
         self.thread = 0
         # Its exception, until that is logged.

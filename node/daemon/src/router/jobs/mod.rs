@@ -137,7 +137,18 @@ impl Workers for JobWorkers {
     }
 
     async fn run(&self, attempt: &Attempt, reservation: &mut Reservation) -> Result<End, Stop> {
-        self.attempts.run_attempt(attempt, &reservation.0).await
+        let reservation = &reservation.0;
+        let overdue = async {
+            attempt.stopped.cancelled().await;
+            reservation.stop().await
+        };
+        tokio::select! {
+            biased;
+            result = self.attempts.run_attempt(attempt, reservation) => result,
+            grace = overdue => Err(Stop::Cancelled(format!(
+                "it was stopped, but its tool did not return within {grace:?}; hint: use until_stopped in the tool, or raise the pool's cancel_grace_ms"
+            ))),
+        }
     }
 
     async fn end(&self, attempt: &Attempt, end: &mut End) -> Ending {

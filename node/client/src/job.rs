@@ -12,6 +12,7 @@ use snakepit_machine::wording::{join_hint, without_hint};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
     CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
+    StopJobRequest,
 };
 use tokio::time::Instant;
 
@@ -171,6 +172,17 @@ impl Client {
         Ok(!answer.cancelled.is_empty())
     }
 
+    /// Ask a running job to finish early, or cancel one that does not run. Returns false if it had ended already.
+    pub async fn stop_job(&self, id: &JobId) -> Result<bool> {
+        let request = StopJobRequest {
+            session_id: id.session.clone(),
+            name: id.name.clone(),
+            position: 0,
+        };
+        let answer = self.write(request, rpc!(Jobs::stop_job)).await?;
+        Ok(answer.value.stopped)
+    }
+
     /// Submit a failed or cancelled job again. It keeps its id.
     ///
     /// # Errors
@@ -201,6 +213,7 @@ impl Client {
             node: query.node,
             page_size: i32::try_from(size).unwrap_or(i32::MAX),
             page_token: token.to_owned(),
+            with_submit: false,
         };
         let page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
         Ok(JobPage {

@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, stream};
 use snakepit_proto::bridge::{
     VariableUpdate, WatchVariablesRequest, bridge_service_client::BridgeServiceClient as Bridge,
 };
+use snakepit_proto::session::WatchUpdate;
+use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::times;
 use tonic::Streaming;
 
 use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
 use crate::resumable::{ItemStream, Resumable, stream_of};
-use crate::{Client, Variable};
+use crate::{Client, Job, Variable};
 
 /// The origin of a change: the caller, and the tool call or request.
 pub use snakepit_proto::bridge::ChangeCause;
@@ -33,6 +35,8 @@ pub struct WatchQuery {
     pub initial: bool,
     /// Continue after the update at this position; 0 starts now.
     pub after_position: u64,
+    /// Whether to return the jobs of the session too.
+    pub jobs: bool,
 }
 
 /// A change of a variable, or its initial value.
@@ -53,6 +57,8 @@ pub struct Update {
     pub raft_index: u64,
     /// Origin of the change.
     pub cause: ChangeCause,
+    /// For the kind `job`: the job after its change. Such an update has an empty variable.
+    pub job: Option<Job>,
 }
 
 struct Watch {
@@ -63,6 +69,13 @@ struct Watch {
     known_index: u64,
     /// Initial values that were already returned, by id and version. Empty once all were returned.
     returned: HashSet<(String, i32)>,
+}
+
+/// A watch with jobs. It holds back its initial updates until it has all of them: after a break, they begin again, and lack
+/// the jobs that have succeeded meanwhile.
+struct WatchWithJobs {
+    watch: Watch,
+    initial: Vec<WatchUpdate>,
 }
 
 impl Client {
@@ -82,18 +95,39 @@ impl Client {
             known_index: 0,
             returned: HashSet::new(),
         };
-        Box::pin(stream_of(self, watch).and_then(move |update| {
+        let updates: ItemStream<WatchUpdate> = if watch.query.jobs {
+            let initial = Vec::new();
+            let batches = stream_of(self, WatchWithJobs { watch, initial });
+            Box::pin(
+                batches
+                    .map_ok(|batch| stream::iter(batch.into_iter().map(Ok)))
+                    .try_flatten(),
+            )
+        } else {
+            Box::pin(stream_of(self, watch).map_ok(|update| WatchUpdate {
+                update: Some(update),
+                job: None,
+            }))
+        };
+        Box::pin(updates.and_then(move |update| {
             let (client, session) = (client.clone(), session.clone());
             async move { client.update(&session, update).await }
         }))
     }
 
-    async fn update(&self, session: &str, update: VariableUpdate) -> Result<Update> {
-        let variable = self.whole_variable(session, update.variable.unwrap_or_default());
+    async fn update(&self, session: &str, update: WatchUpdate) -> Result<Update> {
+        let (update, job) = (update.update.unwrap_or_default(), update.job.map(Job));
+        let variable = match job {
+            None => {
+                self.whole_variable(session, update.variable.unwrap_or_default())
+                    .await?
+            }
+            Some(_) => Variable::default(),
+        };
         Ok(Update {
             variable: Variable {
                 id: update.variable_id,
-                ..variable.await?
+                ..variable
             },
             kind: update.update_type,
             metadata: update.update_metadata,
@@ -101,15 +135,14 @@ impl Client {
             position: update.position,
             raft_index: update.raft_index,
             cause: update.cause.unwrap_or_default(),
+            job,
         })
     }
 }
 
-impl Resumable for Watch {
-    type Message = VariableUpdate;
-    type Item = VariableUpdate;
-
-    async fn open(&mut self, client: &Client) -> Result<Streaming<VariableUpdate>> {
+impl Watch {
+    /// The request that continues the watch.
+    async fn request(&mut self, client: &Client) -> Result<WatchVariablesRequest> {
         let query = &self.query;
         let mut request = WatchVariablesRequest {
             session_id: query.session.clone(),
@@ -125,6 +158,50 @@ impl Resumable for Watch {
             Some(index) => request.after_index = index,
             None => self.start_index = Some(client.get_session(&query.session).await?.index),
         }
+        Ok(request)
+    }
+}
+
+impl Resumable for WatchWithJobs {
+    type Message = WatchUpdate;
+    type Item = Vec<WatchUpdate>;
+
+    async fn open(&mut self, client: &Client) -> Result<Streaming<WatchUpdate>> {
+        self.initial.clear();
+        let request = self.watch.request(client).await?;
+        let opened = client.call(
+            Retry::Read,
+            Timeout::Stream,
+            request,
+            rpc!(Jobs::watch_with_jobs),
+        );
+        let opened = opened.await?;
+        self.watch.known_index = self.watch.known_index.max(opened.index);
+        Ok(opened.value)
+    }
+
+    fn receive(&mut self, message: WatchUpdate) -> Result<Option<Vec<WatchUpdate>>> {
+        let (position, index) = message
+            .update
+            .as_ref()
+            .map_or((0, 0), |it| (it.position, it.raft_index));
+        self.watch.query.after_position = position.max(self.watch.query.after_position);
+        self.watch.known_index = index.max(self.watch.known_index);
+        self.initial.push(message);
+        Ok((position > 0).then(|| std::mem::take(&mut self.initial)))
+    }
+
+    fn is_finite(&self) -> bool {
+        false
+    }
+}
+
+impl Resumable for Watch {
+    type Message = VariableUpdate;
+    type Item = VariableUpdate;
+
+    async fn open(&mut self, client: &Client) -> Result<Streaming<VariableUpdate>> {
+        let request = self.request(client).await?;
         let (retry, limit) = (Retry::Read, Timeout::Stream);
         let opened = client.call(retry, limit, request, rpc!(Bridge::watch_variables));
         let opened = opened.await?;

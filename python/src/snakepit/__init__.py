@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from snakepit._offers.service import AsyncService, Service, serve, serve_async
     from snakepit._tools._durable import CurrentJob, current_job, durable
     from snakepit._tools._tool import tool
+    from snakepit._tools._until_stopped import until_stopped
     from snakepit._values._change import Cause, Update, Version
     from snakepit._values._chunks import StreamChunk
     from snakepit._values._content import Content
@@ -126,6 +127,7 @@ __all__ = [
     "serve",
     "serve_async",
     "tool",
+    "until_stopped",
     "write_document",
 ]
 
@@ -161,6 +163,7 @@ _NAMES = {
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
     "_tools._durable": ["CurrentJob", "current_job", "durable"],
     "_tools._tool": ["tool"],
+    "_tools._until_stopped": ["until_stopped"],
     "_values._change": ["Cause", "Update", "Version"],
     "_values._chunks": ["StreamChunk"],
     "_values._content": ["Content"],

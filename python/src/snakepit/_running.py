@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final, Literal, Protocol
 
@@ -15,6 +16,23 @@ class Attempt(Protocol):
     attempt: int
     due_ms: int
     idempotency_key: str
+
+
+class StopRequest:
+    """Whether a job was asked to stop. To wait for that, first add a listener, and then check `is_set`."""
+
+    __slots__ = ("is_set", "listeners")
+
+    def __init__(self) -> None:
+        self.is_set = False
+        # They are called on another thread, maybe more than once.
+        self.listeners: list[Callable[[], object]] = []
+
+    def set(self) -> None:
+        """Record the request, and tell the listeners."""
+        self.is_set = True
+        for listener in self.listeners.copy():
+            listener()
 
 
 class Running(Protocol):
@@ -33,6 +51,11 @@ class Running(Protocol):
     @property
     def job(self) -> Attempt | None:
         """The job of the call, if it has one."""
+        ...
+
+    @property
+    def stop_request(self) -> StopRequest | None:
+        """None if the call is no job."""
         ...
 
     @property

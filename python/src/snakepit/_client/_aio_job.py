@@ -52,9 +52,9 @@ class AsyncJob(Generic[T_co]):
         """The id of the job's session. Jobs submitted without one go to `jobs:USER` or `jobs:local`."""
         return self._address.scope.session_id
 
-    async def status(self) -> JobStatus:
-        """Return the job's current state, progress and result."""
-        return await self._checked_sender().run(jobs.status(self._address))
+    async def status(self, *, arguments: bool = False) -> JobStatus:
+        """Return the job's current state, progress and result, and its `arguments` if you ask for them."""
+        return await self._checked_sender().run(jobs.status(self._address, arguments=arguments))
 
     async def result(self, timeout_s: float | None = None) -> T_co:
         """Wait for the job to finish and return its result. If a node fails, keep waiting on another.
@@ -89,6 +89,14 @@ class AsyncJob(Generic[T_co]):
         cancelled call. Its earlier writes and the jobs it submitted are not undone.
         """
         return await self._checked_sender().send(jobs.cancel(self._address))
+
+    async def stop(self) -> bool:
+        """Ask the job to finish early and keep what it has written. Returns False if it has already finished.
+
+        The tool's `until_stopped` loop ends, and `result` returns what the tool then returns. The job never
+        runs again. It is cancelled if it isn't running, or takes longer than `cancel_grace_ms` to return.
+        """
+        return await self._checked_sender().send(jobs.stop(self._address))
 
     async def retry(self) -> Self:
         """Resubmit a failed or cancelled job under the same name. Raises Refused in any other state."""

@@ -28,7 +28,7 @@ from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
-from snakepit._client._ops.watches import WatchState
+from snakepit._client._ops.watches import JobsWatchState, WatchState
 from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
 from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_traces
@@ -390,10 +390,17 @@ class AsyncSession(AsyncSessionBase):
         return AsyncJob(self._sender, jobs.address(jobs.of_session(self._scope), name))
 
     def jobs(
-        self, *, state: str | Sequence[str] = "", tool: str = "", page_size: int = jobs.PAGE
+        self,
+        *,
+        state: str | Sequence[str] = "",
+        tool: str = "",
+        page_size: int = jobs.PAGE,
+        arguments: bool = False,
     ) -> AsyncIterator[JobStatus]:
         """Iterate over this session's jobs, fetching pages lazily. See `Client.jobs`."""
-        return self._sender.pages(jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size))
+        return self._sender.pages(
+            jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size, arguments)
+        )
 
     # --- history and watches ---
 
@@ -420,14 +427,20 @@ class AsyncSession(AsyncSessionBase):
             history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
         )
 
-    def watch(self, *names: str, initial: bool = True, after: int | None = None) -> AsyncWatch:
+    def watch(
+        self, *names: str, initial: bool = True, after: int | None = None, jobs: bool = False
+    ) -> AsyncWatch:
         """Watch the named variables, or the whole session, for changes.
 
         With `initial`, you receive the current values first, followed by every later change. If the node
         fails, the watch continues on another one. To resume an earlier watch, pass the `position` of its last
         update as `after`, which skips the initial values.
+
+        With `jobs`, the watch also has an update of the kind `job` whenever a job in the session changes.
+        The initial ones are the jobs that haven't succeeded, in submission order.
         """
-        return AsyncWatch(self._sender, WatchState(self._scope, names, initial=initial, after=after))
+        state = JobsWatchState if jobs else WatchState
+        return AsyncWatch(self._sender, state(self._scope, names, initial=initial, after=after))
 
     # --- dependencies and access ---
 

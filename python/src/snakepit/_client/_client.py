@@ -294,6 +294,7 @@ class Client:
         tool: str = "",
         session: Session | str | None = None,
         page_size: int = jobs.PAGE,
+        arguments: bool = False,
     ) -> Iterator[JobStatus]:
         """Iterate over the jobs of one session or of all sessions, unfinished jobs first.
 
@@ -301,9 +302,9 @@ class Client:
         lazily, so a job that finishes while you iterate may appear twice.
 
         Listings leave `value` and `error` as None. Read `reason` to see why a job failed, or call
-        `client.job(id).status()` to get both fields.
+        `client.job(id).status()` to get both fields. With `arguments`, they include each job's arguments.
         """
-        return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size))
+        return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size, arguments))
 
     def pause_jobs(self, *, node: int = 0) -> None:
         """Stop starting jobs on one node, or by default on all nodes.

@@ -27,7 +27,7 @@ from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
-from snakepit._client._ops.watches import WatchState
+from snakepit._client._ops.watches import JobsWatchState, WatchState
 from snakepit._client._optimization import Optimization
 from snakepit._client._programs import Programs
 from snakepit._client._scope import Scope, consistency_metadata, principal_metadata
@@ -383,10 +383,17 @@ class Session(SessionBase):
         return Job(self._sender, jobs.address(jobs.of_session(self._scope), name))
 
     def jobs(
-        self, *, state: str | Sequence[str] = "", tool: str = "", page_size: int = jobs.PAGE
+        self,
+        *,
+        state: str | Sequence[str] = "",
+        tool: str = "",
+        page_size: int = jobs.PAGE,
+        arguments: bool = False,
     ) -> Iterator[JobStatus]:
         """Iterate over this session's jobs, fetching pages lazily. See `Client.jobs`."""
-        return self._sender.pages(jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size))
+        return self._sender.pages(
+            jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size, arguments)
+        )
 
     # --- history and watches ---
 
@@ -413,14 +420,18 @@ class Session(SessionBase):
             history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
         )
 
-    def watch(self, *names: str, initial: bool = True, after: int | None = None) -> Watch:
+    def watch(self, *names: str, initial: bool = True, after: int | None = None, jobs: bool = False) -> Watch:
         """Watch the named variables, or the whole session, for changes.
 
         With `initial`, you receive the current values first, followed by every later change. If the node
         fails, the watch continues on another one. To resume an earlier watch, pass the `position` of its last
         update as `after`, which skips the initial values.
+
+        With `jobs`, the watch also has an update of the kind `job` whenever a job in the session changes.
+        The initial ones are the jobs that haven't succeeded, in submission order.
         """
-        return Watch(self._sender, WatchState(self._scope, names, initial=initial, after=after))
+        state = JobsWatchState if jobs else WatchState
+        return Watch(self._sender, state(self._scope, names, initial=initial, after=after))
 
     # --- dependencies and access ---
 

@@ -31,8 +31,16 @@ class _Base(Generic[T]):
     @property
     def position(self) -> int:
         """The log position of the last item read, or 0 before the first item."""
-        position: int = self._state.position
+        # A new watch could not continue in the middle of the initial updates.
+        position: int = 0 if self._ready else self._state.position
         return position
+
+    def _accept(self, message: Any) -> T | None:
+        item: T | list[T] | None = self._state.accept(message)
+        if isinstance(item, list):
+            self._ready.extend(item)
+            return None
+        return item
 
 
 @short_traces
@@ -96,8 +104,7 @@ class ResumableStream(_Base[T]):
         if (steps := self._state.missing_items(self._message)) is not None:
             self._sender.run(steps)
         message, self._message = self._message, None
-        item: T | None = self._state.accept(message)
-        return item
+        return self._accept(message)
 
     def _open(self) -> None:
         call = self._state.call()
@@ -201,8 +208,7 @@ class AsyncResumableStream(_Base[T]):
         if (steps := self._state.missing_items(self._message)) is not None:
             await self._sender.run(steps)
         message, self._message = self._message, None
-        item: T | None = self._state.accept(message)
-        return item
+        return self._accept(message)
 
     async def _open(self) -> None:
         call = self._state.call()

@@ -17,7 +17,7 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import current
+from snakepit._running import StopRequest, current
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods, _trace_context
@@ -47,6 +47,7 @@ class Stored:
     failures: int = 0
     # When it was first found due. A serial job keeps this turn between its attempts.
     turn: int = 0
+    stop_request: StopRequest = field(default_factory=StopRequest)
 
     @property
     def id(self) -> str:
@@ -68,7 +69,7 @@ class Stored:
 
 
 # Runs one attempt for a principal, and returns the answer of its tool.
-Run = Callable[[pb.ExecuteToolRequest, str, str, JobAttempt], pb.ExecuteToolResponse]
+Run = Callable[[pb.ExecuteToolRequest, str, str, JobAttempt, StopRequest], pb.ExecuteToolResponse]
 
 
 class Jobs:
@@ -83,6 +84,7 @@ class Jobs:
         self._jobs: dict[tuple[str, str], Stored] = {}
         self._open: dict[Stored, None] = {}
         self._numbers = itertools.count(1)
+        self._positions = itertools.count(1)
         # The clock begins at 0, and only `run_due` moves it.
         self._now_ms = 0
         self._is_paused = False
@@ -101,13 +103,20 @@ class Jobs:
                             check_arguments(submit, spec, has_session=bool(request.session_id))
                     return self.commit(request, cause)
                 case sessions.GetJobRequest():
-                    return self._show(self._find(request.session_id, request.name))
+                    return self._show(self._find(request.session_id, request.name), request.with_submit)
                 case sessions.ListJobsRequest():
                     return self._list(request)
                 case sessions.CancelJobsRequest():
                     found = [self._find(request.session_id, name) for name in request.names]
                     cancelled = [job.shown.name for job in found if self._cancel(job, "")]
                     return sessions.CancelJobsResponse(cancelled=cancelled)
+                case sessions.StopJobRequest():
+                    job = self._find(request.session_id, request.name)
+                    if job.shown.state != "running":
+                        return sessions.StopJobResponse(stopped=self._cancel(job, "it was stopped"))
+                    job.shown.stopped, job.shown.reason = True, "it was asked to stop"
+                    job.stop_request.set()
+                    return sessions.StopJobResponse(stopped=True)
                 case sessions.RetryJobRequest():
                     self._retry(self._find(request.session_id, request.name), cause)
                     return sessions.RetryJobResponse()
@@ -193,6 +202,7 @@ class Jobs:
             pool=submit.pool,
             state="waiting",
             principal=cause.principal,
+            position=next(self._positions),
             submitted_ms=_real_ms() + self._now_ms,
             due_ms=_real_ms() + due_ms,
         )
@@ -235,15 +245,15 @@ class Jobs:
             self._memory.require(request.session_id)
         response = sessions.ListJobsResponse()
         for key in sorted(self._jobs, key=lambda key: (not self._jobs[key].is_open, key)):
-            job = self._show(self._jobs[key])
+            job = self._show(self._jobs[key], request.with_submit)
             is_selected = request.session_id in ("", job.session_id) and request.tool in ("", job.tool)
             if is_selected and (not request.states or job.state in request.states):
                 response.jobs.append(job)
         return response
 
-    def _show(self, job: Stored) -> sessions.Job:
-        shown = sessions.Job()
-        shown.CopyFrom(job.shown)
+    def _show(self, job: Stored, with_submit: bool = False) -> sessions.Job:
+        shown = sessions.Job(submit=job.submit if with_submit else None)
+        shown.MergeFrom(job.shown)
         if shown.state == "waiting":
             self._give_turns()
             shown.reason = self._why_waiting(job)
@@ -338,8 +348,11 @@ class Jobs:
                 id=job.id, attempt=shown.attempt, due_ms=shown.due_ms, idempotency_key=job.key
             )
             try:
-                response = self._run(_request(job), shown.call_id, shown.principal, attempt)
+                response = self._run(_request(job), shown.call_id, shown.principal, attempt, job.stop_request)
             except errors.Conflict as conflict:
+                if shown.stopped:
+                    with self._lock:
+                        self._cancel(job, "it was stopped, and a conflict kept it from committing")
                 error = pb.ToolError(type="Conflict", message=conflict.message)
                 response = pb.ExecuteToolResponse(error=error)
             with self._lock:
@@ -353,8 +366,9 @@ class Jobs:
         shown.outcome = "ok" if response.success else "raised"
         rules = (self._find_tool(submit.tool) or pb.ToolSpec()).durable
         retries = submit.retries if submit.HasField("retries") else rules.retries
-        if response.success or error.no_retry or job.failures >= retries:
-            shown.reason = "" if response.success else f"the tool raised {error.type}"
+        if response.success or error.no_retry or shown.stopped or job.failures >= retries:
+            if_successful = "it was stopped" if shown.stopped else ""
+            shown.reason = if_successful if response.success else f"the tool raised {error.type}"
             self._end(job, "succeeded" if response.success else "failed")
             return
         given = (options.retry_delay_ms for options in (submit, rules) if options.HasField("retry_delay_ms"))

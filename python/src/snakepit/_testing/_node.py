@@ -17,7 +17,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
 from snakepit._proto.session_v1_pb2 import CommitRequest, GetJobRequest, Submit
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
-from snakepit._running import current
+from snakepit._running import StopRequest, current
 from snakepit._testing._jobs import NODE_ID, Jobs
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
@@ -124,10 +124,10 @@ class Node:
         return response
 
     def _run_attempt(
-        self, request: pb.ExecuteToolRequest, call_id: str, principal: str, job: JobAttempt
+        self, request: pb.ExecuteToolRequest, call_id: str, principal: str, job: JobAttempt, stop: StopRequest
     ) -> pb.ExecuteToolResponse:
         self._callers[call_id] = principal
-        response = self._worker.run(request, call_id, job)
+        response = self._worker.run(request, call_id, job, stop)
         response.node_id = NODE_ID
         return response
 

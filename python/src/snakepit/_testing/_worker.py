@@ -17,6 +17,7 @@ from snakepit._offers.source import Source, create_host
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Result
+from snakepit._running import StopRequest
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
@@ -54,7 +55,11 @@ class Worker:
         return own or next((spec for spec in self.specs if spec.metadata.get("dispatch") == "any"), None)
 
     def run(
-        self, request: pb.ExecuteToolRequest, call_id: str, job: JobAttempt | None = None
+        self,
+        request: pb.ExecuteToolRequest,
+        call_id: str,
+        job: JobAttempt | None = None,
+        stop: StopRequest | None = None,
     ) -> pb.ExecuteToolResponse:
         """Run a tool on this thread. An atomic one runs again after a conflict."""
         start, attempts = time.monotonic(), Attempts()
@@ -63,11 +68,13 @@ class Worker:
             invocation = self._invocation(request, call_id)
             if job is not None:
                 invocation.call.job.CopyFrom(job)
-                self._attempt = invocation
+                self._attempt, invocation.stop_request = invocation, stop
             try:
                 result = self._commit(invocation, self._run(invocation))
                 break
             except errors.Conflict as conflict:
+                if stop is not None and stop.is_set:
+                    raise
                 time.sleep(attempts.pause_s(conflict))
         return pb.ExecuteToolResponse(
             success=result.success,

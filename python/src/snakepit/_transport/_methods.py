@@ -178,6 +178,12 @@ RETRY_JOB: Final = Method(
 CANCEL_JOBS: Final = Method(
     "CancelJobs", sessions.CancelJobsRequest, sessions.CancelJobsResponse, service=JOBS, feature="jobs"
 )
+STOP_JOB: Final = Method(
+    "StopJob", sessions.StopJobRequest, sessions.StopJobResponse, service=JOBS, feature="stops of jobs"
+)
+WATCH_WITH_JOBS: Final = Method(
+    "WatchWithJobs", pb.WatchVariablesRequest, sessions.WatchUpdate, service=JOBS, feature="watches of jobs"
+)
 PAUSE_JOBS: Final = Method(
     "PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse, service=JOBS, feature="jobs"
 )

@@ -65,6 +65,9 @@ class Update:
     and `optimization_stopped`, it is None. After a list operation such as `append`, `value` is the whole list
     at the time the update was sent.
 
+    The kind `job` occurs only in a watch with ``jobs=True``. Then `job` is the job's `JobStatus`, `name` and
+    `id` are the job's, and `variable` is empty.
+
     To resume after this update, start a watch with ``after=position``.
     """
 
@@ -81,6 +84,7 @@ class Update:
     dependents: tuple[Dependency, ...]
     cause: Cause
     raft_index: int
+    job: Any = None
 
 
 def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:

@@ -33,6 +33,7 @@ UpdateKind = Literal[
     "dependency_change",
     "optimization_started",
     "optimization_stopped",
+    "job",
 ]
 """The kind of change that an `Update` reports."""
 

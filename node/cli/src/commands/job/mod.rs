@@ -60,6 +60,11 @@ pub(crate) enum Verb {
         #[arg(long, conflicts_with = "id", value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
         node: Option<u64>,
     },
+    /// Ask a running job to finish early and keep what it has written
+    ///
+    /// The tool's `until_stopped` loop ends, and the job never runs again. A job that is not running is cancelled, and so
+    /// is one that does not finish within its pool's `cancel_grace_ms`.
+    Stop(Target),
     /// Resubmit a failed or cancelled job with the same id and arguments
     ///
     /// With --all, this resubmits every failed job that matches the filters; add `--state failed,cancelled` to include
@@ -121,6 +126,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             Some(id) => cancel(context, client, &id).await,
             None => bulk::cancel(context, client, &jobs, node.unwrap_or(0)).await,
         },
+        Verb::Stop(job) => stop(context, client, &job.id()).await,
         Verb::Retry(jobs) => match jobs.single() {
             Some(id) => retry(context, client, &id).await,
             None => bulk::retry(context, client, &jobs).await,
@@ -198,6 +204,18 @@ async fn cancel(context: &Context, client: &Client, id: &JobId) -> Result {
     context.done(
         &sentence,
         &json!({ "id": id.to_string(), "cancelled": is_cancelled }),
+    )
+}
+
+async fn stop(context: &Context, client: &Client, id: &JobId) -> Result {
+    let is_stopped = client.stop_job(id).await.map_err(failure(id))?;
+    let sentence = match is_stopped {
+        true => format!("asked {id} to stop"),
+        false => format!("job {id} had already finished"),
+    };
+    context.done(
+        &sentence,
+        &json!({ "id": id.to_string(), "stopped": is_stopped }),
     )
 }
 

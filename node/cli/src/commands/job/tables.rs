@@ -48,6 +48,7 @@ const COLUMNS: &[Column<Job>] = &[
     ("", "position", |j| Cell::json(j.position)),
     ("", "call", |j| Cell::text(&j.call_id)),
     ("", "outcome", |j| Cell::text(&j.outcome)),
+    ("", "stopped", |j| Cell::json(j.stopped)),
     ("reason", "reason", |j| {
         let reason = without_hint(&j.reason);
         // Random names are so long that a table with 100 characters would have no room for it.

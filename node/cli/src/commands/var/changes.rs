@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value as Json, json};
-use snakepit_client::{ChangeCause, HistoryEntry, Update, WatchQuery};
+use snakepit_client::{ChangeCause, HistoryEntry, Job, Update, WatchQuery};
 
 use super::{COLUMNS, Named, SessionArg};
 use crate::input::signals::stopped;
@@ -39,6 +39,9 @@ pub(crate) struct Watch {
     /// Print the current values first
     #[arg(long, conflicts_with = "after")]
     initial: bool,
+    /// Also print the changes of the session's jobs, with their arguments
+    #[arg(long)]
+    jobs: bool,
     /// Resume after the change at this log position
     #[arg(long, value_name = "POSITION", value_parser = clap::value_parser!(u64).range(1..))]
     after: Option<u64>,
@@ -92,11 +95,17 @@ const UPDATES: &[Column<Update>] = &[
         position => Cell::number(position),
     }),
     ("time", "time", |u| Cell::time(u.time_ms)),
-    ("variable", "variable", |u| {
-        Cell::text(&u.variable.name).with_json(object(COLUMNS, &u.variable))
+    ("variable", "variable", |u| match &u.job {
+        Some(job) => Cell::text(job.id().to_string()).with_json(Json::Null),
+        None => Cell::text(&u.variable.name).with_json(object(COLUMNS, &u.variable)),
     }),
     ("version", "", |u| Cell::number(u.variable.version)),
     ("value", "", |u| {
+        if let Some(job) = &u.job {
+            let arguments = job.arguments().ok().flatten().map(Json::from);
+            let text = format!("{} {}", job.state, arguments.unwrap_or_default());
+            return Cell::text(format!("{text} {}", job.reason).trim_end());
+        }
         match KINDS_WITH_VALUE.contains(&u.kind.as_str()) {
             true => Cell::value(&u.variable.value),
             false => Cell::none(),
@@ -108,6 +117,20 @@ const UPDATES: &[Column<Update>] = &[
     ("", "metadata", |u| Cell::pairs(&u.metadata)),
     ("", "index", |u| Cell::json(u.raft_index)),
 ];
+
+fn job_json(job: &Job) -> Json {
+    json!({
+        "id": job.id().to_string(),
+        "tool": job.tool,
+        "state": job.state,
+        "reason": job.reason,
+        "stopped": job.stopped,
+        "attempt": job.attempt,
+        "position": job.position,
+        "call": job.call_id,
+        "arguments": job.arguments().ok().flatten(),
+    })
+}
 
 fn who(cause: &ChangeCause) -> Cell {
     Cell::who(&cause.principal, cause.principal_verified)
@@ -175,6 +198,7 @@ pub(super) async fn watch(context: &Context, args: Watch) -> Result {
         identifiers: args.names,
         initial: args.initial,
         after_position: args.after.unwrap_or(0),
+        jobs: args.jobs,
     };
     let mut position = 0;
     let updates = context.client()?.watch_variables(query);
@@ -183,7 +207,13 @@ pub(super) async fn watch(context: &Context, args: Watch) -> Result {
         .map_err(Error::from)
         .inspect_ok(|update| position = update.position.max(position));
     let result = if context.is_json() {
-        let print = |update| std::future::ready(context.json_line(&object(UPDATES, &update)));
+        let print = |update: Update| {
+            let mut json = object(UPDATES, &update);
+            if let Some(job) = &update.job {
+                json["job"] = job_json(job);
+            }
+            std::future::ready(context.json_line(&json))
+        };
         updates.try_for_each(print).await
     } else {
         let is_wide = context.globals.wide;

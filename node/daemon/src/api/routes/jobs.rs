@@ -1,4 +1,6 @@
-//! Reads, follows, cancels and retries jobs.
+//! Reads, follows, stops, cancels and retries jobs.
+
+use std::collections::BTreeMap;
 
 use axum::Json;
 use futures_util::stream::{self, StreamExt as _};
@@ -6,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_machine::{JobState, Rejection, RejectionKind};
 use snakepit_proto::session::{
-    self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
+    self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest, StopJobRequest,
 };
 
 use super::calls::CallResult;
@@ -52,11 +54,12 @@ impl TryFrom<String> for JobId {
 }
 
 impl JobId {
-    async fn read(&self, caller: &Caller, wait_ms: u64) -> Result<session::Job> {
+    async fn read(&self, caller: &Caller, wait_ms: u64, with_submit: bool) -> Result<session::Job> {
         let request = GetJobRequest {
             session_id: self.session.clone(),
             name: self.name.clone(),
             wait_ms,
+            with_submit,
             ..Default::default()
         };
         caller.read(request, jobs::get::handle).await
@@ -94,6 +97,28 @@ pub(super) struct Job {
     due_at: Option<Time>,
     started_at: Option<Time>,
     ended_at: Option<Time>,
+    /// Whether the job was asked to stop while it was running.
+    stopped: bool,
+    /// Log position of the submit. Sort by it to get the order in which jobs were submitted.
+    position: u64,
+    /// Id of the latest attempt. The changes that it makes have this as the `call_id` of their author.
+    call_id: Option<String>,
+    /// Included in watches and on request, if you may see them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    arguments: Option<BTreeMap<String, Value>>,
+}
+
+fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
+    let mut arguments = BTreeMap::new();
+    for (name, value) in &submit.parameters {
+        let payload = submit
+            .binary_parameters
+            .get(name)
+            .cloned()
+            .unwrap_or_default();
+        arguments.insert(name.clone(), Value::of_tool(Some(value), &payload)?);
+    }
+    Ok(arguments)
 }
 
 fn is_open(job: &session::Job) -> bool {
@@ -102,6 +127,7 @@ fn is_open(job: &session::Job) -> bool {
 
 impl Job {
     fn without_values(job: &session::Job) -> Self {
+        let submit = job.submit.as_ref().filter(|_| job.refusal.is_empty());
         Self {
             id: format!("{}@{}", job.name, job.session_id),
             tool: job.tool.clone(),
@@ -118,10 +144,14 @@ impl Job {
             due_at: Time::of_ms(job.due_ms),
             started_at: Time::of_ms(job.started_ms),
             ended_at: Time::of_ms(job.ended_ms),
+            stopped: job.stopped,
+            position: job.position,
+            call_id: some(job.call_id.clone()),
+            arguments: submit.and_then(|submit| arguments(submit).ok()),
         }
     }
 
-    fn with_values(job: session::Job) -> Self {
+    pub(super) fn with_values(job: session::Job) -> Self {
         let mut shown = Self::without_values(&job);
         if is_open(&job) {
             let progress = job
@@ -148,11 +178,17 @@ pub(super) struct GetQuery {
     /// How long to wait for the job to finish. The node responds within 30 s regardless, so check the state.
     #[serde(default)]
     wait_ms: u64,
+    /// Include the job's arguments.
+    #[serde(default)]
+    arguments: bool,
 }
 
 pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<Job>> {
     Ok(Json(Job::with_values(
-        query.id.read(&caller, query.wait_ms).await?,
+        query
+            .id
+            .read(&caller, query.wait_ms, query.arguments)
+            .await?,
     )))
 }
 
@@ -173,7 +209,7 @@ pub(super) async fn follow(
 ) -> Result<Events<Job>> {
     let last = caller.last_event_id(None)?;
     let last = last.as_deref().map(parse_id::<u32>).transpose()?;
-    let first = id.read(&caller, 0).await?;
+    let first = id.read(&caller, 0, false).await?;
     check_is_same(
         &first,
         last.map_or(first.position, |(position, _)| position),
@@ -209,7 +245,7 @@ async fn next_state(
         RUNNING_POLL_MS
     };
     while is_open(last) {
-        let job = match id.read(caller, wait_ms).await {
+        let job = match id.read(caller, wait_ms, false).await {
             Err(problem) if problem.0.kind == ErrorKind::Deadline.as_str() => {
                 return Err(unavailable("this node has no contact with a leader").into());
             }
@@ -245,6 +281,9 @@ pub(super) struct ListQuery {
     /// The `next_page` value from the previous page.
     #[serde(default)]
     page: String,
+    /// Include the jobs' arguments. Pages may then be shorter.
+    #[serde(default)]
+    arguments: bool,
 }
 
 pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job> {
@@ -255,6 +294,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
         node: 0,
         page_size: query.limit.0.into(),
         page_token: query.page,
+        with_submit: query.arguments,
     };
     let found = caller.read(request, jobs::list::handle).await?;
     page(
@@ -285,6 +325,27 @@ pub(super) async fn cancel(
     Ok(Json(JobCancelled {
         cancelled: !response.cancelled.is_empty(),
     }))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JobStopped {
+    /// False if the job had already finished.
+    stopped: bool,
+}
+
+pub(super) async fn stop(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Json<JobStopped>> {
+    let request = StopJobRequest {
+        session_id: id.session.clone(),
+        name: id.name,
+        position: 0,
+    };
+    let response = caller.write(&id.session, request, jobs::cancel::stop);
+    let stopped = response.await?.stopped;
+    Ok(Json(JobStopped { stopped }))
 }
 
 pub(super) async fn retry(

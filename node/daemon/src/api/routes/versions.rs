@@ -6,12 +6,12 @@ use futures_util::stream::{self, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_proto::bridge::{
-    self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, VariableUpdate,
-    WatchVariablesRequest,
+    self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, WatchVariablesRequest,
 };
-use snakepit_proto::session::Seen;
+use snakepit_proto::session::{Seen, WatchUpdate};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::jobs::Job;
 use super::variables::{Variable, VariableQuery, Written};
 use crate::api::Result;
 use crate::api::caller::Caller;
@@ -180,12 +180,15 @@ pub(super) async fn roll_back(
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchQuery {
     session: String,
-    /// Watch only these variables, which must exist.
+    /// Watch only these variables, which must exist unless `jobs` is set.
     #[serde(default)]
     name: Vec<String>,
     /// Send the current values first.
     #[serde(default)]
     initial: bool,
+    /// Also watch the session's jobs. Each change is an event named `job`, whose data is a Job with its arguments.
+    #[serde(default)]
+    jobs: bool,
     /// Alternative to the `Last-Event-ID` header.
     last_event_id: Option<String>,
     /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
@@ -206,9 +209,18 @@ pub(super) struct Update {
 }
 
 /// An id has a position and a log index. By the index, a restored cluster notices that the client has seen undone changes.
-fn event(update: VariableUpdate, index: u64, tags: Tags) -> Result<Event<Update>> {
+fn event(
+    WatchUpdate { update, job }: WatchUpdate,
+    index: u64,
+    tags: Tags,
+) -> Result<Event<Update>> {
+    let update = update.unwrap_or_default();
     let id = some(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
+    if let Some(job) = job {
+        let text = serde_json::to_string(&Job::with_values(job)).unwrap_or_default();
+        return Ok(Event::Job(id, Value::of_text(text)?));
+    }
     let mut variable = update.variable.unwrap_or_default();
     let update = Update {
         kind: update.update_type,
@@ -232,8 +244,10 @@ pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Resu
         after_index: 0,
         list_changes: true,
     };
-    let start =
-        |scope, request| async move { Ok((0, services::watch::watch(scope, request).await?)) };
+    let jobs = query.jobs;
+    let start = |scope, request| async move {
+        Ok((0, services::watch::watch(scope, request, jobs).await?))
+    };
     let (index, started) = caller.read(request, start).await?;
     let (count, position, tags) = (started.initial_count, started.position, caller.tags);
     let ready_after =

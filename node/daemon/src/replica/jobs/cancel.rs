@@ -19,13 +19,14 @@ use crate::replica::RequestContext;
 const NAMES_MAX: usize = 100;
 
 impl Jobs {
-    /// Cancel jobs; unless `submitted` is 0, only the one of this event. Returns the names of those that were open.
+    /// Cancel jobs, or request their stop; unless `submitted` is 0, only the one of this event. Returns the names of those that were open.
     pub(crate) async fn cancel_jobs(
         &self,
         context: &RequestContext,
         session_id: &str,
         names: Vec<String>,
         submitted: u64,
+        outcome: StopOutcome,
     ) -> Result<(u64, Vec<String>), Failure> {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             return Err(Failure::Invalid(format!(
@@ -51,9 +52,13 @@ impl Jobs {
                 Ok::<_, Failure>(())
             }))
         });
+        let what = match outcome {
+            StopOutcome::Requested => "stopped",
+            _ => "cancelled",
+        };
         let reason = match context.origin.principal.name.as_str() {
-            "" => "it was cancelled".to_owned(),
-            name => format!("it was cancelled by {name}"),
+            "" => format!("it was {what}"),
+            name => format!("it was {what} by {name}"),
         };
         if let Err(unknown) = known.await? {
             // An earlier attempt of the request may have found the job.
@@ -62,7 +67,10 @@ impl Jobs {
                 .await?
                 .ok_or(unknown)?;
         }
-        let body = cancellation(session_id, asked.clone(), submitted, reason);
+        let body = Body::StopJobs(StopJobs {
+            outcome,
+            ..cancellation(session_id, asked.clone(), submitted, reason)
+        });
         match self.replica.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {
                 match names.iter().find(|name| !asked.contains(name)) {
@@ -128,7 +136,7 @@ impl Jobs {
                 };
                 let body = cancellation(session_id, names, 0, "its session was deleted".into());
                 self.replica
-                    .propose_with_origin(context, origin.clone(), body)
+                    .propose_with_origin(context, origin.clone(), Body::StopJobs(body))
                     .await?;
                 after = last;
             }
@@ -165,17 +173,17 @@ impl Jobs {
     }
 }
 
-fn cancellation(session_id: &str, names: Vec<String>, submitted: u64, reason: String) -> Body {
+fn cancellation(session_id: &str, names: Vec<String>, submitted: u64, reason: String) -> StopJobs {
     let job = |name| StoppedJob {
         name,
         submitted,
         ..StoppedJob::default()
     };
-    Body::StopJobs(StopJobs {
+    StopJobs {
         session_id: session_id.to_owned(),
         jobs: names.into_iter().map(job).collect(),
         outcome: StopOutcome::Cancelled,
         reason,
         term: 0,
-    })
+    }
 }

@@ -34,6 +34,7 @@ enum Action {
     Submit(String, Vec<u8>),
     Retry,
     Cancel,
+    Stop,
 }
 
 impl Action {
@@ -65,7 +66,10 @@ impl JobEffect {
         match body {
             Body::CommitJobs(body) => body.submit.iter().map(Self::of_submit).collect(),
             Body::StopJobs(body) => Vec::from_iter(body.jobs.iter().map(|job| Self {
-                change: (job.name.clone(), Action::Cancel),
+                change: match body.outcome {
+                    snakepit_machine::StopOutcome::Requested => (job.name.clone(), Action::Stop),
+                    _ => (job.name.clone(), Action::Cancel),
+                },
                 unless: Unless::EndedOrOther,
                 position: job.submitted,
             })),
@@ -149,7 +153,11 @@ impl Replica {
 /// What the request with this last event has done to jobs.
 fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
     if let Some(Answer::JobsStopped { names }) = &last.answer {
-        let cancel = |name: &String| (name.clone(), Action::Cancel);
+        // A stop that has cancelled its job counts as needless, because the job has ended.
+        let cancel = |name: &String| match last.payload {
+            Payload::JobStopRequested(_) => (name.clone(), Action::Stop),
+            _ => (name.clone(), Action::Cancel),
+        };
         return Ok(names.iter().map(cancel).collect());
     }
     let mut changes = BTreeSet::new();

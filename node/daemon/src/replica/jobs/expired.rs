@@ -4,16 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use snakepit_machine::wording::without_hint;
-use snakepit_machine::{
-    JobEnding, JobOutcome, JobPlace, JobRow, Payload, Postponement, RowsExt as _, stored,
-};
+use snakepit_machine::{JobRow, Payload, RowsExt as _};
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_storage::StateStore;
 
 use super::Jobs;
+use super::past::job_after;
 use super::read::job_state;
 use crate::failure::{Failure, invalid_data};
-use crate::replica::history::event_at;
 use crate::replica::options::JOBS_PREFIX;
 use crate::replica::sealing::is_sealed;
 use crate::replica::{RequestContext, repeats};
@@ -94,77 +92,8 @@ fn find(state: &StateStore, id: &str, name: &str, now_ms: u64) -> io::Result<Opt
         searched += 1;
         is_found || searched == SEARCHED_EVENTS_MAX
     })?;
-    let Some(event) = last.filter(|_| is_found && has_expired) else {
-        return Ok(None);
-    };
-    let Payload::JobEnded(end) = event.payload else {
-        return Ok(None);
-    };
-    ended_row(state, end, event.position, event.time_ms).map(Some)
-}
-
-/// The parts of a row that responses show, from the event that has ended its job.
-fn ended_row(
-    state: &StateStore,
-    end: stored::JobEnded,
-    position: u64,
-    time_ms: u64,
-) -> io::Result<JobRow> {
-    let submit = event_at(state, end.submitted)?;
-    let (Payload::JobSubmitted(job), Some(outcome)) =
-        (submit.payload, JobOutcome::from_name(&end.outcome))
-    else {
-        return Err(invalid_data(format!("event {position} ends no job")));
-    };
-    let (attempts, started_ms) = last_attempt(state, &end)?;
-    Ok(JobRow {
-        session_id: submit.session_id,
-        name: job.name,
-        tool: job.tool,
-        pool: job.pool,
-        principal: submit.principal,
-        user: job.user,
-        digest: job.digest,
-        options: job.options.unwrap_or_default(),
-        cron: job.cron,
-        place: JobPlace::Ended(outcome),
-        submitted: end.submitted,
-        last_event: position,
-        submitted_ms: submit.time_ms,
-        due_ms: job.due_ms,
-        started_ms,
-        attempts,
-        ending: Some(JobEnding {
-            call_id: end.call_id,
-            call_outcome: end.call_outcome,
-            call_position: end.call_position,
-            reason: end.reason,
-            time_ms,
-        }),
-        ..JobRow::default()
-    })
-}
-
-/// [`JobRow::attempts`] and [`JobRow::started_ms`] of an ended job.
-fn last_attempt(state: &StateStore, end: &stored::JobEnded) -> io::Result<(u32, u64)> {
-    let (mut position, mut why) = (end.previous, None);
-    while position > end.submitted {
-        let event = event_at(state, position)?;
-        position = event.payload.previous_of_job().unwrap_or(0);
-        match event.payload {
-            Payload::JobPostponed(postponed) => why = Postponement::from_name(&postponed.why),
-            Payload::JobStarted(started) => {
-                let attempts = match why {
-                    Some(Postponement::Cron) => 0,
-                    Some(Postponement::Returned) => started.attempt.saturating_sub(1),
-                    _ => started.attempt,
-                };
-                return Ok((attempts, event.time_ms));
-            }
-            _ => {}
-        }
-    }
-    Ok((0, 0))
+    let end = last.filter(|_| is_found && has_expired);
+    end.map_or(Ok(None), |end| job_after(state, &end))
 }
 
 /// The subject whose key has sealed the values of a job. A later session with the same id can have another one.

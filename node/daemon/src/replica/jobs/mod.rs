@@ -8,6 +8,7 @@
 //! | `cron` | the times of cron jobs |
 //! | `cancel` | ends open jobs |
 //! | `read` | reads a job from its row and its events |
+//! | `past` | rebuilds the row that a job had after one of its events |
 //! | `expired` | reads the jobs of expired sessions from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
 //! | `retry` | submits an ended job again |
@@ -19,6 +20,7 @@ pub(super) mod effects;
 mod ends;
 mod expired;
 mod keys;
+mod past;
 mod read;
 mod retry;
 mod rights;
@@ -29,7 +31,8 @@ use std::sync::Arc;
 
 use self::ends::JobEnds;
 pub(crate) use self::keys::hash as lasting_hash;
-pub(crate) use self::read::job_state;
+pub(crate) use self::past::job_after;
+pub(crate) use self::read::{explained_job, job_state};
 pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};
 pub(crate) use self::wait::response_of;
 use crate::replica::Replica;

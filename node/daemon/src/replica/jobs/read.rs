@@ -6,8 +6,8 @@ use std::sync::Arc;
 use prost::Message as _;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection, Rows,
-    RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
+    JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
+    RejectionKind, Rows, RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
@@ -37,6 +37,8 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
             format!("{wait}: {last_reason}")
         }
         Some(wait) => with_failed_run(row, &wait),
+        None if row.is_stopped() && row.state().is_open() => "it was asked to stop".to_owned(),
+        None if row.is_stopped() && last_reason.is_empty() => "it was stopped".to_owned(),
         None if row.state().is_open() => String::new(),
         None => last_reason.to_owned(),
     };
@@ -68,8 +70,23 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
         outcome: ending
             .map(|ending| ending.call_outcome.clone())
             .unwrap_or_default(),
+        stopped: row.is_stopped(),
         ..Job::default()
     })
+}
+
+/// Like [`job_state`], with a reason that may take reads of events.
+pub(crate) fn explained_job(
+    state: &StateStore,
+    rows: &impl Rows,
+    row: &JobRow,
+) -> Result<Job, RowsError> {
+    let mut job = job_state(rows, row)?;
+    // The state is known also if these events are in a segment that this node lacks.
+    if let Ok(Some(reason)) = reason_from_events(state, rows, row) {
+        job.reason = reason;
+    }
+    Ok(job)
 }
 
 /// What a job waits for. A cron job whose last run has failed says this first, because lists cut long reasons.
@@ -174,12 +191,7 @@ impl Jobs {
                 let session = check_has_session(rows, &id, &name, now_ms)?;
                 let row = rows.job(&id, &name)?;
                 let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
-                let mut job = job_state(rows, &row)?;
-                // The state is known also if these events are in a segment that this node lacks.
-                if let Ok(Some(reason)) = reason_from_events(state, rows, &row) {
-                    job.reason = reason;
-                }
-                Ok::<_, Failure>((session, job, row))
+                Ok::<_, Failure>((session, explained_job(state, rows, &row)?, row))
             }))
         });
         let (session, job, row) = read.await??;
@@ -203,6 +215,40 @@ impl Jobs {
         };
         let key = key.await;
         self.add_values_with(key, request, (row, job)).await
+    }
+
+    /// Add the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty. If this
+    /// node lacks the events of the job, that is its `refusal`, so the other jobs can still be shown.
+    pub(crate) async fn add_submit_and_result(
+        &self,
+        context: &RequestContext,
+        subject: &str,
+        (row, job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let key = match self.check_sees_values(context, &row) {
+            Ok(()) if !subject.is_empty() => self
+                .replica
+                .sealer()
+                .key_of_subject(subject)
+                .await
+                .map(Some),
+            visible => visible.map(|()| None),
+        };
+        let request = GetJobRequest {
+            with_submit: true,
+            ..GetJobRequest::default()
+        };
+        match self
+            .add_values_with(key, &request, (row, job.clone()))
+            .await
+        {
+            Err(Failure::Storage(error)) if error.kind() == io::ErrorKind::NotFound => Ok(Job {
+                refusal: error.to_string(),
+                refusal_kind: RejectionKind::Refused.name().to_owned(),
+                ..job
+            }),
+            result => result,
+        }
     }
 
     /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values.

@@ -1,4 +1,4 @@
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -10,8 +10,9 @@ pub(crate) async fn handle(
     request: WatchVariablesRequest,
 ) -> Reply<ResponseStream<VariableUpdate>> {
     let (call, session_id) = (scope.context.call.clone(), request.session_id.clone());
-    let (index, started) = watch::watch(scope, request).await?;
-    let updates = ReceiverStream::new(started.updates).inspect(move |update| {
+    let (index, started) = watch::watch(scope, request, false).await?;
+    let updates = ReceiverStream::new(started.updates).map_ok(|it| it.update.unwrap_or_default());
+    let updates = updates.inspect(move |update| {
         let variable = update
             .as_ref()
             .ok()

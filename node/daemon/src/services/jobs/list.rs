@@ -53,15 +53,50 @@ pub(crate) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<List
         bytes_max: PAGE_BYTES.min(context.message_bytes_max / 2),
         request,
     };
+    let bytes_max = search.bytes_max;
     let barrier = node.replica.barrier(context).await?;
     let read = node
         .replica
         .read_blocking(move |state| Ok(state.with_view(|rows| search.page(rows, barrier.time_ms))));
-    let mut page = read.await??;
+    let (mut page, sources) = read.await??;
+    add_submits(&scope, &mut page, sources, Room::new(bytes_max)).await?;
     reasons::add(node, &mut page.jobs).await?;
     page.jobs
         .retain(|job| !hides_running || job.state != JobState::Running.name());
     Ok((barrier.index, page))
+}
+
+/// What it takes to add the arguments to a job on a page.
+struct Source {
+    row: Arc<JobRow>,
+    /// Of its session.
+    subject: String,
+    /// The token of a page that begins with it.
+    token: String,
+}
+
+/// Add the arguments to the jobs, and leave those that no longer fit to the next page.
+async fn add_submits(
+    scope: &Scope,
+    page: &mut ListJobsResponse,
+    sources: Vec<Source>,
+    mut room: Room,
+) -> Result<(), Failure> {
+    for (number, mut source) in sources.into_iter().enumerate() {
+        // Lists have no results.
+        Arc::make_mut(&mut source.row).ending = None;
+        let read = (source.row, std::mem::take(&mut page.jobs[number]));
+        let jobs = &scope.node.jobs;
+        page.jobs[number] = jobs
+            .add_submit_and_result(&scope.context, &source.subject, read)
+            .await?;
+        if !room.take(&page.jobs[number]) {
+            page.jobs.truncate(number);
+            page.next_page_token = source.token;
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
@@ -142,7 +177,11 @@ struct Search {
 }
 
 impl Search {
-    fn page(&self, rows: &StateView<'_>, now_ms: u64) -> Result<ListJobsResponse, Failure> {
+    fn page(
+        &self,
+        rows: &StateView<'_>,
+        now_ms: u64,
+    ) -> Result<(ListJobsResponse, Vec<Source>), Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
         let cursor = Cursor::of_token(token).ok_or_else(|| {
             Failure::Invalid(
@@ -175,8 +214,8 @@ impl Search {
             }
             Room::new(self.bytes_max / 2).shorten(&mut page.tools);
         }
-        self.fill(rows, cursor, &mut page)?;
-        Ok(page)
+        let sources = self.fill(rows, cursor, &mut page)?;
+        Ok((page, sources))
     }
 
     fn fill(
@@ -184,13 +223,13 @@ impl Search {
         rows: &StateView<'_>,
         mut cursor: Cursor,
         page: &mut ListJobsResponse,
-    ) -> Result<(), Failure> {
-        let (mut room, mut searched) = (Room::new(self.bytes_max), 0);
+    ) -> Result<Vec<Source>, Failure> {
+        let (mut room, mut searched, mut sources) = (Room::new(self.bytes_max), 0, Vec::new());
         let mut found = self.find(rows, &cursor)?;
         loop {
             let Some((epoch, row)) = found.next().transpose()? else {
                 if cursor.epoch.is_some() {
-                    return Ok(());
+                    return Ok(sources);
                 }
                 cursor = Cursor {
                     epoch: Some(0),
@@ -220,7 +259,15 @@ impl Search {
                 .is_some_and(|job| page.jobs.len() == self.size || !room.take(job));
             if is_full || searched == SEARCHED_MAX {
                 page.next_page_token = cursor.token();
-                return Ok(());
+                return Ok(sources);
+            }
+            if self.request.with_submit && job.is_some() {
+                let session = rows.session(&row.session_id)?;
+                sources.push(Source {
+                    row: row.clone(),
+                    subject: session.map(|it| it.subject.clone()).unwrap_or_default(),
+                    token: cursor.token(),
+                });
             }
             page.jobs.extend(job);
             searched += 1;

@@ -5,19 +5,26 @@ pub(crate) mod commit;
 pub(crate) mod get;
 pub(crate) mod list;
 mod pause;
-mod reasons;
+pub(super) mod reasons;
 pub(crate) mod retry;
+mod watch;
 
+use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
 
+use crate::messages::convert::ResponseStream;
 use crate::services::serve::service;
 
 service! {
-    impl jobs_server::Jobs {}
+    impl jobs_server::Jobs {
+        type WatchWithJobsStream = ResponseStream<WatchUpdate>;
+    }
     "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = commit::handle;
     "GetJob" get_job(GetJobRequest) -> Job = get::handle;
     "ListJobs" list_jobs(ListJobsRequest) -> ListJobsResponse = list::handle;
     "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = retry::handle;
     "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel::handle;
     "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause::handle;
+    "StopJob" stop_job(StopJobRequest) -> StopJobResponse = cancel::stop;
+    "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = watch::handle;
 }

@@ -42,6 +42,11 @@ async fn mark_unstarted(node: &Node, jobs: &mut [Job]) {
 /// Give a reason to the ready jobs that have none.
 pub(super) async fn add(node: &Node, jobs: &mut [Job]) -> Result<(), Failure> {
     mark_unstarted(node, jobs).await;
+    add_to_ready(node, jobs).await
+}
+
+/// Like [`add`], but prefetched jobs stay running.
+pub(crate) async fn add_to_ready(node: &Node, jobs: &mut [Job]) -> Result<(), Failure> {
     let mut reasons = BTreeMap::new();
     let lacks_one = |job: &&mut Job| job.state == JobState::Ready.name() && job.reason.is_empty();
     for job in jobs.iter_mut().filter(lacks_one) {

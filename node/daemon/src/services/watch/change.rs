@@ -21,6 +21,8 @@ use crate::replica::last_rules::{Earlier, LastRules};
 pub(super) enum Change {
     /// A variable changed.
     Variable(Box<VariableChange>),
+    /// A job has an event at this position. The few watches that want it read it themselves.
+    Job(u64),
     /// The session ended.
     Ended(u64),
 }
@@ -30,7 +32,7 @@ impl Change {
     pub(super) fn position(&self) -> u64 {
         match self {
             Self::Variable(change) => change.event.position,
-            Self::Ended(position) => *position,
+            Self::Job(position) | Self::Ended(position) => *position,
         }
     }
 }
@@ -150,6 +152,9 @@ pub(super) fn read(
         return Ok(None);
     }
     let session_id = event.session_id.clone();
+    if event.payload.job().is_some() {
+        return Ok(Some((session_id, Change::Job(event.position))));
+    }
     let Some(fields) = variable_fields(&event.payload) else {
         return Ok((matches!(
             event.payload,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use snakepit_machine::{Payload, Rejection};
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
+use snakepit_proto::session::{Job, WatchUpdate};
 use snakepit_storage::StateStore;
 use snakepit_storage::history::Beginning;
 use snakepit_storage::restore::restores_before;
@@ -15,6 +16,7 @@ use tonic::Status;
 
 use super::change::{self, Change, VariableChange};
 use super::hub::{Hub, Subscription};
+use super::jobs::{self, JobWatch, ReadJob};
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
@@ -35,7 +37,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A watch that has started.
 pub(crate) struct Started {
-    pub(crate) updates: mpsc::Receiver<Result<VariableUpdate, Status>>,
+    pub(crate) updates: mpsc::Receiver<Result<WatchUpdate, Status>>,
     /// Number of updates with initial values.
     pub(crate) initial_count: usize,
     /// The other updates come after this position.
@@ -43,7 +45,14 @@ pub(crate) struct Started {
 }
 
 /// Start a watch.
-pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply<Started> {
+pub(crate) async fn watch(
+    scope: Scope,
+    request: WatchVariablesRequest,
+    with_jobs: bool,
+) -> Reply<Started> {
+    if with_jobs {
+        scope.context.check_may_wait()?;
+    }
     if request.variable_identifiers.len() > IDENTIFIERS_MAX {
         return Err(Failure::Invalid(format!(
             "the watch names {} variables, the limit is {IDENTIFIERS_MAX}; hint: omit the names to watch the whole session",
@@ -53,24 +62,33 @@ pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply
     let session_id = request.session_id.clone();
     let list_changes = request.list_changes;
     // Subscribe before reading, so that no change in between is missed.
-    let subscription = Hub::subscribe(&scope, &session_id)?;
+    let subscription = Hub::subscribe(&scope, &session_id, with_jobs)?;
     let filter = BTreeSet::from_iter(request.variable_identifiers.iter().cloned());
     let read = scope.read_session(&session_id, move |state, session, view| {
-        let (initial, position) = if request.after_position == 0 && request.after_index == 0 {
-            let with_values = request.include_initial_values;
-            state
-                .with_view(|state| values::start(state, &session.id, &filter, with_values, view))?
-        } else {
-            (Vec::new(), resume_position(state, &request)?)
+        let is_new = request.after_position == 0 && request.after_index == 0;
+        let with_values = is_new && request.include_initial_values;
+        let (values, position, jobs) = state.with_view(|rows| {
+            let (values, position) = match is_new {
+                true => values::start(rows, &session.id, &filter, with_values, with_jobs, view)?,
+                false => (Vec::new(), 0),
+            };
+            let jobs = with_jobs.then(|| jobs::start(state, rows, session, with_values));
+            Ok::<_, Failure>((values, position, jobs.transpose()?))
+        })?;
+        let position = match is_new {
+            true => position,
+            false => resume_position(state, &request)?,
         };
         // The feed may lack events that were stored before the subscription. They are in the log up to here.
         let (log_end, _) = state.with_view(|state| state.chain_head())?;
-        Ok((filter, initial, position, log_end))
+        Ok((filter, values, jobs, position, log_end))
     });
-    let (index, (filter, initial, position, log_end)) = read.await?;
+    let (index, (filter, values, jobs, position, log_end)) = read.await?;
+    let (jobs, initial_jobs) = jobs.unzip();
+    let initial = (values, initial_jobs.unwrap_or_default());
     let (updates, outgoing) = mpsc::channel(UPDATE_BUFFER);
     let watch = Watch {
-        node: scope.node,
+        node: scope.node.clone(),
         session_id,
         filter,
         call_token: scope.context.call_token.clone(),
@@ -78,10 +96,11 @@ pub(crate) async fn watch(scope: Scope, request: WatchVariablesRequest) -> Reply
         list_changes,
         position,
         updates,
+        jobs: jobs.map(|jobs| JobWatch::new(scope, jobs)),
     };
     let started = Started {
         updates: outgoing,
-        initial_count: initial.len(),
+        initial_count: initial.0.len() + initial.1.len(),
         position,
     };
     tokio::spawn(watch.run(initial, log_end, subscription));
@@ -177,11 +196,16 @@ struct Watch {
     list_changes: bool,
     /// Position of the last event that was processed.
     position: u64,
-    updates: mpsc::Sender<Result<VariableUpdate, Status>>,
+    updates: mpsc::Sender<Result<WatchUpdate, Status>>,
+    /// `None` if the client wants only variables.
+    jobs: Option<JobWatch>,
 }
 
+/// The variables and the jobs with which a watch begins.
+type Initial = (Vec<InitialValue>, Vec<ReadJob>);
+
 impl Watch {
-    async fn run(mut self, initial: Vec<InitialValue>, log_end: u64, subscription: Subscription) {
+    async fn run(mut self, initial: Initial, log_end: u64, subscription: Subscription) {
         if let Err(failure) = self.follow(initial, log_end, subscription).await {
             let status = self.node.replica.status(failure);
             let _ = self.updates.send(Err(status)).await;
@@ -191,18 +215,11 @@ impl Watch {
     /// Send updates until the client closes the watch, or the watch fails. Changes up to `log_end` are read from the log.
     async fn follow(
         &mut self,
-        initial: Vec<InitialValue>,
+        initial: Initial,
         log_end: u64,
         mut subscription: Subscription,
     ) -> Result<(), Failure> {
-        for value in initial {
-            self.send(
-                value
-                    .update(&self.node.replica, &self.session_id, &self.view)
-                    .await?,
-            )
-            .await?;
-        }
+        self.send_initial(initial).await?;
         self.catch_up(log_end).await?;
         let mut leader_check = tokio::time::interval(LEADER_CHECK_INTERVAL);
         loop {
@@ -211,6 +228,7 @@ impl Watch {
                 _ = leader_check.tick() => {
                     self.check_call()?;
                     if self.node.replica.leader_confirmed() {
+                        self.send_queued_jobs().await?;
                         continue;
                     }
                     return Err(Failure::Unavailable(format!(
@@ -237,6 +255,45 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// Only the last update gets the position: a client can resume there only if it has received all of them.
+    async fn send_initial(&mut self, (values, jobs): Initial) -> Result<(), Failure> {
+        let (mut left, position) = (values.len() + jobs.len(), self.position);
+        let mut next_position = || {
+            left -= 1;
+            if left == 0 { position } else { 0 }
+        };
+        for value in values {
+            let update = value.update(&self.node.replica, &self.session_id, &self.view);
+            let mut update = update.await?;
+            update.position = next_position();
+            self.send(update, None).await?;
+        }
+        for job in jobs {
+            self.send_job(jobs::update(next_position(), &job), job)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Send the queued jobs whose state or reason has changed without an event of their own.
+    async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
+        if let Some(jobs) = &self.jobs {
+            for job in jobs.changed_in_queue(self.position).await? {
+                self.send_job(jobs::update(self.position, &job), job)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_job(&mut self, update: VariableUpdate, job: ReadJob) -> Result<(), Failure> {
+        if let Some(jobs) = &mut self.jobs {
+            let job = jobs.show(job).await?;
+            self.send(update, Some(job)).await?;
+        }
+        Ok(())
     }
 
     /// Send the changes in the log up to a position.
@@ -270,12 +327,21 @@ impl Watch {
         }
         match change {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
+            Change::Job(position) => {
+                if let Some(jobs) = &self.jobs
+                    && let Some((update, job)) = jobs.after_event(*position).await?
+                {
+                    self.send_job(update, job).await?;
+                }
+                self.position = *position;
+                Ok(())
+            }
             Change::Variable(variable) => {
                 let is_named = |name| self.filter.contains(name);
                 if (self.filter.is_empty() || is_named(&variable.name) || is_named(&variable.id))
                     && let Some(update) = self.update(variable).await?
                 {
-                    self.send(update).await?;
+                    self.send(update, None).await?;
                 }
                 self.position = change.position();
                 Ok(())
@@ -330,9 +396,10 @@ impl Watch {
         ))
     }
 
-    async fn send(&self, update: VariableUpdate) -> Result<(), Failure> {
+    async fn send(&self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
         self.check_call()?;
-        let sent = self.updates.send(Ok(update)).await;
+        let update = Some(update);
+        let sent = self.updates.send(Ok(WatchUpdate { update, job })).await;
         sent.map_err(|_| Failure::Refused("the client closed the watch".into()))
     }
 }

@@ -26,8 +26,8 @@ pub(crate) struct Hub {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The feed of each watched session.
-    feeds: HashMap<String, broadcast::Sender<Arc<Change>>>,
+    /// The feeds of each watched session: without and with jobs. So jobs cannot make other watches fall behind.
+    feeds: HashMap<String, [Option<broadcast::Sender<Arc<Change>>>; 2]>,
     /// Position of the last event that was sent to the feeds.
     position: u64,
     running: bool,
@@ -67,7 +67,11 @@ impl Hub {
     }
 
     /// Receive the changes of a session.
-    pub(super) fn subscribe(scope: &Scope, session_id: &str) -> Result<Subscription, Failure> {
+    pub(super) fn subscribe(
+        scope: &Scope,
+        session_id: &str,
+        with_jobs: bool,
+    ) -> Result<Subscription, Failure> {
         let node = &scope.node;
         let hub = &node.watches;
         let permit = node.replica.watch_permit(&scope.context)?;
@@ -78,10 +82,9 @@ impl Hub {
             inner.position = node.replica.state.head().position;
             tokio::spawn(send_changes(node.clone()));
         }
-        let feed = inner
-            .feeds
-            .entry(session_id.to_owned())
-            .or_insert_with(|| broadcast::channel(hub.updates_max).0);
+        let feeds = inner.feeds.entry(session_id.to_owned()).or_default();
+        let feed = feeds[usize::from(with_jobs)]
+            .get_or_insert_with(|| broadcast::channel(hub.updates_max).0);
         Ok(Subscription {
             changes: feed.subscribe(),
             _permit: permit,
@@ -100,7 +103,12 @@ async fn send_changes(node: Arc<Node>) {
         }
         {
             let mut inner = node.watches.inner.locked();
-            inner.feeds.retain(|_, feed| feed.receiver_count() > 0);
+            inner.feeds.retain(|_, feeds| {
+                for feed in &mut *feeds {
+                    feed.take_if(|feed| feed.receiver_count() == 0);
+                }
+                feeds.iter().any(Option::is_some)
+            });
             inner.running = !inner.feeds.is_empty();
             if !inner.running {
                 return;
@@ -136,8 +144,12 @@ async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
         let mut inner = node.watches.inner.locked();
         for (session_id, change) in changes {
             let ended = matches!(change, Change::Ended(_));
-            if let Some(feed) = inner.feeds.get(&session_id) {
-                let _ = feed.send(Arc::new(change));
+            if let Some(feeds) = inner.feeds.get(&session_id) {
+                let first = usize::from(matches!(change, Change::Job(_)));
+                let change = Arc::new(change);
+                for feed in feeds[first..].iter().flatten() {
+                    let _ = feed.send(change.clone());
+                }
             }
             if ended {
                 inner.feeds.remove(&session_id);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use snakepit_machine::{RowsExt as _, VariableRow};
+use snakepit_machine::{RejectionKind, RowsExt as _, VariableRow};
 use snakepit_proto::bridge::{Variable, VariableUpdate};
 use snakepit_storage::{StateStore, StateView};
 
@@ -50,13 +50,14 @@ impl InitialValue {
     }
 }
 
-/// The initial values of a new watch, and the position after which it sends changes. All variables that the watch names
-/// must exist, and the caller must be allowed to watch them.
+/// The initial values of a new watch, and the position after which it sends changes. The caller must be allowed to watch all
+/// variables that the watch names. They must exist, unless it is `with_jobs`: a job may still create them.
 pub(super) fn start(
     state: &StateView<'_>,
     session_id: &str,
     filter: &BTreeSet<String>,
     with_values: bool,
+    with_jobs: bool,
     view: &ViewContext,
 ) -> Result<(Vec<InitialValue>, u64), Failure> {
     let (position, _) = state.chain_head()?;
@@ -74,7 +75,12 @@ pub(super) fn start(
     };
     let mut names = BTreeSet::new();
     for identifier in filter {
-        let row = readable::find(state, session_id, identifier)?;
+        let row = match readable::find(state, session_id, identifier) {
+            Err(Failure::Rejected(it)) if with_jobs && it.kind == RejectionKind::NotFound => {
+                continue;
+            }
+            row => row?,
+        };
         let readable = view.watchable_by(session_id, &row.name, &[&row.access_json])?;
         if names.insert(row.name.clone()) && with_values {
             add(readable, &row)?;
@@ -87,10 +93,6 @@ pub(super) fn start(
                 add(readable, &row)?;
             }
         }
-    }
-    // Only the last initial value gets the position: a client can resume there only if it has received all of them.
-    if let Some(last) = values.last_mut() {
-        last.update.position = position;
     }
     Ok((values, position))
 }

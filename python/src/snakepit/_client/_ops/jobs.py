@@ -14,6 +14,7 @@ from snakepit._client._ops.submits import JobOptions
 from snakepit._client._scope import Call, Page, Pause, Scope, Steps, principal_metadata
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current
+from snakepit._stored_paths import _set_state
 from snakepit._transport import _attempts, _methods, _status, _wording
 from snakepit._values import _tool_values
 from snakepit.errors import (
@@ -50,6 +51,10 @@ class JobStatus:
     - `progress`: the latest item yielded by a running generator tool.
     - `value`, `error`: the result, or the exception that `Job.result` raises. While the job waits for a retry
       or its next scheduled run, they describe the previous run.
+    - `stopped`: whether `Job.stop` reached the job while it was running.
+    - `arguments`: the tool's arguments by name. They are None unless you ask for them or watch the job, and
+      also if you aren't allowed to see its result.
+    - `position`: the log position of the submit. Sort by it to get jobs in submission order.
 
     Job listings leave `progress`, `value` and `error` as None. Call `client.job(id).status()` to get them.
     """
@@ -73,11 +78,18 @@ class JobStatus:
     ended_at: datetime | None
     node_id: int
     call_id: str
+    stopped: bool = False
+    arguments: dict[str, Any] | None = None
+    position: int = 0
 
     @property
     def has_ended(self) -> bool:
         """Whether the job has finished: it succeeded, failed or was cancelled."""
         return self.state not in OPEN
+
+
+# The pickles of earlier releases lack the last fields.
+JobStatus.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,15 +145,21 @@ def name_unknown_job(error: SnakepitError, job: Address) -> None:
         error.add_note(f"The job may exist. Its id is {error.job_id}.")
 
 
-def status(job: Address) -> Steps[JobStatus]:
+def status(job: Address, *, arguments: bool = False) -> Steps[JobStatus]:
     """The state of a job."""
-    return _whole((yield _get(job)))
+    return status_of((yield _get(job, arguments=arguments)))
 
 
 def cancel(job: Address) -> Call[bool]:
     """End a job. False if it had ended before."""
     request = pb.CancelJobsRequest(session_id=job.scope.session_id, names=[job.name])
     return job.scope.call(_methods.CANCEL_JOBS, request, lambda response: bool(response.cancelled))
+
+
+def stop(job: Address) -> Call[bool]:
+    """Ask a job to finish early. False if it had ended before."""
+    request = pb.StopJobRequest(session_id=job.scope.session_id, name=job.name)
+    return job.scope.call(_methods.STOP_JOB, request, lambda response: response.stopped)
 
 
 def retry(job: Address) -> Call[None]:
@@ -155,14 +173,18 @@ def pause(node: int, *, paused: bool) -> Call[None]:
     return Scope().call(_methods.PAUSE_JOBS, pb.PauseJobsRequest(node=node, paused=paused), lambda _: None)
 
 
-def list_jobs(scope: Scope, state: str | Sequence[str], tool: str, page_size: int) -> Call[Page[JobStatus]]:
+def list_jobs(
+    scope: Scope, state: str | Sequence[str], tool: str, page_size: int, arguments: bool = False
+) -> Call[Page[JobStatus]]:
     """The jobs of the scope's session, or of all sessions."""
     states = ([state] if state else []) if isinstance(state, str) else list(state)
     states = [each for name in states for each in (OPEN if name == "open" else [name])]
     if unknown := [name for name in states if name not in STATES]:
         hint = f"use one of {', '.join(STATES)}, or open"
         raise Invalid(f"{unknown[0]!r} is no state of a job; {hint}", hint=hint)
-    request = pb.ListJobsRequest(session_id=scope.session_id, states=states, tool=tool, page_size=page_size)
+    request = pb.ListJobsRequest(
+        session_id=scope.session_id, states=states, tool=tool, page_size=page_size, with_submit=arguments
+    )
     return scope.pages(_methods.LIST_JOBS, request, lambda page: [_listed(job) for job in page.jobs])
 
 
@@ -193,7 +215,7 @@ class Waiting:
             # Waiting requests have a limit of their own.
             job = yield _get(self._job)
         if job.state not in OPEN:
-            return _whole(job)
+            return status_of(job)
         if self._is_in_tool and remaining_s:
             raise waiting_in_tool(_id(job))
         if job.cron and math.isinf(self._deadline):
@@ -226,14 +248,18 @@ def still_running(job: pb.Job, hint: str | None = None) -> StillRunning:
     return error
 
 
-def _get(job: Address, wait_s: float = 0) -> Call[pb.Job]:
+def _get(job: Address, wait_s: float = 0, *, arguments: bool = False) -> Call[pb.Job]:
     request = pb.GetJobRequest(
-        session_id=job.scope.session_id, name=job.name, wait_ms=math.ceil(wait_s * 1000)
+        session_id=job.scope.session_id,
+        name=job.name,
+        wait_ms=math.ceil(wait_s * 1000),
+        with_submit=arguments,
     )
     return job.scope.call(_methods.GET_JOB, request, lambda response: response)
 
 
-def _whole(job: pb.Job) -> JobStatus:
+def status_of(job: pb.Job) -> JobStatus:
+    """The state of a job, with its values."""
     error = error_of(job)
     has_value = error is None and job.result.success
     progress = (
@@ -312,7 +338,15 @@ def _listed(
         ended_at=_time(job.ended_ms),
         node_id=job.node,
         call_id=job.call_id,
+        stopped=job.stopped,
+        arguments=_arguments(job.submit) if job.HasField("submit") and not job.refusal else None,
+        position=job.position,
     )
+
+
+def _arguments(submit: pb.Submit) -> dict[str, Any]:
+    payloads = submit.binary_parameters
+    return {name: _tool_values.decode(value, payloads.get(name)) for name, value in submit.parameters.items()}
 
 
 def _id(job: pb.Job) -> str:

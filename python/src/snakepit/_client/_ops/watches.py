@@ -10,9 +10,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from snakepit._client._ops import history, lists, variables
+from snakepit._client._ops import history, jobs, lists, variables
 from snakepit._client._scope import Call, Page, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _attempts, _methods, _status
@@ -31,6 +31,7 @@ class WatchState:
 
     # A watch continues when its stream ends.
     ends: Final = False
+    _method: _methods.Method[Any, Any] = _methods.WATCH_VARIABLES
 
     def __init__(
         self,
@@ -50,6 +51,7 @@ class WatchState:
         # Initial values can arrive until the first change.
         self._initial = initial and not after
         self._delivered: dict[str, int] = {}
+        self._held: list[Update] = []
         self._budget_s = budget_s
         self._clock = clock
         self._attempt = 0
@@ -66,7 +68,7 @@ class WatchState:
         """Whether `missing_initial_values` must run before the watch can continue."""
         return self._initial and self._position > 0
 
-    def call(self) -> Call[pb.VariableUpdate]:
+    def call(self) -> Call[Any]:
         """The request that continues the watch."""
         request = pb.WatchVariablesRequest(
             session_id=self._scope.id,
@@ -76,7 +78,7 @@ class WatchState:
             after_index=0 if self._position or self._initial else self._index,
             known_index=self._known_index,
         )
-        return self._scope.call(_methods.WATCH_VARIABLES, request, lambda message: message)
+        return self._scope.call(self._method, request, lambda message: message)
 
     def stream_opened(self, index: int) -> None:
         """Called when a node accepts the watch. `index` is the log index at which it begins, 0 if unknown."""
@@ -86,13 +88,13 @@ class WatchState:
             self._index = self._index or index
             self._known_index = max(self._known_index, index)
 
-    def missing_items(self, message: pb.VariableUpdate) -> Steps[pb.Variable] | None:
+    def missing_items(self, message: Any) -> Steps[pb.Variable] | None:
         """The steps that must run before `accept`, if the update lacks the items of a long list."""
         if message.update_type in _WITH_VALUE and lists.is_unsent(message.variable):
             return lists.complete(self._scope, message.variable)
         return None
 
-    def accept(self, message: pb.VariableUpdate) -> Update | None:
+    def accept(self, message: Any) -> Update | list[Update] | None:
         """The update to pass on; None if it was passed on before."""
         self._reset_failures()
         update = decode_update(message, self._scope.codec)
@@ -166,6 +168,40 @@ class WatchState:
     def _reset_failures(self) -> None:
         self._attempt = 0
         self._failing_since = None
+
+
+class JobsWatchState(WatchState):
+    """A watch that includes jobs. It holds back its initial updates until the last one, which has a position.
+
+    After a break they begin again, without the jobs that have succeeded meanwhile. The caller would never
+    learn that those have ended.
+    """
+
+    _method = _methods.WATCH_WITH_JOBS
+
+    def call(self) -> Call[Any]:
+        """See `WatchState.call`."""
+        self._held = []
+        return super().call()
+
+    def missing_items(self, message: Any) -> Steps[pb.Variable] | None:
+        """See `WatchState.missing_items`."""
+        return super().missing_items(message.update)
+
+    def accept(self, message: Any) -> list[Update]:
+        """The updates to pass on."""
+        self._reset_failures()
+        update = decode_update(message.update, self._scope.codec)
+        if message.HasField("job"):
+            job = jobs.status_of(message.job)
+            update = replace(update, name=job.name, id=job.id, job=job)
+        self._held.append(update)
+        if not update.position:
+            return []
+        self._position, self._initial = update.position, False
+        self._known_index = max(self._known_index, update.raft_index)
+        held, self._held = self._held, []
+        return held
 
 
 def _initial(variable: Variable, version: Version, position: int) -> Update:

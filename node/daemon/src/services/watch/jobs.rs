@@ -1,0 +1,186 @@
+//! The jobs of a watch. Each event of a job shows it as it was then, so a job never ends before the updates with its changes.
+//! A queued job also changes without an event, for example when it gets its turn, so the watch reads those regularly.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use snakepit_machine::{JobRow, JobRows as _, JobState, SessionRow};
+use snakepit_proto::bridge::VariableUpdate;
+use snakepit_proto::session::Job;
+use snakepit_proto::times;
+use snakepit_storage::{StateStore, StateView};
+
+use crate::failure::Failure;
+use crate::replica::history::event_at;
+use crate::replica::{explained_job, job_after};
+use crate::services::Scope;
+use crate::services::jobs::reasons;
+
+/// Maximum number of jobs with which a watch begins, and of the queued jobs that it remembers.
+const JOBS_MAX: usize = 10_000;
+/// Number of the oldest queued jobs that are read regularly.
+const REREAD_MAX: usize = 100;
+
+/// A job without its values, and its row.
+pub(super) type ReadJob = (Arc<JobRow>, Job);
+
+/// What a watch remembers of the jobs of its session.
+pub(super) struct Known {
+    session_id: String,
+    subject: String,
+    /// The names of the queued jobs by the positions of their submits, each with the state and reason that were sent last.
+    queued: BTreeMap<u64, (String, [String; 2])>,
+}
+
+pub(super) struct JobWatch {
+    scope: Scope,
+    known: Known,
+}
+
+/// The update that carries a job.
+pub(super) fn update(position: u64, (row, _): &ReadJob) -> VariableUpdate {
+    VariableUpdate {
+        timestamp: Some(times::timestamp(row.changed_ms)),
+        update_type: "job".to_owned(),
+        position,
+        ..VariableUpdate::default()
+    }
+}
+
+fn is_queued(row: &JobRow) -> bool {
+    matches!(row.state(), JobState::Waiting | JobState::Ready)
+}
+
+/// Begin a watch. If it is `with_values`, this also returns all jobs that have not succeeded, in the order of their submits.
+pub(super) fn start(
+    state: &StateStore,
+    rows: &StateView<'_>,
+    session: &SessionRow,
+    with_values: bool,
+) -> Result<(Known, Vec<ReadJob>), Failure> {
+    let open = rows.open_jobs(Some(&session.id), None)?;
+    let mut found: Vec<_> = open.take(JOBS_MAX + 1).collect::<Result<_, _>>()?;
+    let queued = found.iter().filter(|row| is_queued(row));
+    let known = Known {
+        session_id: session.id.clone(),
+        subject: session.subject.clone(),
+        queued: queued
+            .map(|row| (row.submitted, (row.name.clone(), Default::default())))
+            .collect(),
+    };
+    if !with_values {
+        return Ok((known, Vec::new()));
+    }
+    let ended = rows.ended_jobs(Some(&session.id), None)?;
+    let ended =
+        ended.filter(|job| !matches!(job, Ok((_, row)) if row.state() == JobState::Succeeded));
+    for job in ended.take(JOBS_MAX + 1) {
+        found.push(job?.1);
+    }
+    if found.len() > JOBS_MAX {
+        return Err(Failure::Refused(format!(
+            "session {} has more than {JOBS_MAX} jobs that have not succeeded; hint: watch without initial values, and list the jobs",
+            session.id
+        )));
+    }
+    found.sort_by_key(|row| row.submitted);
+    let read = |row: Arc<JobRow>| explained_job(state, rows, &row).map(|job| (row, job));
+    Ok((
+        known,
+        found.into_iter().map(read).collect::<Result<_, _>>()?,
+    ))
+}
+
+impl JobWatch {
+    pub(super) fn new(mut scope: Scope, known: Known) -> Self {
+        // The watch has a permit of its own.
+        scope.context.permit = None;
+        Self { scope, known }
+    }
+
+    /// The job of an event, as it was after it.
+    pub(super) async fn after_event(
+        &self,
+        position: u64,
+    ) -> Result<Option<(VariableUpdate, ReadJob)>, Failure> {
+        let read = move |state: &StateStore, rows: &StateView<'_>| {
+            let event = event_at(state, position)?;
+            let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
+                Some(row) if row.last_event == position => row,
+                _ => match job_after(state, &event)? {
+                    Some(row) => Arc::new(row),
+                    None => return Ok::<_, Failure>(None),
+                },
+            };
+            let job = (row.clone(), explained_job(state, rows, &row)?);
+            let update = VariableUpdate {
+                timestamp: Some(times::timestamp(event.time_ms)),
+                raft_index: event.raft_index,
+                cause: Some((&event).into()),
+                ..update(position, &job)
+            };
+            Ok(Some((update, job)))
+        };
+        let replica = &self.scope.node.replica;
+        replica
+            .read_blocking(move |state| Ok(state.with_view(|rows| read(state, rows))))
+            .await?
+    }
+
+    /// The queued jobs that have changed since they were sent, unless they have events after `position`.
+    pub(super) async fn changed_in_queue(&self, position: u64) -> Result<Vec<ReadJob>, Failure> {
+        let (node, queued) = (&self.scope.node, &self.known.queued);
+        if queued.is_empty() {
+            return Ok(Vec::new());
+        }
+        let id = self.known.session_id.clone();
+        let names: Vec<_> = queued
+            .values()
+            .take(REREAD_MAX)
+            .map(|it| it.0.clone())
+            .collect();
+        let read = move |state: &StateStore, rows: &StateView<'_>| {
+            let (mut found, mut jobs) = (Vec::new(), Vec::new());
+            for name in &names {
+                if let Some(row) = rows
+                    .open_job(&id, name)?
+                    .filter(|it| it.last_event <= position)
+                {
+                    jobs.push(explained_job(state, rows, &row)?);
+                    found.push(row);
+                }
+            }
+            Ok::<_, Failure>((found, jobs))
+        };
+        let read = node
+            .replica
+            .read_blocking(move |state| Ok(state.with_view(|rows| read(state, rows))));
+        let (rows, mut jobs) = read.await??;
+        reasons::add_to_ready(node, &mut jobs).await?;
+        let has_changed = |(row, job): &ReadJob| {
+            let sent = queued.get(&row.submitted);
+            sent.is_some_and(|(_, [state, reason])| *state != job.state || *reason != job.reason)
+        };
+        Ok(rows.into_iter().zip(jobs).filter(has_changed).collect())
+    }
+
+    /// Complete a job that is about to be sent, with its reason and the values that the caller may see.
+    pub(super) async fn show(&mut self, (row, mut job): ReadJob) -> Result<Job, Failure> {
+        let (Scope { node, context }, known) = (&self.scope, &mut self.known);
+        reasons::add_to_ready(node, std::slice::from_mut(&mut job)).await?;
+        known.queued.remove(&row.submitted);
+        if is_queued(&row) && known.queued.len() < JOBS_MAX {
+            let sent = [job.state.clone(), job.reason.clone()];
+            known.queued.insert(row.submitted, (row.name.clone(), sent));
+        }
+        let job = node
+            .jobs
+            .add_submit_and_result(context, &known.subject, (row, job));
+        let mut job = job.await?;
+        if let Some(result) = job.result.take() {
+            let dispatcher = &node.router.dispatcher;
+            job.result = Some(dispatcher.convert_arrays(result, context.arrays).await);
+        }
+        Ok(job)
+    }
+}

@@ -291,6 +291,8 @@ fn methods_with_variables() -> BTreeSet<String> {
     let methods = services.flat_map(|service| &service.method);
     methods
         .filter(|method| has_variables(method.output_type()))
+        // Tools may not call it.
+        .filter(|method| method.name() != "WatchWithJobs")
         .map(|method| method.name().to_owned())
         .collect()
 }

@@ -242,6 +242,12 @@ def test_a_watch_shows_a_new_reason_without_an_event(client: Any, session: Any) 
         assert next(resumed).job.reason == first.job.reason
 
 
+@on_a_node
+def test_a_tool_cannot_watch_jobs(client: Any, session: Any) -> None:
+    with pytest.raises(errors.ToolError, match="cannot wait for a job"):
+        client.call("spy", session)
+
+
 def test_initial_jobs_of_a_broken_stream_are_dropped() -> None:
     state = JobsWatchState(Scope("s"), (), initial=True, after=None)
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
-from snakepit import AsyncTransaction, Transaction, durable, tool, until_stopped
+from snakepit import AsyncTransaction, Session, Transaction, durable, tool, until_stopped
 
 
 def _note(folder: str, name: str) -> None:
@@ -69,6 +69,11 @@ async def speak(folder: str) -> AsyncIterator[str]:
     async for token in until_stopped(_model(folder, "ab")):
         yield token
     yield "the end"
+
+
+@tool
+def spy(session: Session) -> None:
+    next(session.watch(jobs=True))
 
 
 @durable(serial=True, retries=3)

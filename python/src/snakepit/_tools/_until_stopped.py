@@ -41,7 +41,8 @@ def until_stopped(stream: Any, /) -> Any:
 
 
 async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
-    loop, items = asyncio.get_running_loop(), None
+    loop = asyncio.get_running_loop()
+    items: Any = None
     # A timeout cancels the wait in the tool's own task, and tells this apart from other cancellations.
     wait: asyncio.Timeout | None = None
 

@@ -105,6 +105,7 @@ impl Payload {
             Self::JobStarted(body) => Some(&body.name),
             Self::JobPostponed(body) => Some(&body.name),
             Self::JobEnded(body) => Some(&body.name),
+            Self::JobStopRequested(body) => Some(&body.name),
             _ => None,
         }
     }
@@ -116,6 +117,7 @@ impl Payload {
             Self::JobStarted(body) => Some(body.previous),
             Self::JobPostponed(body) => Some(body.previous),
             Self::JobEnded(body) => Some(body.previous),
+            Self::JobStopRequested(body) => Some(body.previous),
             _ => None,
         }
     }
@@ -203,6 +205,7 @@ impl Payload {
             | Self::JobPostponed(_)
             | Self::JobEnded(_)
             | Self::JobsPaused(_)
+            | Self::JobStopRequested(_)
             | Self::SessionCreated(_)
             | Self::SessionTouched(_)
             | Self::SessionDeleted(_)

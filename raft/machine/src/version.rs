@@ -47,6 +47,9 @@ pub const RELEASES_SINCE: u32 = 11;
 /// The first version whose nodes all split a [`WorkerLabel`](crate::WorkerLabel).
 pub const CODE_SINCE: u32 = 11;
 
+/// The first version in which a job can be asked to stop.
+pub(crate) const STOPS_SINCE: u32 = 11;
+
 /// The first version in which a request id belongs to one principal.
 pub(crate) const PERSONAL_IDS_SINCE: u32 = 7;
 

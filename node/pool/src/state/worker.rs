@@ -490,6 +490,7 @@ impl Worker {
                 reason: "to run elsewhere".into(),
                 unless_begun: true,
                 is_timeout: false,
+                is_stop: false,
             }));
         }
         has_any
@@ -502,6 +503,7 @@ impl Worker {
             reason: reason.to_owned(),
             unless_begun: false,
             is_timeout,
+            is_stop: false,
         }));
     }
 }

@@ -158,6 +158,9 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
     let controlled = Payload::WorkersControlled(Default::default());
     log.put("", "WorkersControlled", controlled);
     add_job_events(&mut log);
+    for payload in super::releases::least() {
+        log.put("", payload.name(), payload);
+    }
     log.0
 }
 
@@ -193,7 +196,16 @@ fn add_job_events(log: &mut Log) {
     };
     log.put("u", "JobEnded", Payload::JobEnded(ended));
     log.put("", "JobsPaused", Payload::JobsPaused(Default::default()));
-    for payload in super::releases::least() {
-        log.put("", payload.name(), payload);
-    }
+    let second = Payload::JobSubmitted(Default::default());
+    log.put("u", "JobSubmitted-second", second);
+    let started = stored::JobStarted {
+        previous: first + 6,
+        ..Default::default()
+    };
+    log.put("u", "JobStarted-second", Payload::JobStarted(started));
+    let stop = stored::JobStopRequested {
+        previous: first + 7,
+        ..Default::default()
+    };
+    log.put("u", "JobStopRequested", Payload::JobStopRequested(stop));
 }

@@ -23,7 +23,8 @@ pub struct JobTerms {
     pub timeout: Duration,
     /// Whether it may run again after a crash.
     pub is_repeatable: bool,
-    /// Whether it is serial or has a `running_max`, so that other jobs wait for the end of its function.
+    /// Whether it is serial or has a `running_max`, so that other jobs wait for the end of its function. Jobs with a rate limit
+    /// count too, because they must start right after their claim.
     pub is_exclusive: bool,
     /// Whether an earlier attempt was lost, and the job will run again if this one is.
     pub was_lost: bool,

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from snakepit._local._cluster import LocalCluster, Node
     from snakepit._local._script import run_as_script
     from snakepit._offers.service import AsyncService, Service, serve, serve_async
-    from snakepit._tools._durable import CurrentJob, current_job, durable
+    from snakepit._tools._durable import CurrentJob, RetryLater, current_job, durable
     from snakepit._tools._tool import tool
     from snakepit._values._change import Cause, Update, Version
     from snakepit._values._chunks import StreamChunk
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from snakepit._values._literals import Consistency, UpdateKind, VariableType, VersionKind
     from snakepit._values._variable import Dependency, Lock, Registered, Variable
     from snakepit.errors import SnakepitError, ToolError, VariableNotFoundError
+    from snakepit.worker._steps import step
 
 __all__ = [
     "Adapter",
@@ -95,6 +96,7 @@ __all__ = [
     "Program",
     "Programs",
     "Registered",
+    "RetryLater",
     "Service",
     "Session",
     "SessionInfo",
@@ -125,6 +127,7 @@ __all__ = [
     "run_as_script",
     "serve",
     "serve_async",
+    "step",
     "tool",
     "write_document",
 ]
@@ -159,7 +162,7 @@ _NAMES = {
     "_local._cluster": ["LocalCluster", "Node"],
     "_local._script": ["run_as_script"],
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
-    "_tools._durable": ["CurrentJob", "current_job", "durable"],
+    "_tools._durable": ["CurrentJob", "RetryLater", "current_job", "durable"],
     "_tools._tool": ["tool"],
     "_values._change": ["Cause", "Update", "Version"],
     "_values._chunks": ["StreamChunk"],
@@ -168,6 +171,7 @@ _NAMES = {
     "_values._literals": ["Consistency", "UpdateKind", "VariableType", "VersionKind"],
     "_values._variable": ["Dependency", "Lock", "Registered", "Variable"],
     "errors": ["SnakepitError", "ToolError", "VariableNotFoundError"],
+    "worker._steps": ["step"],
 }
 
 

@@ -590,6 +590,17 @@ KINDS = [
         {"answer": pb.Answer(jobs_stopped=pb.JobsStoppedAnswer(names=["first", "second"]))},
     ),
     Sample(
+        "JobStarted",
+        {"job_started": pb.JobStarted(name="first", paced_until_us=7)},
+        '{"name":"first","submitted":0,"previous":0,"tool":"","call_id":"","pool":"","node":0,"attempt":0,'
+        '"rules":null,"next_ms":0,"waited_ms":0,"paced_until_us":7}',
+    ),
+    Sample(
+        "JobStepStored",
+        {"job_step_stored": pb.JobStepStored(name="first", submitted=3, step="ask", digest=DIGEST)},
+        f'{{"name":"first","submitted":3,"step":"ask","digest":"{DIGEST.hex()}","result":null}}',
+    ),
+    Sample(
         "JobsPaused",
         {"jobs_paused": pb.JobsPaused(node=2, paused=True, reason="maintenance")},
         '{"node":2,"paused":true,"reason":"maintenance"}',

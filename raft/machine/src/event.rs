@@ -99,11 +99,12 @@ impl Payload {
             Self::JobStarted(body) => Some(&body.name),
             Self::JobPostponed(body) => Some(&body.name),
             Self::JobEnded(body) => Some(&body.name),
+            Self::JobStepStored(body) => Some(&body.name),
             _ => None,
         }
     }
 
-    /// Position of the event of the same job before this one. `None` for its submit, and for events of no job.
+    /// Position of the event of the same job before this one. `None` for its submit and its steps, and for events of no job.
     pub fn previous_of_job(&self) -> Option<u64> {
         match self {
             Self::JobDue(body) => Some(body.previous),
@@ -195,6 +196,7 @@ impl Payload {
             | Self::JobPostponed(_)
             | Self::JobEnded(_)
             | Self::JobsPaused(_)
+            | Self::JobStepStored(_)
             | Self::SessionCreated(_)
             | Self::SessionTouched(_)
             | Self::SessionDeleted(_)

@@ -66,6 +66,10 @@ pub enum RowKey {
     Pauses,
     /// An open job that is only guessed to be serial. Its row is [`Row::Deadline`].
     SerialGuess(Box<crate::SerialGuess>),
+    /// How much of its rate limit a tool has used, by its name.
+    ToolPace(String),
+    /// The steps of a job that has any, by session id, the epoch of its end or [`crate::OPEN_EPOCH`], and its name.
+    JobSteps(String, u64, String),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -96,6 +100,8 @@ pub enum RowPrefix {
     EndedJobs(String),
     /// The ended jobs of one epoch.
     EndedJobEpoch(String, u64),
+    /// The steps of the ended jobs of one epoch.
+    JobSteps(String, u64),
 }
 
 impl RowPrefix {
@@ -117,6 +123,9 @@ impl RowPrefix {
             Self::EndedJobEpoch(session_id, epoch) => {
                 RowKey::EndedJob(session_id.clone(), *epoch, String::new())
             }
+            Self::JobSteps(session_id, epoch) => {
+                RowKey::JobSteps(session_id.clone(), *epoch, String::new())
+            }
         }
     }
 
@@ -134,6 +143,7 @@ impl RowPrefix {
                 first < end && a == b && name == key_name
             }
             (Self::RequestEpoch(a, epoch), RowKey::Request(b, key_epoch, _))
+            | (Self::JobSteps(a, epoch), RowKey::JobSteps(b, key_epoch, _))
             | (Self::EndedJobEpoch(a, epoch), RowKey::EndedJob(b, key_epoch, _)) => {
                 epoch == key_epoch && a == b
             }
@@ -188,6 +198,10 @@ pub enum Row {
     ToolJobs(ToolJobsRow),
     /// For [`RowKey::Pauses`].
     Pauses(PausesRow),
+    /// For [`RowKey::ToolPace`].
+    ToolPace(crate::PaceRow),
+    /// For [`RowKey::JobSteps`].
+    JobSteps(crate::JobSteps),
 }
 
 /// State of the whole cluster.

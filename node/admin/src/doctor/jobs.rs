@@ -5,7 +5,7 @@ use std::time::Duration;
 use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses};
 use snakepit_evidence::format::{counted, human_ms};
 use snakepit_local::check::Checks;
-use snakepit_machine::wording::split_hint;
+use snakepit_machine::wording::{WAITS_FOR_RATE, split_hint};
 use tokio::time::sleep;
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.
@@ -97,6 +97,7 @@ async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
         };
         let now = client.job_status(&job.id()).await.ok();
         let now = now.filter(|now| now.state == "ready" && now.attempt == job.attempt);
+        let now = now.filter(|now| !now.reason.starts_with(WAITS_FOR_RATE));
         stuck.extend(now.map(|job| (*ready, job)));
     }
     Ok(stuck)

@@ -88,7 +88,7 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("snakepit.peer.v1.Raft", Node, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
-    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob"]),
+    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PutStep", "RetryJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
     ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),

@@ -9,7 +9,11 @@ use snakepit_proto::{events, hex, values};
 
 /// Events that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
-const ADDED_FIELDS: [(&str, u32); 2] = [("ClusterRestored", 4), ("ListChanged", 11)];
+const ADDED_FIELDS: [(&str, u32); 3] = [
+    ("ClusterRestored", 4),
+    ("ListChanged", 11),
+    ("JobStarted", 19),
+];
 
 /// Serializes a change as the field `change`.
 pub(crate) struct Change<'a>(pub &'a Payload);

@@ -156,7 +156,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::JobPostponed(body) => {
             let text = match body.why.as_str() {
-                "retry" | "cron" => {
+                "retry" | "cron" | "later" => {
                     format!("{}, again at {}", body.call_outcome, time(body.due_ms))
                 }
                 why => why.to_owned(),
@@ -167,6 +167,7 @@ pub(crate) fn change(payload: &Payload) -> String {
             let text = format!("{} {}", body.tool, body.outcome);
             return of_job(&body.name, &with_reason(text, &body.reason));
         }
+        Payload::JobStepStored(body) => return of_job(&body.name, &format!("step {}", body.step)),
         Payload::JobsPaused(body) => {
             let change = if body.paused { "paused" } else { "resumed" };
             let text = match body.node {

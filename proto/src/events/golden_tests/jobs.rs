@@ -54,6 +54,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         }),
         next_ms: LATER_MS + 86_400_000,
         waited_ms: 300,
+        paced_until_us: 0,
     });
     let postponed = Payload::JobPostponed(stored::JobPostponed {
         name: name(),
@@ -90,6 +91,20 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         paused: true,
         reason: "maintenance".into(),
     });
+    // These follow the seven events above.
+    let (mut second, mut paced) = (submit.clone(), started.clone());
+    if let (Payload::JobSubmitted(second), Payload::JobStarted(paced)) = (&mut second, &mut paced) {
+        (second.due_ms, second.when_ended) = (0, Vec::new());
+        (paced.submitted, paced.previous) = (submitted + 7, submitted + 7);
+        paced.paced_until_us = LATER_MS * 1_000;
+    }
+    let step = Payload::JobStepStored(stored::JobStepStored {
+        name: name(),
+        submitted: submitted + 7,
+        step: "ask".into(),
+        digest: vec![1; 32],
+        result: b"result".to_vec(),
+    });
     vec![
         ("u", "", submit, None),
         ("u", "", due, None),
@@ -98,5 +113,8 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         ("u", "again", again, None),
         ("u", "", ended, Some(stopped)),
         ("", "", paused, Some(Answer::Done { existed: true })),
+        ("u", "second", second, None),
+        ("u", "paced", paced, None),
+        ("u", "", step, None),
     ]
 }

@@ -193,4 +193,14 @@ fn add_job_events(log: &mut Log) {
     };
     log.put("u", "JobEnded", Payload::JobEnded(ended));
     log.put("", "JobsPaused", Payload::JobsPaused(Default::default()));
+    log.put(
+        "u",
+        "JobSubmitted-second",
+        Payload::JobSubmitted(Default::default()),
+    );
+    log.put(
+        "u",
+        "JobStepStored",
+        Payload::JobStepStored(Default::default()),
+    );
 }

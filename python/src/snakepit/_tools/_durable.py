@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar, overload
 
 from snakepit._running import current
 from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
 from snakepit._values._durations import to_count, to_ms
-from snakepit.errors import Refused
+from snakepit.errors import Invalid, Refused
 
 T = TypeVar("T")
 
 _NO_DEFAULT: Final[Any] = object()
+_WINDOWS_MS: Final = {"s": 1000, "m": 60_000, "h": 3_600_000}
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,8 @@ class DurableMetadata(ToolMetadata):
     retries: int = 0
     retry_delay_ms: int | None = None
     timeout_ms: int = 0
+    # The number of runs, and their window in milliseconds.
+    rate: tuple[int, int] = (0, 0)
 
 
 @overload
@@ -36,6 +40,7 @@ def durable(
     *,
     serial: bool = False,
     running_max: int = 0,
+    rate: str | None = None,
     retries: int = 0,
     retry_delay_s: float | None = None,
     timeout_s: float | None = None,
@@ -54,6 +59,7 @@ def durable(
     *,
     serial: bool = False,
     running_max: int = 0,
+    rate: str | None = None,
     retries: int = 0,
     retry_delay_s: float | None = None,
     timeout_s: float | None = None,
@@ -69,10 +75,13 @@ def durable(
 
     - `serial`: run all serial tools in a session one at a time, in order.
     - `running_max`: the cluster-wide concurrency limit for this tool's jobs. 0 means unlimited.
+    - `rate`: the cluster-wide limit for runs of the function, including retries, such as ``"600/m"``. The
+      units are `s`, `m` and `h`. Runs are spread evenly over that time.
     - `retries`, `retry_delay_s`, `timeout_s`, `idempotent`: defaults for the `JobOptions` of the same names.
 
     To fail the job without further retries, raise an exception with the attribute ``retry = False``. To
-    override the delay before the next retry, give the exception a `retry_after_s` attribute.
+    override the delay before the next retry, give the exception a `retry_after_s` attribute. To wait without
+    using a retry, raise `RetryLater`.
 
     The other arguments are the same as for `tool`, except that custom metadata goes in `metadata` instead of
     extra keywords.
@@ -80,6 +89,7 @@ def durable(
     rules: dict[str, Any] = {
         "serial": bool(serial),
         "running_max": to_count("running_max", running_max),
+        "rate": (0, 0) if rate is None else _parse_rate(rate),
         "retries": to_count("retries", retries),
         "retry_delay_ms": None if retry_delay_s is None else to_ms("retry_delay_s", retry_delay_s),
         "timeout_ms": 0 if timeout_s is None else to_ms("timeout_s", timeout_s, above_zero=True),
@@ -103,6 +113,31 @@ def durable(
         return attach(function, DurableMetadata(**shared, **rules))
 
     return mark(description) if is_bare else mark
+
+
+def _parse_rate(rate: object) -> tuple[int, int]:
+    match = re.fullmatch(r"([1-9][0-9]{0,8})/([smh])", rate) if isinstance(rate, str) else None
+    if match is None:
+        hint = 'write a whole number from 1 to 999999999, a slash, and s, m or h, for example "600/m"'
+        raise Invalid(f"rate is {rate!r}; {hint}", hint=hint)
+    return int(match[1]), _WINDOWS_MS[match[2]]
+
+
+class RetryLater(Exception):
+    """Raise this in a job to run it again later, without using a retry. An atomic tool's changes are dropped.
+
+    `seconds` is a number, a `timedelta` or the value of a `Retry-After` header, and is capped at 24 hours. If
+    it is None or invalid, the job backs off exponentially. After 1,000 postponements of one job, and outside
+    of jobs, this is an ordinary exception.
+    """
+
+    def __init__(self, seconds: float | timedelta | str | None = None) -> None:
+        super().__init__(seconds)
+        self.retry_after_s = seconds
+
+    def __str__(self) -> str:
+        after = self.retry_after_s
+        return "try again later" if after is None else f"try again later (retry after: {after})"
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ _WAYS: Final = {
     "use @durable(running_max=…) in place of @tool": (
         "running_max max_running concurrency max_concurrency concurrency_limit"
     ),
+    'use @durable(rate="600/m") in place of @tool': "rate_limit ratelimit",
     "use @durable in place of @tool, or submit the tool": "durable background",
     "pass cron, delay_s or start_at to submit": "cron schedule delay delay_s start_at countdown eta",
     "pass pool to call or submit": "pool queue",

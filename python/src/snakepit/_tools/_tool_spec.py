@@ -98,6 +98,8 @@ def _durable(marked: DurableMetadata) -> pb.Durable:
         retries=marked.retries,
         retry_delay_ms=marked.retry_delay_ms,
         timeout_ms=marked.timeout_ms,
+        rate_runs=marked.rate[0],
+        rate_window_ms=marked.rate[1],
     )
 
 

@@ -181,6 +181,25 @@ CANCEL_JOBS: Final = Method(
 PAUSE_JOBS: Final = Method(
     "PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse, service=JOBS, feature="jobs"
 )
+# Repeating these does no harm, so their answers need not be stored.
+GET_STEP: Final = Method(
+    "GetStep",
+    sessions.GetStepRequest,
+    sessions.GetStepResponse,
+    deduplicated=False,
+    service=JOBS,
+    repeatable=True,
+    feature="steps",
+)
+PUT_STEP: Final = Method(
+    "PutStep",
+    sessions.PutStepRequest,
+    sessions.PutStepResponse,
+    deduplicated=False,
+    service=JOBS,
+    repeatable=True,
+    feature="steps",
+)
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)
 

@@ -210,7 +210,11 @@ _CAUSES: Final = (("request", "request_id"), ("call", "call_id"), ("tool", "tool
 
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
-_ADDED: Final = {"ClusterRestored": ("line", "rank", "incarnation", "is_copy"), "ListChanged": ("dropped",)}
+_ADDED: Final = {
+    "ClusterRestored": ("line", "rank", "incarnation", "is_copy"),
+    "ListChanged": ("dropped",),
+    "JobStarted": ("paced_until_us",),
+}
 
 
 def _change(name: str, table: Table, payload: Fields) -> dict[str, object]:

@@ -65,6 +65,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         103: ("job_postponed", "JobPostponed", "payload"),
         104: ("job_ended", "JobEnded", "payload"),
         105: ("jobs_paused", "JobsPaused", "payload"),
+        107: ("job_step_stored", "JobStepStored", "payload"),
     },
     "Principal": {1: ("name", "string"), 2: ("verified", "bool")},
     "Cause": {
@@ -323,6 +324,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         9: ("rules", "JobRules"),
         10: ("next_ms", "uint64"),
         11: ("waited_ms", "uint64"),
+        19: ("paced_until_us", "uint64"),
     },
     "JobRules": {
         1: ("repeatable", "bool"),
@@ -355,6 +357,13 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         9: ("reason", "string"),
     },
     "JobsPaused": {1: ("node", "uint64"), 2: ("paused", "bool"), 3: ("reason", "string")},
+    "JobStepStored": {
+        1: ("name", "string"),
+        2: ("submitted", "uint64"),
+        3: ("step", "string"),
+        4: ("digest", "bytes"),
+        5: ("result", "bytes"),
+    },
     "Rejection": {1: ("kind", "string"), 2: ("message", "string")},
     "Answer": {
         1: ("session_created", "SessionCreatedAnswer", "kind"),

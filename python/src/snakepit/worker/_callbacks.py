@@ -40,6 +40,8 @@ class Callbacks:
         self._tls = tls
         self._bytes_max = message_bytes_max
         frames = _tool_frames.beside(target, message_bytes_max)
+        # Whether the node has started this worker. Others connect to its address for clients.
+        self.is_own_worker = frames is not None
         self._endpoints = Endpoints((target,), tls, message_bytes_max=message_bytes_max, frames=frames)
         self._async_endpoints: AsyncEndpoints | None = None
 

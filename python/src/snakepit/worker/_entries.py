@@ -65,6 +65,7 @@ class Entry:
     # Runs only in jobs, but also as a stream unless it is serial.
     is_durable: bool = False
     is_serial: bool = False
+    has_rate: bool = False
     # Has the readers for typed calls.
     parameters: Parameters | None = None
     signature: Signature | None = None
@@ -220,6 +221,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         accepts_no_session=accepts_no_session(function),
         is_durable=isinstance(metadata, DurableMetadata),
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
+        has_rate=isinstance(metadata, DurableMetadata) and metadata.rate[0] > 0,
         parameters=Parameters(signature, typed=results.typed),
         signature=signature,
         results=results,

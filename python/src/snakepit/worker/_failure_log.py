@@ -97,8 +97,10 @@ def failed(invocation: Invocation, result: Result, error: BaseException | None) 
     """Log a call that has ended without a value, unless it runs again or was only stopped."""
     is_stopped = invocation.stop_reason is not None or invocation.requested_stop is not None
     # The node refuses the requests of a stopped call, so these errors are consequences.
-    if result.outdated or (
-        is_stopped and (error is None or isinstance(error, SnakepitError | CancelledError))
+    if (
+        result.outdated
+        or result.error.postpone
+        or (is_stopped and (error is None or isinstance(error, SnakepitError | CancelledError)))
     ):
         return
     # The adapter's handlers may write to `sys.stderr`, and the caller must not get that.

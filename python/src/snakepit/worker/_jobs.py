@@ -13,6 +13,8 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Progress
+from snakepit._running import PACING_SINCE
+from snakepit._tools._durable import RetryLater
 from snakepit._values import _chunks
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
@@ -35,6 +37,11 @@ class Encoded(NamedTuple):
 def require_job(invocation: Invocation) -> None:
     """Raise Refused if a durable tool would run without the guarantees that its author relies on."""
     call = invocation.call
+    if invocation.entry.has_rate and call.job.node_version < PACING_SINCE:
+        raise Refused(
+            f"the tool {call.tool} did not run, because this run would not count towards its rate limit",
+            hint="submit it, after upgrading all nodes of the cluster",
+        )
     if call.HasField("job") or (call.stream and not invocation.entry.is_serial):
         return
     if call.stream:
@@ -141,6 +148,7 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
     entry = invocation.entry
     needs_session = entry.session_parameter is not None and not entry.accepts_no_session
     message.no_retry = isinstance(error, Invalid) and needs_session and not invocation.call.session_id
+    message.postpone = isinstance(error, RetryLater)
     # The attributes can be properties that raise, or mean something else.
     with contextlib.suppress(Exception):
         message.no_retry |= getattr(error, "retry", None) is False

@@ -185,6 +185,7 @@ macro_rules! commands {
     };
     (@session_id session $body:ident) => { &$body.session_id };
     (@session_id commit $body:ident) => { &$body.commit.session_id };
+    (@session_id start $body:ident) => { &$body.start.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -259,6 +260,8 @@ commands! {
         session jobs::WakeJob,
         cluster jobs::PauseJobs,
         session jobs::ReleaseJob,
+        start jobs::StartPacedJob,
+        session jobs::PutStep,
     }
 }
 

@@ -96,6 +96,7 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
         Payload::JobPostponed(body) => job::change(&mut fold, |jobs| jobs.postponed(body))?,
         Payload::JobEnded(body) => job::change(&mut fold, |jobs| jobs.ended(body))?,
         Payload::JobsPaused(body) => job::paused(&mut fold, body)?,
+        Payload::JobStepStored(body) => job::change(&mut fold, |jobs| jobs.step_stored(body))?,
     }
     requests::keep(&mut fold)?;
     fold.end();

@@ -52,7 +52,7 @@ impl JobAttempts {
             call.map_err(|failure| without_arguments(self.replica.id(), failure))?;
         let mut turn = None;
         if takes_values {
-            if self.queues.lines.is_open_for(&call) {
+            if attempt.job.may_start_late() && self.queues.lines.is_open_for(&call) {
                 reservation.free_slot();
                 turn = Box::pin(self.queues.turn_of_job(&call)).await;
             }
@@ -170,6 +170,7 @@ impl JobAttempts {
             attempt: row.attempts,
             due_ms: row.due_ms,
             idempotency_key: row.idempotency_key(),
+            node_version: *snakepit_machine::VERSIONS.end(),
         };
         let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let call = ToolCall {

@@ -197,8 +197,14 @@ impl DurableCalls {
         }
     }
 
-    /// Refuses the stream of a serial tool. It could not wait for its turn.
+    /// Refuses the stream of a serial tool or of one with a rate limit. It could not wait for its turn.
     pub(in crate::router) fn check_may_stream(&self, call: &ToolCall) -> Result<(), Failure> {
+        if self.job_tools.rate(call.tool(), &call.pool).is_some() {
+            return Err(Failure::Refused(format!(
+                "tool {} has a rate limit, so it runs only as a job; hint: call it without streaming, or submit it",
+                call.tool()
+            )));
+        }
         if self.job_tools.is_marked_serial(call.tool(), &call.pool) != Some(true) {
             return Ok(());
         }

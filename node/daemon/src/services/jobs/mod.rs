@@ -7,6 +7,7 @@ pub(crate) mod list;
 mod pause;
 mod reasons;
 pub(crate) mod retry;
+mod steps;
 
 use snakepit_proto::session::*;
 
@@ -20,4 +21,6 @@ service! {
     "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = retry::handle;
     "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel::handle;
     "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause::handle;
+    "GetStep" get_step(GetStepRequest) -> GetStepResponse = steps::get;
+    "PutStep" put_step(PutStepRequest) -> PutStepResponse = steps::put;
 }

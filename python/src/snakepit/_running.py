@@ -6,6 +6,8 @@ from contextvars import ContextVar
 from typing import Final, Literal, Protocol
 
 Stream = Literal["stdout", "stderr"]
+# The first `node_version` of an attempt with rate limits, and with requests to other sessions.
+PACING_SINCE: Final = 11
 
 
 class Attempt(Protocol):

@@ -15,7 +15,7 @@ are converted, results are encoded, and exceptions are raised as `ToolError`::
 
 Sessions are kept in memory, and enforce types and constraints like a real node. Jobs run only while your test
 waits for one or calls `run_jobs`. Watches, locks, pools, programs, cron and the event log are not supported
-and raise Refused; use `snakepit.LocalCluster` to test them.
+and raise Refused; use `snakepit.LocalCluster` to test them. Rate limits are ignored.
 """
 
 from __future__ import annotations

@@ -240,6 +240,7 @@ impl Group {
                 store.clone(),
                 job_index.clone(),
                 leadership.clone(),
+                clock.clone(),
                 stop.clone(),
             ),
             reads: reads.clone(),

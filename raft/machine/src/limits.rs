@@ -76,6 +76,8 @@ pub const JOBS_AWAITED_MAX: usize = 2_000;
 pub const JOB_DEPENDENTS_MAX: usize = 16;
 /// Maximum number of jobs that one command stops.
 pub const JOBS_STOPPED_MAX: usize = 256;
+/// Maximum number of stored steps of a job.
+pub const JOB_STEPS_MAX: usize = 1_000;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $name:ident = $default:expr;)*) => {

@@ -107,6 +107,8 @@ pub fn prepare<R: Rows>(
         | Body::LogWorkerControl(_)
         | Body::StartJob(_)
         | Body::StopJobs(_)
+        | Body::StartPacedJob(_)
+        | Body::PutStep(_)
         | Body::WakeJob(_)
         | Body::ReleaseJob(_)
         | Body::PauseJobs(_)

@@ -14,7 +14,7 @@
 //! | 8 | A commit can depend on a value that an earlier link of its chain writes |
 //! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
-//! | 11 | Releases |
+//! | 11 | Releases; rate limits, steps, and attempts that are postponed without a retry |
 
 use std::ops::RangeInclusive;
 
@@ -37,6 +37,9 @@ pub const JOBS_SINCE: u32 = 9;
 
 /// The first version in which lost jobs back off, jobs remember their submitter, and serial guesses can be released.
 pub const ISOLATION_SINCE: u32 = 10;
+
+/// The first version with rate limits, steps, and attempts that are postponed without a retry.
+pub const PACING_SINCE: u32 = 11;
 
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;

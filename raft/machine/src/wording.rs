@@ -15,6 +15,8 @@ const INVALID_VALUE: &str =
 /// Why a leader refuses writes. The node that has forwarded them may run another release, and recognises this text.
 pub const NO_SPACE: &str = "the disks of the cluster are nearly full, so only deletions are accepted; hint: delete sessions, archive \
     events with `snakepit log archive`, or add space, then retry";
+/// Begins the reason of a job that its rate limit holds back. Such a job is not stuck.
+pub const WAITS_FOR_RATE: &str = "waits for the rate limit";
 
 /// What messages say before the name of a limit. Elsewhere, such a name can be that of a variable.
 const BEFORE_LIMIT: [&str; 8] = [

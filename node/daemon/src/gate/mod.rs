@@ -181,7 +181,17 @@ impl Gate {
                 "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
-        if has_token && !is_for_tools(permission) {
+        // The node's own workers run as its user, so they could use any session through a client. Other workers cannot.
+        let wants_all = request.headers().contains_key(headers::SESSIONS);
+        if wants_all && !self.tools_only {
+            let reason = format!(
+                "only workers that the node has started can send {}; hint: connect as a client",
+                headers::SESSIONS
+            );
+            return Err(denied(Code::PermissionDenied, reason));
+        }
+        let lists_all = wants_all && path == "/snakepit.cluster.v1.Cluster/ListSessions";
+        if has_token && !is_for_tools(permission) && !lists_all {
             let reason = format!(
                 "a tool may only read and write its session and call tools, so it may not call {path}"
             );

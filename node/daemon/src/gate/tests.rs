@@ -33,6 +33,36 @@ fn a_request_without_a_known_caller_is_refused() {
 }
 
 #[test]
+fn only_own_workers_can_ask_for_all_sessions() {
+    let (settings, list) = (
+        Settings::default(),
+        "/snakepit.cluster.v1.Cluster/ListSessions",
+    );
+    let with_header = |gate: &Gate, path: &str| {
+        let request = Request::builder()
+            .uri(path)
+            .header(headers::CALL_TOKEN, "1-2");
+        let request = request.header(headers::SESSIONS, "all").body(()).unwrap();
+        gate.check(&request, false).map_err(|status| status.code())
+    };
+    let (workers, denied) = (Gate::for_workers(&settings), Err(Code::PermissionDenied));
+    assert_eq!(with_header(&workers, list), Ok(Permission::List));
+    assert_eq!(check(&workers, list, Some("1-2")), denied);
+    assert_eq!(
+        with_header(&workers, "/snakepit.cluster.v1.Cluster/ListCalls"),
+        denied
+    );
+    // This method needs no known caller, so only the header is to blame.
+    assert_eq!(
+        with_header(
+            &Gate::for_clients(&settings),
+            "/grpc.health.v1.Health/Check"
+        ),
+        denied
+    );
+}
+
+#[test]
 fn an_offer_shows_the_verified_name() {
     let user = VerifiedUser {
         name: "ann".into(),

@@ -175,6 +175,8 @@ pub(crate) struct RequestOptions {
     pub call_token: String,
     /// Whether a read shall not extend the life of its session.
     pub is_no_use: bool,
+    /// Whether a job asks to use any session. The gate has checked that its worker may.
+    pub wants_all_sessions: bool,
     /// The name that the caller declares; may be empty.
     pub principal: String,
     /// Id of the request, so that a retry takes effect only once; may be empty.
@@ -210,6 +212,7 @@ impl RequestOptions {
                 .unwrap_or_default()
                 .into_owned(),
             is_no_use: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
+            wants_all_sessions: headers.get(headers::SESSIONS).is_some_and(|it| it == "all"),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
             is_repeat: matches!(repeat.as_deref(), Some("yes" | "job")),

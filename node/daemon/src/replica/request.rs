@@ -55,6 +55,8 @@ pub struct RequestContext {
     pub(crate) call_token: String,
     /// The caller's session for jobs without one, once this request about jobs may use it.
     pub(super) own_jobs: OnceLock<String>,
+    /// Whether a job may use other sessions than that of its call.
+    pub(super) has_all_sessions: bool,
     /// Whether a read extends the life of its session.
     pub(crate) is_use: bool,
     /// Whether it came over HTTP or MCP, whose callers read results as plain JSON.
@@ -108,9 +110,15 @@ impl Replica {
     }
 
     /// The context of a request that this node serves even if it is overloaded or out of service.
-    pub(crate) fn context_in_any_state(&self, options: RequestOptions) -> RequestContext {
+    pub(crate) fn context_in_any_state(&self, mut options: RequestOptions) -> RequestContext {
         let principal = principal::of_request(&options, self.user.as_deref());
         let call = options.call.clone().unwrap_or_default();
+        let has_all_sessions =
+            options.wants_all_sessions && snakepit_machine::attempt_of(&call.call_id).is_some();
+        if has_all_sessions && let Some(call) = &mut options.call {
+            // Lost updates are found by the names of variables, which works only within one session.
+            call.reads = None;
+        }
         let origin = Origin {
             request_id: options.request_id,
             is_repeat: options.is_repeat,
@@ -139,6 +147,7 @@ impl Replica {
             call: options.call,
             call_token: options.call_token,
             own_jobs: OnceLock::new(),
+            has_all_sessions,
             is_use: !options.is_no_use,
             reads_json: false,
             message_bytes_max: self.settings.limits.message_bytes_max,
@@ -203,6 +212,7 @@ impl RequestContext {
             )));
         }
         match &self.call {
+            _ if self.has_all_sessions => Ok(()),
             Some(call) if !session_id.is_empty() && session_id != call.session_id => {
                 Err(Failure::denied(format!(
                     "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",

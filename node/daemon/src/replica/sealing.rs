@@ -198,6 +198,12 @@ impl Sealer<'_> {
                 }
                 Body::PutChunks(body)
             }
+            Body::PutStep(mut body) => {
+                body.digest = key.digest(&body.digest);
+                let place = step_place(&session_id, &body.digest);
+                body.result = seal_bytes(&key, &place, &body.result);
+                Body::PutStep(body)
+            }
             _ => {
                 return Err(Failure::Refused(
                     "this request is not supported in sealed sessions; hint: use a session without a subject".into(),
@@ -397,7 +403,12 @@ pub(super) fn arguments_place(session_id: &str, name: &str) -> String {
     format!("{name}@{session_id}")
 }
 
-/// Encrypt bytes for a place: the id of a call, or an [`arguments_place`].
+/// The place for which the result of a step is encrypted. No job has this id, because its name would contain `@`.
+pub(super) fn step_place(session_id: &str, digest: &[u8]) -> String {
+    format!("@{}@{session_id}", blake3::hash(digest).to_hex())
+}
+
+/// Encrypt bytes for a place: the id of a call, an [`arguments_place`] or a [`step_place`].
 fn seal_bytes(key: &Key, place: &str, bytes: &[u8]) -> Vec<u8> {
     if bytes.is_empty() {
         return Vec::new();

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use snakepit_pool::{OwnProcesses, listen_unix};
 use snakepit_proto::bridge::bridge_service_server::BridgeServiceServer;
 use snakepit_proto::cluster::audit_server::AuditServer;
-use snakepit_proto::cluster::cluster_server::ClusterServer;
+use snakepit_proto::cluster::cluster_server::{self, ClusterServer};
 use snakepit_proto::peer::calls_server::CallsServer;
 use snakepit_proto::peer::copies_server::CopiesServer;
 use snakepit_proto::peer::keys_server::KeysServer;
@@ -160,11 +160,14 @@ pub(crate) async fn serve_workers(
     let mut bridge = sized_service!(BridgeServiceServer, node);
     let mut sessions = sized_service!(SessionsServer, node);
     let mut jobs = sized_service!(JobsServer, node);
+    // The framework integrations in jobs list their sessions.
+    let mut cluster = ClusterServer::new(Grpc(node.clone()));
     let grpc = server()
         .layer(gate.clone())
         .add_service(bridge.clone())
         .add_service(sessions.clone())
         .add_service(jobs.clone())
+        .add_service(cluster.clone())
         .add_service(node.router.pools.worker_service())
         .serve_with_incoming_shutdown(sockets.grpc, stop.clone().cancelled_owned());
     // All services are always ready, and answer unknown paths with `Unimplemented`.
@@ -173,6 +176,7 @@ pub(crate) async fn serve_workers(
         match path.starts_with(sessions_server::SERVICE_NAME) {
             true => sessions.call(request),
             false if path.starts_with(jobs_server::SERVICE_NAME) => jobs.call(request),
+            false if path.starts_with(cluster_server::SERVICE_NAME) => cluster.call(request),
             false => bridge.call(request),
         }
     });

@@ -25,7 +25,7 @@ OPTIONS: Final = {
     "timeout_s": "timeout timeout_ms time_limit deadline",
     "pool": "queue",
 }
-_TOOL_OPTIONS: Final = ("serial", "running_max")
+_TOOL_OPTIONS: Final = ("serial", "running_max", "rate")
 _SIMILARITY_MIN: Final = 0.7
 
 

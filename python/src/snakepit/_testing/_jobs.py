@@ -17,7 +17,7 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import current
+from snakepit._running import PACING_SINCE, current
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods, _trace_context
@@ -30,6 +30,9 @@ _NOT_IN_NAMES: Final = re.compile(r"[@\x00-\x1f\x7f-\x9f]")
 _RETRIES_MAX: Final = 1000
 _RETRY_DELAY_MS: Final = 1000
 _RETRY_DELAY_MAX_MS: Final = 600_000
+_POSTPONEMENTS_MAX: Final = 1000
+_POSTPONED_MAX_MS: Final = 86_400_000
+_STEPS_MAX: Final = 1000
 # Jobs that submit each other without an end must not hang a test.
 _ATTEMPTS_MAX: Final = 100_000
 
@@ -47,6 +50,7 @@ class Stored:
     failures: int = 0
     # When it was first found due. A serial job keeps this turn between its attempts.
     turn: int = 0
+    steps: dict[bytes, sessions.StepResult] = field(default_factory=dict)
 
     @property
     def id(self) -> str:
@@ -57,6 +61,17 @@ class Stored:
     def is_open(self) -> bool:
         """Whether it has not ended."""
         return self.shown.state in ops.OPEN
+
+    def answer_step(self, request: sessions.GetStepRequest | sessions.PutStepRequest) -> Any:
+        """The response to a request about a step of this job."""
+        stored = self.steps.get(request.digest)
+        if isinstance(request, sessions.GetStepRequest):
+            return sessions.GetStepResponse(result=stored)
+        if stored is None and len(self.steps) >= _STEPS_MAX:
+            message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
+            raise errors.Invalid(message, hint="use larger steps, or split the job")
+        self.steps.setdefault(request.digest, request.result)
+        return sessions.PutStepResponse(existed=stored is not None)
 
     def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
         """Raise Invalid if the job submits its own name. Only the commit that ends it can pass it on."""
@@ -206,7 +221,8 @@ class Jobs:
             raise errors.Refused(f"the job {job.id} is {self._show(job).state}", hint=hint)
         session_id = job.shown.session_id
         awaited = [self._jobs[session_id, name] for name in job.submit.when_ended]
-        self._add(session_id, job.submit, cause, job.key, self._now_ms).awaited = awaited
+        again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
+        again.awaited, again.steps = awaited, job.steps
 
     def _cancel(self, job: Stored, reason: str) -> bool:
         was_open = job.is_open
@@ -335,7 +351,11 @@ class Jobs:
                 shown.started_ms = _real_ms() + self._now_ms
                 shown.ClearField("result")
             attempt = JobAttempt(
-                id=job.id, attempt=shown.attempt, due_ms=shown.due_ms, idempotency_key=job.key
+                id=job.id,
+                attempt=shown.attempt,
+                due_ms=shown.due_ms,
+                idempotency_key=job.key,
+                node_version=PACING_SINCE,
             )
             try:
                 response = self._run(_request(job), shown.call_id, shown.principal, attempt)
@@ -353,15 +373,20 @@ class Jobs:
         shown.outcome = "ok" if response.success else "raised"
         rules = (self._find_tool(submit.tool) or pb.ToolSpec()).durable
         retries = submit.retries if submit.HasField("retries") else rules.retries
-        if response.success or error.no_retry or job.failures >= retries:
+        postponed = shown.attempt - job.failures - 1
+        is_free = error.postpone and postponed < _POSTPONEMENTS_MAX
+        if response.success or error.no_retry or (job.failures >= retries and not is_free):
             shown.reason = "" if response.success else f"the tool raised {error.type}"
             self._end(job, "succeeded" if response.success else "failed")
             return
         given = (options.retry_delay_ms for options in (submit, rules) if options.HasField("retry_delay_ms"))
         first_ms = next(given, _RETRY_DELAY_MS)
-        pause_ms = min(first_ms << job.failures, max(first_ms, _RETRY_DELAY_MAX_MS))
-        job.failures += 1
-        job.due_ms = self._now_ms + (error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms)
+        pause_ms = min(
+            first_ms << (postponed if is_free else job.failures), max(first_ms, _RETRY_DELAY_MAX_MS)
+        )
+        pause_ms = error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms
+        job.failures += not is_free
+        job.due_ms = self._now_ms + (min(pause_ms, _POSTPONED_MAX_MS) if is_free else pause_ms)
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
 

@@ -15,7 +15,13 @@ from snakepit._client._ops import jobs, submits, tools
 from snakepit._client._session import Session
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
-from snakepit._proto.session_v1_pb2 import CommitRequest, GetJobRequest, Submit
+from snakepit._proto.session_v1_pb2 import (
+    CommitRequest,
+    GetJobRequest,
+    GetStepRequest,
+    PutStepRequest,
+    Submit,
+)
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
 from snakepit._running import current
 from snakepit._testing._jobs import NODE_ID, Jobs
@@ -38,6 +44,9 @@ _READS: Final = ("Get", "List", "Read", "Ping")
 
 class Node:
     """Answers requests, and gives tools the sessions of their calls."""
+
+    # Framework integrations keep their own clients.
+    is_own_worker = False
 
     def __init__(self, source: Source, principal: str, *, typed_results: bool = False) -> None:
         self._memory = Memory()
@@ -72,6 +81,9 @@ class Node:
             response = self._worker.run(request, self._accept(method, request))
             response.node_id = NODE_ID
             return response
+        if invocation is not None and isinstance(request, GetStepRequest | PutStepRequest):
+            with self._memory.lock:
+                return self.jobs.running(invocation.call.job, invocation.call.call_id).answer_step(request)
         if invocation is None or invocation.job is None or method.name.startswith(_READS):
             return self._answer_about_state(method, request, cause)
         with self._memory.lock:

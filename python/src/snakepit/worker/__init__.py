@@ -12,7 +12,7 @@ The path of a call:
 4. `_runner` calls the tool. `_interface` decodes its arguments and encodes its result.
 5. `_outbox` collects results, and `_connection` writes them to the node.
 
-A call can be an attempt of a job. `_jobs` has what differs then.
+A call can be an attempt of a job. `_jobs` has what differs then, and `_steps` stores results in it.
 
 If a worker has one slot and its tools are quick, the slot's thread does all of this itself: `_inline_reader`.
 

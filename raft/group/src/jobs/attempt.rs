@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Body, JobRules, RejectionKind, StartJob, StopOutcome, attempt_id};
+use snakepit_machine::{
+    Body, JobRules, RejectionKind, StartJob, StartPacedJob, StopOutcome, attempt_id,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::commands::{self, loss_reason, stop_job};
@@ -148,7 +150,7 @@ impl<W: Workers> Attempts<W> {
         hold: &Hold,
     ) -> Result<(), NotBegun> {
         let job = &attempt.job;
-        let claim = Body::StartJob(StartJob {
+        let start = StartJob {
             session_id: job.session_id.clone(),
             name: job.name.clone(),
             position: job.row.position,
@@ -156,7 +158,11 @@ impl<W: Workers> Attempts<W> {
             pool: job.pool.clone(),
             rules: attempt.rules,
             next_ms,
-        });
+        };
+        let claim = match job.rate {
+            Some(rate) => Body::StartPacedJob(StartPacedJob { start, rate }),
+            None => Body::StartJob(start),
+        };
         planted!(RunBeforeClaim => {
             let group = self.group.clone();
             runtime::spawn(async move { commands::propose(&group, claim).await });

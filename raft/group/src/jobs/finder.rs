@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::index::JobIndex;
 use super::queues::Queues;
 use crate::members::leadership::Leadership;
+use crate::propose::clock::ClusterClock;
 use crate::runtime::{self, Instant, StateBackend};
 
 /// Time after which a request is answered without jobs. Its sender may be gone, and must not get jobs for long.
@@ -34,10 +35,13 @@ impl Finder {
         store: Arc<StateBackend>,
         index: Arc<JobIndex>,
         leadership: Leadership,
+        clock: Arc<ClusterClock>,
         stop: CancellationToken,
     ) -> Self {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-        runtime::spawn(stop.run_until_cancelled_owned(serve(store, index, leadership, requests)));
+        runtime::spawn(
+            stop.run_until_cancelled_owned(serve(store, index, leadership, clock, requests)),
+        );
         Self(sender)
     }
 
@@ -58,6 +62,7 @@ async fn serve(
     store: Arc<StateBackend>,
     index: Arc<JobIndex>,
     mut leadership: Leadership,
+    clock: Arc<ClusterClock>,
     mut requests: mpsc::Receiver<Waiting>,
 ) {
     let mut changes = index.changes();
@@ -89,8 +94,9 @@ async fn serve(
             continue;
         }
         let (store, asked) = (store.clone(), std::mem::take(&mut waiting));
+        let now_ms = clock.now_ms();
         let answered = runtime::blocking(move || {
-            let left = answer(&store, &mut queues, asked, now)?;
+            let left = answer(&store, &mut queues, asked, now, now_ms)?;
             Ok((queues, left))
         });
         match answered.await {
@@ -108,11 +114,12 @@ fn answer(
     queues: &mut Queues,
     mut asked: Vec<Waiting>,
     now: Instant,
+    now_ms: u64,
 ) -> io::Result<Vec<Waiting>> {
     let mut left = Vec::new();
     asked.sort_by_cached_key(|waiting| queues.last_turn_of(&waiting.request));
     for waiting in asked {
-        let jobs = queues.choose(store, &waiting.request, now)?;
+        let jobs = queues.choose(store, &waiting.request, now, now_ms)?;
         if jobs.is_empty() && now < waiting.deadline {
             left.push(waiting);
             continue;

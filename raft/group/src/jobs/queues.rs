@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Bound;
 use std::time::Duration;
 
-use snakepit_machine::{Row, RowKey};
+use snakepit_machine::{PaceRow, Rate, Row, RowKey};
 use snakepit_proto::peer::{FindJobsRequest, Suggestion};
 use snakepit_storage::StateStorage;
 
@@ -35,6 +35,8 @@ pub(super) struct Queues {
     turns: u64,
     /// The number of the last turn of each pool, by node and name.
     pool_turns: BTreeMap<(u64, String), u64>,
+    /// When a rate limit that has held back jobs since the last update allows the next one.
+    opening: Option<Instant>,
 }
 
 /// The queues of one tool and pool. There is one for each principal.
@@ -94,6 +96,7 @@ struct Source<'a> {
 impl Queues {
     /// Follow the changes of the rows. Without them, begin again.
     pub(super) fn update(&mut self, changes: Option<Vec<(RowKey, bool)>>, now: Instant) {
+        self.opening = None;
         if changes.is_none() || self.lanes.len().max(self.pool_turns.len()) > LANES_MAX {
             self.lanes.clear();
             self.pool_turns.clear();
@@ -123,10 +126,10 @@ impl Queues {
         }
     }
 
-    /// When the first reservation ends.
+    /// When the first reservation ends, or a rate limit allows another job.
     pub(super) fn next_release(&self) -> Option<Instant> {
         let ends = self.lanes.values().flat_map(|lane| lane.reserved.values());
-        ends.min().copied()
+        ends.chain(&self.opening).min().copied()
     }
 
     /// When the pool of a request last got a job; 0 if never.
@@ -135,19 +138,20 @@ impl Queues {
         self.pool_turns.get(&pool).copied().unwrap_or(0)
     }
 
-    /// Choose jobs for a request, and reserve them.
+    /// Choose jobs for a request, and reserve them. `now_ms` is the cluster's time.
     pub(super) fn choose(
         &mut self,
         store: &impl StateStorage,
         request: &FindJobsRequest,
         now: Instant,
+        now_ms: u64,
     ) -> io::Result<Vec<Suggestion>> {
         let mut jobs = Vec::new();
         let mut sources = self.sources(store, request)?;
         if sources.is_empty() || is_paused(store, request.node_id)? {
             return Ok(jobs);
         }
-        let mut allowed = self.allowed(store, request, &sources)?;
+        let mut allowed = self.allowed(store, request, &sources, now, now_ms)?;
         let mut room = request.room;
         while room > 0
             && jobs.len() < SUGGESTIONS_MAX
@@ -216,25 +220,43 @@ impl Queues {
 
     /// How many more jobs may start, for the tools that have a limit. Claims above it would only be refused.
     fn allowed<'a>(
-        &self,
+        &mut self,
         store: &impl StateStorage,
         request: &'a FindJobsRequest,
         sources: &VecDeque<Source<'_>>,
+        now: Instant,
+        now_ms: u64,
     ) -> io::Result<BTreeMap<&'a str, u64>> {
         let mut allowed = BTreeMap::new();
         for tool in &request.tools {
-            if tool.running_max == 0 || sources.iter().all(|source| source.tool != tool.name) {
+            let rate = Rate::new(tool.rate_runs, tool.rate_window_ms);
+            let has_limit = tool.running_max > 0 || rate.is_some();
+            if !has_limit || sources.iter().all(|source| source.tool != tool.name) {
                 continue;
             }
-            let running = match store.row(&RowKey::ToolJobs(tool.name.clone()))? {
-                Some(Row::ToolJobs(jobs)) => jobs.running,
-                _ => 0,
-            };
+            let mut left = u64::MAX;
+            if tool.running_max > 0 {
+                let running = match store.row(&RowKey::ToolJobs(tool.name.clone()))? {
+                    Some(Row::ToolJobs(jobs)) => jobs.running,
+                    _ => 0,
+                };
+                left = u64::from(tool.running_max).saturating_sub(running);
+            }
+            if let Some(rate) = rate {
+                let pace = match store.row(&RowKey::ToolPace(tool.name.clone()))? {
+                    Some(Row::ToolPace(pace)) => pace,
+                    _ => PaceRow::default(),
+                };
+                left = left.min(rate.available(pace, now_ms));
+                if let wait_ms @ 1.. = rate.opens_ms(pace).saturating_sub(now_ms) {
+                    let opening = now + Duration::from_millis(wait_ms);
+                    self.opening = Some(self.opening.map_or(opening, |other| other.min(opening)));
+                }
+            }
             let lanes = self.lanes.range((tool.name.clone(), String::new())..);
             let lanes = lanes.take_while(|((name, _), _)| *name == tool.name);
             let reserved: usize = lanes.map(|(_, lane)| lane.reserved.len()).sum();
-            let left = u64::from(tool.running_max).saturating_sub(running + reserved as u64);
-            allowed.insert(tool.name.as_str(), left);
+            allowed.insert(tool.name.as_str(), left.saturating_sub(reserved as u64));
         }
         Ok(allowed)
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{JobPlace, JobRow};
+use snakepit_machine::{JobPlace, JobRow, Rate};
 use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::{Semaphore, watch};
@@ -226,6 +226,7 @@ impl<W: Workers> Search<W> {
             name: row.name.clone(),
             pool: asked.pool.clone(),
             row,
+            rate: Rate::new(tool.rate_runs, tool.rate_window_ms),
         };
         let Some(reservation) = self.attempts.workers.reserve(&job) else {
             return;
@@ -243,6 +244,8 @@ fn request(node_id: u64, offer: &PoolOffer, capacity: &Capacity) -> FindJobsRequ
         name: tool.name.clone(),
         is_default: tool.is_default,
         running_max: tool.running_max,
+        rate_runs: tool.rate.map_or(0, |rate| rate.runs),
+        rate_window_ms: tool.rate.map_or(0, |rate| rate.window_ms),
         shares: *capacity.quick_tools.get(&tool.name).unwrap_or(&SLOT_SHARES),
     };
     FindJobsRequest {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use snakepit_machine::{JobRow, JobRules};
+use snakepit_machine::{JobRow, JobRules, Rate};
 
 /// Runs the attempts of this node, and owns their slots.
 ///
@@ -77,6 +77,8 @@ pub struct ToolOffer {
     pub is_default: bool,
     /// How many of its jobs may run in the cluster; 0 for no limit.
     pub running_max: u32,
+    /// How often it may run in the cluster.
+    pub rate: Option<Rate>,
 }
 
 /// A job that the leader has suggested to a pool of this node.
@@ -90,6 +92,15 @@ pub struct ReadyJob {
     pub pool: String,
     /// Its row.
     pub row: Arc<JobRow>,
+    /// The rate limit of its tool. Claims count towards it, so the tool must run at most once in each attempt.
+    pub rate: Option<Rate>,
+}
+
+impl ReadyJob {
+    /// Whether it may wait in a queue after its claim. Jobs that then start together could exceed their rate limit.
+    pub fn may_start_late(&self) -> bool {
+        self.rate.is_none_or(Rate::allows_late_starts)
+    }
 }
 
 /// Whether and how a job starts.

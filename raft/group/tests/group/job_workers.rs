@@ -113,6 +113,7 @@ impl Workers for Node {
             name: name.into(),
             is_default: true,
             running_max: running_max(name),
+            rate: None,
         };
         vec![PoolOffer {
             name: "default".into(),

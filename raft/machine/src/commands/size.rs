@@ -77,6 +77,7 @@ impl Size<'_> {
             Body::StartCall(it) => self.names([&it.tool, &it.pool]).call(it.arguments.len()),
             Body::EndCall(it) => self.call(it.result.len()),
             Body::PutChunks(it) => self.call(it.chunks.iter().map(Vec::len).sum()),
+            Body::PutStep(it) => self.names([&it.step]).call(it.result.len()),
             Body::PutPool(it) => self
                 .names([&it.name])
                 .at_most(it.definition_json.len(), limits.pool_bytes_max),
@@ -113,6 +114,7 @@ impl Size<'_> {
             | Body::LogBackup(_)
             | Body::LogWorkerControl(_)
             | Body::StartJob(_)
+            | Body::StartPacedJob(_)
             | Body::WakeJob(_)
             | Body::ReleaseJob(_)
             | Body::PauseJobs(_) => self,

@@ -5,17 +5,19 @@
 //! from other jobs.
 
 mod ids;
+mod rate;
 mod read;
 mod rows;
 mod waiters;
 
 pub use self::ids::{ATTEMPT_PREFIX, attempt_id, attempt_node, attempt_of, check_job_name};
+pub use self::rate::{PaceRow, Rate};
 pub use self::read::{JobRows, JobWait};
 pub(crate) use self::rows::stored_digest;
 pub use self::rows::{
-    AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, LineLinks,
-    PausesRow, Postponement, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow,
-    submit_digest,
+    AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, JobSteps,
+    LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS, SerialGuess,
+    SessionJobsRow, ToolJobsRow, submit_digest,
 };
 pub(crate) use self::waiters::Waiters;
 // Commands and rows contain these two, so they cannot get fields.

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::ids::attempt_of;
-use super::rows::{AttemptRow, JobPlace, JobRow, PausesRow, SessionJobsRow, ToolJobsRow};
+use super::rate::PaceRow;
+use super::rows::{AttemptRow, JobPlace, JobRow, JobSteps, PausesRow, SessionJobsRow, ToolJobsRow};
 use crate::rows::read;
 use crate::{ID_BYTES_MAX, Row, RowKey, Rows, RowsError};
 
@@ -76,6 +77,22 @@ pub trait JobRows: Rows {
     /// The numbers of open jobs of a tool.
     fn tool_jobs(&self, tool: &str) -> Result<ToolJobsRow, RowsError> {
         Ok(read!(self, ToolJobs, RowKey::ToolJobs(tool.to_owned())).unwrap_or_default())
+    }
+
+    /// How much of its rate limit a tool has used.
+    fn tool_pace(&self, tool: &str) -> Result<PaceRow, RowsError> {
+        Ok(read!(self, ToolPace, RowKey::ToolPace(tool.to_owned())).unwrap_or_default())
+    }
+
+    /// The steps of a job that has ended in this epoch, or with [`OPEN_EPOCH`](crate::OPEN_EPOCH) those of an open one.
+    fn job_steps(
+        &self,
+        session_id: &str,
+        epoch: u64,
+        name: &str,
+    ) -> Result<Option<JobSteps>, RowsError> {
+        let key = RowKey::JobSteps(session_id.to_owned(), epoch, name.to_owned());
+        Ok(read!(self, JobSteps, key))
     }
 
     /// Where no jobs start.

@@ -1,6 +1,7 @@
 //! The rows of jobs. They hold positions of events instead of arguments and results, so that these are stored once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,11 @@ use crate::{DIGEST_BYTES, Kept, Principal};
 
 /// A key in the metadata of a serial submit. It says that its tool was not known, and may turn out not to be serial.
 pub const SERIAL_GUESS: &str = "snakepit.serial_guess";
+
+/// The stored steps of a job: the position of each `JobStepStored`, by its digest.
+pub type JobSteps = Arc<BTreeMap<Vec<u8>, u64>>;
+/// The epoch under which the steps of open jobs are stored.
+pub const OPEN_EPOCH: u64 = u64::MAX;
 
 /// A job, open or ended. All times are milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -273,6 +279,8 @@ named! {
         Returned = "returned",
         /// A run of a cron job is over, with any outcome.
         Cron = "cron",
+        /// The tool has run, and runs again without using a retry.
+        Later = "later",
     }
 }
 

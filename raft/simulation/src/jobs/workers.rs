@@ -78,6 +78,7 @@ impl Workers for NodeWorkers {
             name: tool.name().into(),
             is_default: true,
             running_max: tool.rules().running_max as u32,
+            rate: None,
         };
         vec![PoolOffer {
             name: "default".into(),

@@ -86,6 +86,7 @@ impl Workers for NodeWorkers {
         let offer = |(name, _): (String, u32)| ToolOffer {
             is_default: true,
             running_max: u32::from(name == "Exclusive"),
+            rate: None,
             name,
         };
         Vec::from_iter((slots > 0).then(|| PoolOffer {

@@ -98,6 +98,19 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         rules: rules(),
         next_ms: TIME_MS,
     });
+    let Body::StartJob(claim) = start.clone() else {
+        unreachable!()
+    };
+    let paced = Body::StartPacedJob(snakepit_machine::StartPacedJob {
+        start: claim,
+        rate: snakepit_machine::Rate::new(600, 60_000).unwrap(),
+    });
+    let step = Body::PutStep(snakepit_machine::PutStep {
+        session_id: SESSION.into(),
+        step: "ask".into(),
+        digest: vec![1; 32],
+        result: b"result".to_vec(),
+    });
     let wake = Body::WakeJob(WakeJob {
         session_id: SESSION.into(),
         name: "second".into(),
@@ -120,6 +133,8 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("commit_jobs_cron", commit_jobs(vec![nightly], None)),
         ("commit_jobs_end", commit_jobs(Vec::new(), Some(end))),
         ("start_job", start),
+        ("start_paced_job", paced),
+        ("put_step", step),
         ("stop_jobs_cancelled", stop(StopOutcome::Cancelled)),
         ("stop_jobs_failed", stop(StopOutcome::Failed)),
         ("stop_jobs_lost", stop(StopOutcome::Lost)),
@@ -225,6 +240,17 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
         ("attempt", Row::Attempt(attempt.into())),
         ("tool_jobs", Row::ToolJobs(of_tool)),
         ("pauses", Row::Pauses(pauses)),
+        (
+            "tool_pace",
+            Row::ToolPace(snakepit_machine::PaceRow {
+                started_ms: TIME_MS,
+                until_us: TIME_MS * 1_000 + 7,
+            }),
+        ),
+        (
+            "job_steps",
+            Row::JobSteps(std::sync::Arc::new([(vec![1; 32], 300)].into())),
+        ),
     ]
 }
 
@@ -256,5 +282,7 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         ("tool_jobs", RowKey::ToolJobs("train".into())),
         ("pauses", RowKey::Pauses),
         ("serial_guess", RowKey::SerialGuess(guess.into())),
+        ("tool_pace", RowKey::ToolPace("train".into())),
+        ("job_steps", RowKey::JobSteps(id(), 258, name())),
     ]
 }

@@ -29,6 +29,8 @@ const ATTEMPT: u8 = 6;
 const OF_TOOL: u8 = 7;
 const PAUSES: u8 = 8;
 const SERIAL_GUESS: u8 = 9;
+const PACE: u8 = 12;
+const STEPS: u8 = 13;
 
 /// Enough for most keys, in bytes.
 const USUAL_BYTES: usize = 128;
@@ -37,7 +39,7 @@ type Key = (RowColumn, Vec<u8>);
 
 fn column_of(kind: u8) -> RowColumn {
     match kind {
-        ENDED | OF_SESSION => RowColumn::Programs,
+        ENDED | OF_SESSION | STEPS => RowColumn::Programs,
         _ => RowColumn::Tools,
     }
 }
@@ -93,6 +95,14 @@ pub(super) fn serial_guess(key: &SerialGuess) -> Key {
         .last(&key.name)
 }
 
+pub(super) fn pace(tool: &str) -> Key {
+    KeyWriter::new(PACE).last(tool)
+}
+
+pub(super) fn steps(id: &str, epoch: u64, name: &str) -> Key {
+    KeyWriter::new(STEPS).text(id).number(epoch).last(name)
+}
+
 /// Decode a key that begins with [`PREFIX`].
 pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
     let [_, _, kind] = key.array()?;
@@ -120,6 +130,8 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
             session_id: inner_text(key)?,
             name: key.text()?,
         })),
+        Some(PACE) => RowKey::ToolPace(key.text()?),
+        Some(STEPS) => RowKey::JobSteps(inner_text(key)?, key.number()?, key.text()?),
         _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
     })
 }

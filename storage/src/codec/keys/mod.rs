@@ -123,6 +123,8 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::ToolJobs(tool) => jobs::of_tool(tool),
         RowKey::Pauses => jobs::pauses(),
         RowKey::SerialGuess(key) => jobs::serial_guess(key),
+        RowKey::ToolPace(tool) => jobs::pace(tool),
+        RowKey::JobSteps(id, epoch, name) => jobs::steps(id, *epoch, name),
     })
 }
 
@@ -182,6 +184,7 @@ pub(crate) fn row_prefix(prefix: &RowPrefix) -> Result<(RowColumn, Vec<u8>), Cod
         }
         RowPrefix::EndedJobs(id) => jobs::ended_of(id),
         RowPrefix::EndedJobEpoch(id, epoch) => jobs::ended(id, *epoch, ""),
+        RowPrefix::JobSteps(id, epoch) => jobs::steps(id, *epoch, ""),
     })
 }
 

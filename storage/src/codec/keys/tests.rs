@@ -60,6 +60,8 @@ fn job_key() -> impl Strategy<Value = RowKey> {
         short().prop_map(RowKey::Attempt),
         short().prop_map(RowKey::ToolJobs),
         Just(RowKey::Pauses),
+        short().prop_map(RowKey::ToolPace),
+        (short(), 0u64..2, short()).prop_map(|(id, epoch, name)| RowKey::JobSteps(id, epoch, name)),
         (short(), short(), short(), short()).prop_map(|(tool, pool, session_id, name)| {
             RowKey::SerialGuess(Box::new(snakepit_machine::SerialGuess {
                 tool,
@@ -130,6 +132,7 @@ proptest! {
         for prefix in [
             RowPrefix::EndedJobs(id.clone()),
             RowPrefix::EndedJobEpoch(id.clone(), epoch),
+            RowPrefix::JobSteps(id.clone(), epoch),
             RowPrefix::Programs(id.clone()),
             RowPrefix::Tools(id),
         ] {

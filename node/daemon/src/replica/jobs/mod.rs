@@ -11,6 +11,7 @@
 //! | `expired` | reads the jobs of expired sessions from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
 //! | `retry` | submits an ended job again |
+//! | `steps` | stores and reads the results of steps |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
 
 mod cancel;
@@ -22,6 +23,7 @@ mod keys;
 mod read;
 mod retry;
 mod rights;
+mod steps;
 mod submit;
 mod wait;
 

@@ -29,7 +29,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("pool", "queue"),
 ];
 /// Options that only a tool can have.
-const TOOL_OPTIONS: &[&str] = &["serial", "running_max"];
+const TOOL_OPTIONS: &[&str] = &["serial", "running_max", "rate"];
 
 /// The parameters of a tool that takes no other arguments.
 #[derive(Debug)]

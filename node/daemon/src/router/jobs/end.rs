@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, Rejection,
-    RejectionKind,
+    Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, JobRow, PACING_SINCE,
+    Rejection, RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
@@ -30,6 +30,10 @@ const RETRY_DELAY_MS: u64 = 1_000;
 const RETRY_DELAY_MS_MAX: u64 = 10 * 60 * 1_000;
 /// The random part of a pause, so that jobs that have failed together do not return together.
 const JITTER: f64 = 0.1;
+/// How often a job can be postponed without using a retry.
+const POSTPONEMENTS_MAX: u32 = 1_000;
+/// The longest pause of a postponed job.
+const POSTPONED_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// What one run of a tool has produced.
 pub(super) struct End {
@@ -39,6 +43,8 @@ pub(super) struct End {
     /// The encoded changes and submits of an atomic tool.
     changes: Bytes,
     is_outdated: bool,
+    /// Whether another caller has changed what the tool has read.
+    has_conflict: bool,
     /// Why it has failed, if the result does not say so.
     reason: String,
     /// How often the cluster has refused this end.
@@ -60,6 +66,7 @@ impl End {
                 Bytes::new()
             },
             is_outdated: std::mem::take(&mut response.outdated),
+            has_conflict: false,
             result: Ok(response),
             reason: String::new(),
             refusals: 0,
@@ -95,6 +102,23 @@ impl End {
         }
     }
 
+    /// Replaces the result with an error that asks for another attempt at once.
+    fn postpone_after_conflict(&mut self) {
+        let reason = "another caller changed what the tool had read, so it runs again";
+        self.refuse(&Rejection::new(RejectionKind::Conflict, reason), reason);
+        self.is_outdated = false;
+        if let Ok(response) = &mut self.result
+            && let Some(error) = &mut response.error
+        {
+            (error.postpone, error.retry_after_ms) = (true, Some(0));
+        }
+    }
+
+    fn wants_postponement(&self) -> bool {
+        let error = self.result.as_ref().ok().and_then(|it| it.error.as_ref());
+        error.is_some_and(|error| error.postpone && !error.no_retry)
+    }
+
     fn check_size(&mut self, bytes_max: u64) {
         let Ok(response) = &self.result else { return };
         let value = response.result.as_ref().map_or(0, |any| any.value.len());
@@ -126,8 +150,8 @@ impl JobAttempts {
     /// Proposes the end of an attempt. If it is refused, this proposes a failure in its place.
     pub(super) async fn end_attempt(&self, attempt: &Attempt, end: &mut End) -> Ending {
         let ending = self.write_end(attempt, end).await;
-        let has_conflict = ending == Ending::RunAgain;
-        if has_conflict && end.may_queue {
+        let has_conflict = end.has_conflict;
+        if has_conflict && end.may_queue && attempt.job.may_start_late() {
             self.queues.open_line(&end.call);
         }
         if let Some(turn) = end.turn.take() {
@@ -140,8 +164,10 @@ impl JobAttempts {
     }
 
     async fn write_end(&self, attempt: &Attempt, end: &mut End) -> Ending {
-        if end.is_outdated {
-            return after_conflict(attempt, end).await;
+        if end.is_outdated
+            && let Some(ending) = after_conflict(attempt, end).await
+        {
+            return ending;
         }
         // This node will never write the end. The leader still hears from it, and so would not give up the attempt.
         if let Err(failure) = self.check_ends_jobs() {
@@ -163,7 +189,10 @@ impl JobAttempts {
             match rejection.kind {
                 RejectionKind::Fenced => return Ending::Done,
                 RejectionKind::Conflict | RejectionKind::Outdated if !end.changes.is_empty() => {
-                    return after_conflict(attempt, end).await;
+                    match after_conflict(attempt, end).await {
+                        Some(ending) => return ending,
+                        None => continue,
+                    }
                 }
                 _ => end.refusals += 1,
             }
@@ -236,12 +265,22 @@ impl JobAttempts {
             }
             reason => reason.to_owned(),
         };
-        let ended_attempt = Some(EndAttempt {
+        let (delay_ms, postponed) = (self.retry_delay_ms(attempt), postponements(row));
+        let mut ended_attempt = EndAttempt {
             call_id: call_id.clone(),
             outcome: ended.outcome.clone(),
-            retry_after_ms: end.retry_after_ms(self.retry_delay_ms(attempt), row.failures),
+            retry_after_ms: end.retry_after_ms(delay_ms, row.failures),
             reason,
-        });
+        };
+        // Otherwise, it is an ordinary failure.
+        if end.wants_postponement()
+            && postponed < POSTPONEMENTS_MAX
+            && self.replica.machine_version() >= PACING_SINCE
+        {
+            let pause_ms = end.retry_after_ms(delay_ms, postponed);
+            ended_attempt.retry_after_ms = pause_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
+            EndAttempt::LATER.clone_into(&mut ended_attempt.outcome);
+        }
         commit.call = Some(CommittedCall::End(ended.into()));
         if let Some(turn) = &mut end.turn {
             turn.record_commit(&commit);
@@ -249,7 +288,7 @@ impl JobAttempts {
         let body = CommitJobs {
             commit,
             submit,
-            end: ended_attempt,
+            end: Some(ended_attempt),
         };
         let (index, _) = self.replica.commit_jobs(&context, body).await?;
         if let Some(turn) = &mut end.turn {
@@ -295,14 +334,32 @@ fn refusal_of_end(failure: &Failure) -> Option<Rejection> {
     lasting_refusal(failure).filter(|rejection| !rejection.is_without_space())
 }
 
+/// Number of earlier attempts of a running job that have counted neither as a failure nor as a loss.
+fn postponements(row: &JobRow) -> u32 {
+    row.attempts.saturating_sub(row.failures + row.losses + 1)
+}
+
 /// The tool runs again as it does in a call. A conflict that remains counts as a loss.
-async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
-    let runs = attempt.runs + 1;
+///
+/// With a rate limit, each run needs a claim, and the job must wait for it without a slot. So this returns `None`, and the
+/// caller writes the changed end.
+async fn after_conflict(attempt: &Attempt, end: &mut End) -> Option<Ending> {
+    let (row, is_paced) = (&attempt.job.row, attempt.job.rate.is_some());
+    let runs = match is_paced {
+        true => postponements(row) / (row.losses + 1) + 1,
+        false => attempt.runs + 1,
+    };
     let last_us = end.result.as_ref().map_or(0, |last| last.execution_time_us);
     // Even the quickest tool takes some time, so its runs end too.
     let last = Duration::from_micros(last_us).max(Duration::from_millis(10));
     let has_time = last * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
-    match pause_after_conflict(&end.call, runs, last * runs).filter(|_| has_time) {
+    let pause = pause_after_conflict(&end.call, runs, last * runs).filter(|_| has_time);
+    end.has_conflict = pause.is_some();
+    Some(match pause {
+        Some(_) if is_paced => {
+            end.postpone_after_conflict();
+            return None;
+        }
         // It waits for its turn instead, which others are waiting for too.
         Some(_) if end.turn.is_some() => Ending::RunAgain,
         Some(pause) => {
@@ -312,7 +369,7 @@ async fn after_conflict(attempt: &Attempt, end: &End) -> Ending {
         None => Ending::Stop(Stop::Lost(format!(
             "the tool ran {runs} times, and each time another caller had changed what it had read; hint: use add, append or peek, or make the tools of this session serial"
         ))),
-    }
+    })
 }
 
 /// The end of an attempt whose tool may have run, but whose result is gone.

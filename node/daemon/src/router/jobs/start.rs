@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use snakepit_machine::stored::JobOptions;
-use snakepit_machine::{JOB_RETRIES_MAX, JobRules};
+use snakepit_machine::{JOB_RETRIES_MAX, JobRules, Rate};
 use snakepit_pool::{JobRoom, JobTerms, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::Submit;
@@ -43,6 +43,11 @@ impl JobWorkers {
         let is_default = |tool: &str| is_candidate(tool, "") && !self.may_have_owner(tool);
         let offer = |(name, running_max): (String, u32)| ToolOffer {
             is_default: !room.offer || is_default(&name),
+            rate: router
+                .pools
+                .providers(&name, &pool, rate_of)
+                .pop()
+                .flatten(),
             name,
             running_max,
         };
@@ -57,6 +62,7 @@ impl JobWorkers {
                 is_default: is_default(&name),
                 name,
                 running_max: 0,
+                rate: None,
             }));
         }
         PoolOffer {
@@ -91,7 +97,7 @@ impl JobWorkers {
         Some(JobTerms {
             timeout: Duration::from_millis(rules.timeout_ms),
             is_repeatable: rules.repeatable,
-            is_exclusive: job.row.serial || rules.running_max > 0,
+            is_exclusive: job.row.serial || rules.running_max > 0 || !job.may_start_late(),
             was_lost: rules.repeatable && job.row.losses > 0,
         })
     }
@@ -162,6 +168,12 @@ impl JobWorkers {
         };
         Ok(Start::Claim { rules, next_ms })
     }
+}
+
+/// The rate limit of a tool.
+pub(super) fn rate_of(tool: Provider<'_>) -> Option<Rate> {
+    let durable = tool.durable()?;
+    Rate::new(durable.rate_runs, durable.rate_window_ms)
 }
 
 /// What the submit has not decided comes from the tool.

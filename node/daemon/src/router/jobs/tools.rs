@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::wording::WAITS_FOR_RATE;
+use snakepit_machine::{JobRows as _, PACING_SINCE, Rate, Rejection, RejectionKind};
 use snakepit_pool::{Affinity, CallError, Load, Pools, Provider, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::session::Submit;
 use snakepit_proto::worker::Progress;
 
 use super::arguments::{self, Parameters};
+use super::start::rate_of;
 use crate::failure::Failure;
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -165,6 +167,27 @@ impl JobTools {
         marks.reduce(|one, other| one || other)
     }
 
+    /// The rate limit of a tool, if any pool that can get a call has one.
+    pub(super) fn rate(&self, tool: &str, pool: &str) -> Option<Rate> {
+        self.catalog
+            .read_providers(tool, pool, rate_of)
+            .flatten()
+            .next()
+    }
+
+    /// The reason for the ready jobs of a tool whose rate limit holds them back.
+    fn why_paced(&self, tool: &str, pool: &str) -> Option<String> {
+        let rate = self.rate(tool, pool)?;
+        if self.replica.machine_version() < PACING_SINCE {
+            return Some(format!(
+                "tool {tool} has a rate limit, which needs version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
+            ));
+        }
+        let pace = self.replica.state.rows().tool_pace(tool).ok()?;
+        let binds = rate.binds(pace, self.replica.group.now_ms());
+        binds.then(|| format!("{WAITS_FOR_RATE} of {tool}, which is {rate}"))
+    }
+
     /// Whether a tool has turned out not to be serial. An adapter that accepts any name says nothing about a tool that another
     /// pool may still bring.
     pub(super) async fn is_known_not_serial(
@@ -259,6 +282,9 @@ impl JobTools {
         }
         if let Err(failure) = self.check_affinity(tool, pool) {
             return failure.to_string();
+        }
+        if let Some(reason) = self.why_paced(tool, pool) {
+            return reason;
         }
         let first = &loads[0];
         // The settings of other nodes are not known here. They rarely differ.

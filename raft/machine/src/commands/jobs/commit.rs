@@ -8,7 +8,8 @@ use crate::commands::checks::check_id;
 use crate::commands::commit::Draft;
 use crate::commands::{CommandBody, Context, DecideError, Decision, Work};
 use crate::{
-    Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, Reason, Rejection, Rows,
+    Answer, Commit, CommittedCall, JOBS_SINCE, JobRows as _, Limits, PACING_SINCE, Reason,
+    Rejection, Rows,
 };
 
 /// Change variables, end an attempt and submit jobs, in this order and in one step. If one part is refused, nothing
@@ -40,7 +41,7 @@ pub struct CommitJobs {
 pub struct EndAttempt {
     /// Id of the attempt.
     pub call_id: String,
-    /// One of [`crate::CALL_OUTCOMES`].
+    /// One of [`crate::CALL_OUTCOMES`], or [`Self::LATER`].
     pub outcome: String,
     /// The pause before a retry, in milliseconds; `None` if this failure must not be retried. `ttl_max_ms` caps it.
     pub retry_after_ms: Option<u64>,
@@ -48,12 +49,21 @@ pub struct EndAttempt {
     pub reason: String,
 }
 
+impl EndAttempt {
+    /// An outcome from [`PACING_SINCE`]: like `raised`, but any job gets another attempt, and uses no retry.
+    pub const LATER: &'static str = "later";
+}
+
 impl CommandBody for CommitJobs {
     const HAS_VALUES: bool = true;
     const SINCE: u32 = JOBS_SINCE;
 
     fn since(&self) -> u32 {
-        self.commit.since().max(Self::SINCE)
+        let own = match &self.end {
+            Some(end) if end.outcome == EndAttempt::LATER => PACING_SINCE,
+            _ => Self::SINCE,
+        };
+        self.commit.since().max(own)
     }
 
     fn size_bytes(&self) -> usize {
@@ -69,7 +79,7 @@ impl CommandBody for CommitJobs {
             check_id("call_id", &end.call_id)?;
             let running = running_job(rows, session_id, &end.call_id)?;
             ended = Some((end, running.ok_or_else(|| Rejection::fenced(&end.call_id))?));
-            self.check_end(end)?;
+            self.check_end(end, context)?;
         }
         self.check_count(context.limits)?;
         let mut work = Work::new(context.limits);
@@ -106,8 +116,10 @@ impl CommandBody for CommitJobs {
 }
 
 impl CommitJobs {
-    fn check_end(&self, end: &EndAttempt) -> Result<(), Rejection> {
-        check_outcome(&end.outcome, "")?;
+    fn check_end(&self, end: &EndAttempt, context: Context<'_>) -> Result<(), Rejection> {
+        if end.outcome != EndAttempt::LATER || context.version < PACING_SINCE {
+            check_outcome(&end.outcome, "")?;
+        }
         match &self.commit.call {
             None => {}
             Some(CommittedCall::End(call)) if call.call_id == end.call_id => {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::short_reason;
+use super::{EndAttempt, short_reason};
 use crate::commands::Context;
 use crate::{
     AttemptRow, ISOLATION_SINCE, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, JobRules,
@@ -70,6 +70,11 @@ impl<'a> Ending<'a> {
         let rules = &attempt.rules;
         match (self.call_outcome, retry_after_ms) {
             ("ok", _) => self.of_run(attempt, JobOutcome::Succeeded),
+            (EndAttempt::LATER, pause_ms) => Self {
+                call_outcome: "raised",
+                ..*self
+            }
+            .paused(Postponement::Later, pause_ms.unwrap_or(0)),
             ("lost", _) => match self.pause_after_loss(rules) {
                 Some(pause_ms) => self.paused(Postponement::Lost, pause_ms),
                 None => self.of_run(attempt, JobOutcome::Failed),

@@ -5,16 +5,20 @@
 mod commit;
 mod ending;
 mod pause;
+mod put_step;
 mod release;
 mod start;
+mod start_paced;
 mod stop;
 mod submit;
 mod wake;
 
 pub use self::commit::{CommitJobs, EndAttempt};
 pub use self::pause::PauseJobs;
+pub use self::put_step::PutStep;
 pub use self::release::ReleaseJob;
 pub use self::start::StartJob;
+pub use self::start_paced::StartPacedJob;
 pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
 pub use self::submit::{Replace, SubmitJob};
 pub use self::wake::WakeJob;
@@ -42,6 +46,7 @@ pub(crate) fn check_fence<R: Rows>(
             | Body::HoldCallKey(_)
             | Body::RecordCalls(_)
             | Body::StartJob(_)
+            | Body::StartPacedJob(_)
     );
     if is_exempt
         || context.version < JOBS_SINCE

@@ -100,6 +100,7 @@ impl CommandBody for StartJob {
                 rules: Some(self.rules),
                 next_ms: self.next_of(&job)?,
                 waited_ms: context.time_ms.saturating_sub(job.changed_ms),
+                paced_until_us: 0,
             })],
         })
     }

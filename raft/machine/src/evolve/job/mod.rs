@@ -2,6 +2,7 @@
 
 mod line;
 mod places;
+mod steps;
 
 use std::sync::Arc;
 
@@ -9,8 +10,9 @@ use super::{Fold, invalid_event};
 use crate::job::Waiters;
 use crate::rows::wrong_type;
 use crate::{
-    AttemptRow, Dependent, Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _, PausesRow,
-    Postponement, Row, RowKey, RowPrefix, RowsError, RowsMut, SERIAL_GUESS, SessionJobsRow, stored,
+    AttemptRow, Dependent, Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _,
+    OPEN_EPOCH, PaceRow, PausesRow, Postponement, Row, RowKey, RowPrefix, RowsError, RowsMut,
+    SERIAL_GUESS, SessionJobsRow, stored,
 };
 
 pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
@@ -58,6 +60,10 @@ pub(super) fn session_ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), Ro
     if jobs.ended.count > 0 {
         fold.rows.delete(RowKey::SessionJobs(session_id.clone()));
         fold.rows.clear(RowPrefix::EndedJobs(session_id.clone()));
+        for epoch in jobs.ended.epoch.saturating_sub(1)..=jobs.ended.epoch {
+            fold.rows
+                .clear(RowPrefix::JobSteps(session_id.clone(), epoch));
+        }
     }
     Ok(())
 }
@@ -98,6 +104,7 @@ impl<R: RowsMut> Jobs<'_, R> {
         if let Some((epoch, _)) = self.rows.ended_job(session_id, &body.name)? {
             let key = RowKey::EndedJob(session_id.clone(), epoch, body.name.clone());
             self.rows.delete(key);
+            self.move_steps(&body.name, epoch, (body.retried > 0).then_some(OPEN_EPOCH))?;
         }
         let mut waiters = Waiters::default();
         let mut awaited = 0;
@@ -175,6 +182,14 @@ impl<R: RowsMut> Jobs<'_, R> {
             next_ms: body.next_ms,
             position: self.event.position,
         };
+        if body.paced_until_us > 0 {
+            let pace = PaceRow {
+                started_ms: self.event.time_ms,
+                until_us: body.paced_until_us,
+            };
+            self.rows
+                .put(RowKey::ToolPace(job.tool.clone()), Row::ToolPace(pace));
+        }
         let call_id = body.call_id.clone();
         self.rows.put(
             RowKey::Attempt(call_id.clone()),
@@ -204,10 +219,11 @@ impl<R: RowsMut> Jobs<'_, R> {
                 job.order = event.position;
             }
             Postponement::Lost => job.losses = job.losses.saturating_add(1),
-            Postponement::Interrupted => {}
+            Postponement::Interrupted | Postponement::Later => {}
             Postponement::Returned => job.attempts = job.attempts.saturating_sub(1),
             Postponement::Cron => {
                 self.leave_line(&mut job)?;
+                self.move_steps(&body.name, OPEN_EPOCH, None)?;
                 (job.attempts, job.failures, job.losses) = (0, 0, 0);
                 job.runs += 1;
                 job.due_ms = body.due_ms;
@@ -236,7 +252,11 @@ impl<R: RowsMut> Jobs<'_, R> {
         self.forget_guess(&job)?;
         self.leave_line(&mut job)?;
         let dependents = std::mem::take(&mut job.dependents);
+        // Only a retry can use the steps, and that of a cron job begins a new run.
+        let keeps_steps = outcome != JobOutcome::Succeeded && job.cron.is_empty();
         self.enter(job, JobPlace::Ended(outcome))?;
+        let epoch = keeps_steps.then_some(self.summary.ended.epoch);
+        self.move_steps(&body.name, OPEN_EPOCH, epoch)?;
         dependents
             .iter()
             .try_for_each(|dependent| self.release(dependent))

@@ -77,6 +77,8 @@ impl<R: RowsMut> Jobs<'_, R> {
             if let Some(expired) = epochs.epoch.checked_sub(1) {
                 let prefix = RowPrefix::EndedJobEpoch(session_id.clone(), expired);
                 self.rows.clear(prefix);
+                self.rows
+                    .clear(RowPrefix::JobSteps(session_id.clone(), expired));
             }
             epochs.epoch += 1;
             epochs.count = 0;

@@ -274,6 +274,7 @@ fn a_start_begins_an_attempt() {
         rules: Some(REPEATABLE),
         next_ms: 0,
         waited_ms: 5,
+        paced_until_us: 0,
     });
     assert_eq!(payload.calls()[0].id, ATTEMPT);
     let attempt = AttemptRow {

@@ -4,6 +4,7 @@ mod attempts;
 mod exact;
 mod fence;
 mod lifetimes;
+mod pacing;
 mod submits;
 mod users;
 mod waiting;

@@ -215,6 +215,8 @@ pub(super) fn check_rows(rows: &MemoryRows) {
             | (RowKey::JobTimer(..) | RowKey::SerialGuess(_), Row::Deadline)
             | (RowKey::Attempt(_), Row::Attempt(_))
             | (RowKey::ToolJobs(_), Row::ToolJobs(_))
+            | (RowKey::ToolPace(_), Row::ToolPace(_))
+            | (RowKey::JobSteps(..), Row::JobSteps(_))
             | (RowKey::Pauses, Row::Pauses(_)) => {}
             (key, row) => panic!("{key:?} holds {row:?}"),
         }

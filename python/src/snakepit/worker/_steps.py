@@ -1,0 +1,171 @@
+"""The `step` decorator. Its requests bypass the transaction of an atomic tool, so they cause no conflicts."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+
+from snakepit._client._scope import CLUSTER_SCOPE, Call
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._running import current
+from snakepit._tools import _ambiguity, _results
+from snakepit._tools._callables import BOUND
+from snakepit._tools._conversion import Reader
+from snakepit._tools._readers import strict_reader
+from snakepit._tools._types import Signature
+from snakepit._transport import _methods
+from snakepit._values import _encoding, _tool_values
+from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid
+
+if TYPE_CHECKING:
+    from snakepit.worker._invocation import Invocation
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+NAME_BYTES_MAX = 256
+
+
+@overload
+def step(function: F, /, *, name: str = "") -> F: ...
+@overload
+def step(*, name: str = "") -> Callable[[F], F]: ...
+def step(function: Any = None, /, *, name: str = "") -> Any:
+    """Store the results of a sync or async function in the current job, so that later attempts skip it.
+
+    A result is keyed by the function's arguments, except `self` and `cls`, and by `name`, which defaults to
+    the function's module and qualified name. Exceptions are not stored. Outside a job, the function always
+    runs.
+
+    The result is encoded like that of a tool and converted to the function's return type, also on the first
+    run, so every attempt sees the same value. Without an annotation, you get plain lists and dicts.
+    """
+    if function is None:
+        return functools.partial(step, name=name)
+    stored = _Step(function, name)
+
+    @functools.wraps(function)
+    def run(*positional: Any, **named: Any) -> Any:
+        call, digest = _job_call(), stored.digest(positional, named)
+        if call is None:
+            return stored.read(stored.encode(function(*positional, **named)))
+        send = call.callbacks.session(call)._sender.send
+        if (result := send(_get(digest))) is None:
+            result = stored.encode(function(*positional, **named))
+            try:
+                if send(stored.put(digest, result)):
+                    result = send(_get(digest)) or result
+            except Invalid as error:
+                raise _final(error) from None
+        return stored.read(result)
+
+    @functools.wraps(function)
+    async def run_async(*positional: Any, **named: Any) -> Any:
+        call, digest = _job_call(), stored.digest(positional, named)
+        if call is None:
+            return stored.read(stored.encode(await function(*positional, **named)))
+        send = call.callbacks.async_session(call)._sender.send
+        if (result := await send(_get(digest))) is None:
+            result = stored.encode(await function(*positional, **named))
+            try:
+                if await send(stored.put(digest, result)):
+                    result = await send(_get(digest)) or result
+            except Invalid as error:
+                raise _final(error) from None
+        return stored.read(result)
+
+    # SDKs often wrap their async methods in sync decorators.
+    is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
+    return run_async if is_async else run
+
+
+class _Step:
+    """Converts the arguments and results of one function. Its errors would recur, so they fail the job."""
+
+    def __init__(self, function: Callable[..., Any], name: str) -> None:
+        if not callable(function):
+            raise Invalid(f"step got {function!r}, not a function", hint='write @step or @step(name="…")')
+        own_name = getattr(function, "__qualname__", "<lambda>")
+        if not name and own_name.endswith("<lambda>"):
+            raise Invalid(f"the step {function!r} has no name", hint='use step(function, name="…")')
+        self._function = function
+        self._name = name or f"{function.__module__}.{own_name}"
+        if len(self._name.encode()) > NAME_BYTES_MAX:
+            raise Invalid(
+                f"the name of a step has at most {NAME_BYTES_MAX} bytes", hint="pass a shorter name"
+            )
+        plain = inspect.unwrap(function)
+        if inspect.isgeneratorfunction(plain) or inspect.isasyncgenfunction(plain):
+            raise Invalid(f"the step {self._name} is a generator", hint="return its items as a list")
+        self._parameters = inspect.signature(function)
+
+    @functools.cached_property
+    def _reader(self) -> Reader:
+        """Created late, because annotations may name classes that are defined after the function."""
+        parsed = _results.awaited(Signature(self._function).result)
+        _ambiguity.refuse(parsed)
+        return strict_reader(parsed)
+
+    def digest(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """The key of a call. It is the same for arguments by position or name, and for maps in any order."""
+        parts = {}
+        try:
+            # A return type that cannot be read must fail before the function has cost anything.
+            _ = self._reader
+            for name, value in self._parameters.bind(*positional, **named).arguments.items():
+                if name not in BOUND:
+                    text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
+                    parts[name] = json.loads(text)
+        except MisfitError as error:
+            raise self._misfit(error) from None
+        except Invalid as error:
+            raise _final(error) from None
+        return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
+
+    def encode(self, value: Any) -> pb.StepResult:
+        """A result that can be stored, and read again."""
+        try:
+            name = f"the result of the step {self._name}"
+            encoded, payload = _tool_values.encode(value, name=name, hook=_encoding.mark_array)
+        except Invalid as error:
+            raise _final(error) from None
+        result = pb.StepResult(value=encoded, binary_value=payload or b"")
+        self.read(result)
+        return result
+
+    def read(self, result: pb.StepResult) -> Any:
+        """The value that the caller gets."""
+        try:
+            return self._reader(_tool_values.decode(result.value, result.binary_value or None))
+        except MisfitError as error:
+            raise self._misfit(error) from None
+
+    def put(self, digest: bytes, result: pb.StepResult) -> Call[bool]:
+        """Store a result. Returns whether a concurrent call has stored its own first."""
+        request = pb.PutStepRequest(digest=digest, step=self._name, result=result)
+        return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)
+
+    def _misfit(self, error: MisfitError) -> Invalid:
+        message = error.as_invalid(f"the result of the step {self._name}").message
+        return _final(Invalid(message, hint="correct its return type; if that has changed, rename the step"))
+
+
+def _get(digest: bytes) -> Call[pb.StepResult | None]:
+    request = pb.GetStepRequest(digest=digest)
+    return CLUSTER_SCOPE.call(
+        _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
+    )
+
+
+def _job_call() -> Invocation | None:
+    call = current.get()
+    return None if call is None or call.job is None else cast("Invocation", call)
+
+
+def _final(error: Invalid) -> Invalid:
+    vars(error)["retry"] = False
+    return error

@@ -1,0 +1,127 @@
+"""Tools with rate limits, postponements and steps."""
+
+import fcntl
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+
+from snakepit import AsyncTransaction, RetryLater, Transaction, current_job, durable, step, tool
+from tests.jobs.outside import Outside
+
+
+def provider_accepts(outside: str) -> bool:
+    """A provider that takes 10 requests in any 0.3 s."""
+    with open(Path(outside, "requests"), "a+") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.seek(0)
+        now, earlier = time.monotonic(), [float(line) for line in file]
+        if len(earlier) >= 10 and now - earlier[-10] < 0.3:
+            Outside(outside).note("rejected")
+            return False
+        file.write(f"{now}\n")
+        return True
+
+
+@durable(rate="30/s", running_max=4)
+def request(outside: str) -> None:
+    if not provider_accepts(outside):
+        raise RetryLater("0.3")
+
+
+@durable(rate="1/h", retries=1, retry_delay_s=0)
+def hourly() -> Iterator[int]:
+    yield 1
+    raise ConnectionError
+
+
+@durable(rate="1/h")
+def hourly_atomic(session: Transaction, outside: str) -> None:
+    session["n"] += 1
+    Outside(outside).hold("run")
+
+
+@durable(rate="1000000/m", serial=True)
+def turn(session: Transaction, outside: str, text: str) -> None:
+    chat = session["chat"]
+    Outside(outside).hold(text)
+    session["chat"] = [*chat, text]
+
+
+@tool
+def ping() -> str:
+    return "pong"
+
+
+@durable
+def patient(session: Transaction, seconds: float | None) -> int:
+    session.append("attempts", current_job().attempt)
+    if current_job().attempt < 3:
+        raise RetryLater(seconds)
+    return current_job().attempt
+
+
+@tool
+def impatient() -> None:
+    raise RetryLater(5)
+
+
+@dataclass
+class Reply:
+    text: str
+    day: date
+    tokens: tuple[int, bytes]
+
+
+@step
+def ask(outside: str, question: str) -> Reply:
+    with open(Path(outside, "paid"), "a") as file:
+        file.write(f"{question}\n")
+    return Reply(f"secret answer to {question}", date(2030, 1, 2), (1, b"\xff"))
+
+
+@step(name="ask async")
+async def ask_async(outside: str, question: str) -> Reply:
+    return ask.__wrapped__(outside, question)  # type: ignore[attr-defined,no-any-return]
+
+
+def paid(outside: str) -> list[str]:
+    return Path(outside, "paid").read_text().split()
+
+
+def check(outside: str, reply: Reply) -> str:
+    assert (reply.day, reply.tokens) == (date(2030, 1, 2), (1, b"\xff"))
+    Path(outside, f"run-{time.monotonic_ns()}").touch()
+    if not Path(outside, "open").exists():
+        raise ConnectionError
+    return reply.text
+
+
+@durable
+def research(session: Transaction, outside: str) -> str:
+    session["all"] = len(dict(session))
+    ask(outside, "a")
+    assert ask(question="a", outside=outside) == ask(outside, "a")
+    return check(outside, ask(outside, "b"))
+
+
+@durable
+async def research_async(session: AsyncTransaction, outside: str) -> str:
+    session["all"] = 0
+    await ask_async(outside, "a")
+    return check(outside, await ask_async(outside, "b"))
+
+
+@tool(idempotent=True)
+def crash_once(outside: str) -> str:
+    reply = ask(outside, "a")
+    if current_job().attempt == 1:
+        os._exit(1)
+    return reply.text
+
+
+@durable(retries=3)
+def too_large() -> None:
+    step(lambda: "x" * (5 << 20), name="large")()

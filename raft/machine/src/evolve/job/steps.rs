@@ -1,0 +1,43 @@
+//! The steps of a job follow it: into the epoch of its end, so that both are deleted together, and back when it is retried.
+
+use std::sync::Arc;
+
+use super::{Jobs, invalid_event};
+use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, RowsMut, stored};
+
+impl<R: RowsMut> Jobs<'_, R> {
+    pub(in crate::evolve) fn step_stored(
+        &mut self,
+        body: &stored::JobStepStored,
+    ) -> Result<(), RowsError> {
+        let (event, name) = (self.event, &body.name);
+        let session_id = &event.session_id;
+        if self.rows.open_job(session_id, name)?.is_none() {
+            return Err(invalid_event(event, "its job is not open"));
+        }
+        let steps = self.rows.job_steps(session_id, OPEN_EPOCH, name)?;
+        let mut steps = steps.unwrap_or_default();
+        Arc::make_mut(&mut steps).insert(body.digest.clone(), event.position);
+        let key = RowKey::JobSteps(session_id.clone(), OPEN_EPOCH, name.clone());
+        self.rows.put(key, Row::JobSteps(steps));
+        Ok(())
+    }
+
+    /// Move the steps of a job to another epoch. Without one, delete them.
+    pub(super) fn move_steps(
+        &mut self,
+        name: &str,
+        from: u64,
+        to: Option<u64>,
+    ) -> Result<(), RowsError> {
+        let session_id = &self.event.session_id;
+        let key = |epoch| RowKey::JobSteps(session_id.clone(), epoch, name.to_owned());
+        if let Some(steps) = self.rows.job_steps(session_id, from, name)? {
+            self.rows.delete(key(from));
+            if let Some(to) = to {
+                self.rows.put(key(to), Row::JobSteps(steps));
+            }
+        }
+        Ok(())
+    }
+}

@@ -182,7 +182,7 @@ def test_manual(
 ) -> None:
     """The blocks have the language `py`, so that test_pages.py need not install the frameworks again."""
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
-    assert len(examples) == 5
+    assert len(examples) == 6
     for block in (example.text for example in examples):
         exec(compile(block, "docs/guides/frameworks.md", "exec"), {"__name__": "manual"})
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)

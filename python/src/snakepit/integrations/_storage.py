@@ -19,6 +19,7 @@ from snakepit._proto.snakepit_bridge_pb2 import HeartbeatRequest
 from snakepit._transport import _methods, _status
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
+from snakepit.integrations._fenced import fence
 
 T = TypeVar("T")
 
@@ -35,9 +36,12 @@ _ALL_ITEMS: Final = 2**64 - 1
 class Connection:
     """A client for asyncio, which is closed only if it was created here."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, *, is_fenced: bool = False) -> None:
+        """With `is_fenced`, jobs use the connection of their worker in place of the default cluster."""
         self._client = cluster if isinstance(cluster, AsyncClient) else AsyncClient(cluster)
         self._is_own = self._client is not cluster
+        if is_fenced and not isinstance(cluster, AsyncClient):
+            fence(self._client._sender, cluster)
         self.send = self._client._sender.send
         self.run = self._client._sender.run
 

@@ -87,7 +87,7 @@ class SnakepitSessionService(BaseSessionService):
             if cluster:
                 raise errors.Invalid("cluster and uri are mutually exclusive; pass only one of them")
             cluster, prefix, ttl_s = _parse_uri(uri, prefix, ttl_s)
-        self._connection = Connection(cluster)
+        self._connection = Connection(cluster, is_fenced=True)
         self._prefix = prefix
         self._ttl_s = ttl_s
         self._locks: weakref.WeakValueDictionary[int, asyncio.Lock] = weakref.WeakValueDictionary()

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._client import Client
 from snakepit._client._scope import Steps
 from snakepit.errors import Invalid
 from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._fenced import fence, in_this_call
 
 with needs_extra("langgraph"):
     from langchain_core.runnables import RunnableConfig
@@ -34,8 +35,9 @@ from snakepit.integrations._checkpoints.records import Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
+from snakepit.integrations._turns import aturn_input, turn_input
 
-__all__ = ["SnakepitSaver", "SnakepitStore"]
+__all__ = ["SnakepitSaver", "SnakepitStore", "aturn_input", "turn_input"]
 
 
 class _Clients:
@@ -44,6 +46,8 @@ class _Clients:
     def _connect(self, endpoints: str | Sequence[str], principal: str, timeout_s: float | None) -> None:
         self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
         self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
+        fence(self._client._sender, endpoints, timeout_s)
+        fence(self._async_client._sender, endpoints, timeout_s)
         self._run = self._client._sender.run
         self._run_async = self._async_client._sender.run
 
@@ -90,6 +94,15 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
         super().__init__(serde=serde)
         self._connect(endpoints, principal, timeout_s)
         self._threads = Threads(prefix, ttl_s)
+
+    # Type checkers would accept every attribute if they saw this.
+    if not TYPE_CHECKING:
+
+        def __getattribute__(self, name: str) -> Any:
+            # LangGraph looks this method up when a run starts. After parallel tasks, it calls it from the
+            # callbacks of futures, which have no context, so these writes would escape the fence of a job.
+            found = super().__getattribute__(name)
+            return in_this_call(found) if name == "put_writes" else found
 
     # --- sync ---
 

@@ -63,7 +63,7 @@ class SnakepitSession:
         self.session_settings = (
             None if session_settings is None else coerce_session_settings(session_settings)
         )
-        self._connection = Connection(cluster)
+        self._connection = Connection(cluster, is_fenced=True)
         self._scope = Scope(f"{prefix}openai-agents/{name_for(session_id)}")
         self._ttl_s = ttl_s
 

@@ -158,8 +158,15 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 #[test]
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
-        // They were recorded before they got more fields. `ClusterRestored-ranked` and `ListChanged-dropped` have them.
-        if ["ClusterRestored", "ListChanged"].contains(&name.as_str()) {
+        // They were recorded before they got more fields. `ClusterRestored-ranked`, `ListChanged-dropped` and
+        // `JobStarted-paced` have them.
+        let older = [
+            "ClusterRestored",
+            "ListChanged",
+            "JobStarted",
+            "JobStarted-again",
+        ];
+        if older.contains(&name.as_str()) {
             continue;
         }
         let shape = &shapes()[".snakepit.events.v1.Event"];

@@ -94,7 +94,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
     // These follow the seven events above.
     let (mut second, mut paced) = (submit.clone(), started.clone());
     if let (Payload::JobSubmitted(second), Payload::JobStarted(paced)) = (&mut second, &mut paced) {
-        (second.due_ms, second.when_ended) = (0, Vec::new());
+        second.due_ms = 1;
         (paced.submitted, paced.previous) = (submitted + 7, submitted + 7);
         paced.paced_until_us = LATER_MS * 1_000;
     }

@@ -1,4 +1,4 @@
-"""How exports show an event: as a JSON object or as a CloudEvent, in the first or in the second format."""
+"""How exports show an event: as a JSON object or as a CloudEvent, in any format."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ._change import show_time
 from ._documents import Json
 
 FIRST_FORMAT: Final = "snakepit-export/1"
-FORMATS: Final = (FIRST_FORMAT, "snakepit-export/2")
+FORMATS: Final = (FIRST_FORMAT, "snakepit-export/2", "snakepit-export/3")
 JSONL: Final = "jsonl"
 CLOUDEVENTS: Final = "cloudevents"
 PARQUET: Final = "parquet"

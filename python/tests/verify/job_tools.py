@@ -1,11 +1,16 @@
 """A tool whose job has each kind of event."""
 
-from snakepit import Transaction, current_job, tool
+from snakepit import Transaction, current_job, durable, step
 
 
-@tool
+@step
+def size_of(data: bytes) -> int:
+    return len(data)
+
+
+@durable(rate="100/s")
 def fail_once(session: Transaction, data: bytes) -> int:
     if current_job().attempt == 1:
         raise ValueError("the first attempt fails")
-    session["size"] = len(data)
+    session["size"] = size_of(data)
     return len(data)

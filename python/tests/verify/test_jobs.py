@@ -39,4 +39,4 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
     options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
     assert options == [None, {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}]
     manifest = json.loads((tmp_path / "jsonl.manifest.json").read_text(encoding="utf-8"))
-    assert manifest["format"] == "snakepit-export/2"
+    assert manifest["format"] == "snakepit-export/3"

@@ -133,9 +133,9 @@ fn steps_survive_a_retry_and_go_with_their_job() {
 
     let mut machine = after_step(job("a"), "raised");
     machine.accept(T0, submit(vec![job("b"), job("c")]));
-    machine.accept(T0 + ENDED_JOBS_KEPT_MS, cancel("b"));
+    machine.accept(T0 + 1 + ENDED_JOBS_KEPT_MS, cancel("b"));
     assert_eq!(steps(&machine), [0, 1]);
-    machine.accept(T0 + 2 * ENDED_JOBS_KEPT_MS, cancel("c"));
+    machine.accept(T0 + 2 + 2 * ENDED_JOBS_KEPT_MS, cancel("c"));
     assert_eq!(steps(&machine), [0, 0]);
 }
 

@@ -70,6 +70,10 @@ pub enum RowKey {
     Releases,
     /// A part of a release's bundle, by the position of its event.
     ReleasePart(u64),
+    /// How much of its rate limit a tool has used, by its name.
+    ToolPace(String),
+    /// The steps of a job that has any, by session id, the epoch of its end or [`crate::OPEN_EPOCH`], and its name.
+    JobSteps(String, u64, String),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -100,6 +104,8 @@ pub enum RowPrefix {
     EndedJobs(String),
     /// The ended jobs of one epoch.
     EndedJobEpoch(String, u64),
+    /// The steps of the ended jobs of one epoch.
+    JobSteps(String, u64),
 }
 
 impl RowPrefix {
@@ -121,6 +127,9 @@ impl RowPrefix {
             Self::EndedJobEpoch(session_id, epoch) => {
                 RowKey::EndedJob(session_id.clone(), *epoch, String::new())
             }
+            Self::JobSteps(session_id, epoch) => {
+                RowKey::JobSteps(session_id.clone(), *epoch, String::new())
+            }
         }
     }
 
@@ -138,6 +147,7 @@ impl RowPrefix {
                 first < end && a == b && name == key_name
             }
             (Self::RequestEpoch(a, epoch), RowKey::Request(b, key_epoch, _))
+            | (Self::JobSteps(a, epoch), RowKey::JobSteps(b, key_epoch, _))
             | (Self::EndedJobEpoch(a, epoch), RowKey::EndedJob(b, key_epoch, _)) => {
                 epoch == key_epoch && a == b
             }
@@ -196,6 +206,10 @@ pub enum Row {
     Releases(Arc<crate::ReleasesRow>),
     /// For [`RowKey::ReleasePart`].
     ReleasePart(Vec<u8>),
+    /// For [`RowKey::ToolPace`].
+    ToolPace(crate::PaceRow),
+    /// For [`RowKey::JobSteps`].
+    JobSteps(crate::JobSteps),
 }
 
 /// State of the whole cluster.

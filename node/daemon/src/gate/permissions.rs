@@ -92,7 +92,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
     ("snakepit.peer.v1.Releases", Node, &["Plan", "Progress"]),
-    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob", "StopJob"]),
+    ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PutStep", "RetryJob", "StopJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
     ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "WatchWithJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),

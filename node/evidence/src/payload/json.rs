@@ -9,11 +9,12 @@ use snakepit_proto::{events, hex, values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
-const ADDED_FIELDS: [(&str, u32); 4] = [
+const ADDED_FIELDS: [(&str, u32); 5] = [
     ("ClusterRestored", 4),
     ("ListChanged", 11),
     ("CallEnded", 18),
     ("CallRecord", 19),
+    ("JobStarted", 12),
 ];
 
 fn first_added(message: &str) -> u32 {

@@ -54,6 +54,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         }),
         next_ms: LATER_MS + 86_400_000,
         waited_ms: 300,
+        paced_until_us: 0,
     });
     let postponed = Payload::JobPostponed(stored::JobPostponed {
         name: name(),
@@ -104,6 +105,16 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         (due.submitted, due.previous) = (submitted + 7, submitted + 7);
         (start.submitted, start.previous) = (submitted + 7, submitted + 8);
     }
+    if let Payload::JobStarted(start) = &mut second_started {
+        start.paced_until_us = LATER_MS * 1_000;
+    }
+    let step = Payload::JobStepStored(stored::JobStepStored {
+        name: name(),
+        submitted: submitted + 7,
+        step: "ask".into(),
+        digest: vec![1; 32],
+        result: b"result".to_vec(),
+    });
     vec![
         ("u", "", submit, None),
         ("u", "", due, None),
@@ -116,5 +127,6 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         ("u", "second", second_due, None),
         ("u", "second", second_started, None),
         ("u", "", stop, None),
+        ("u", "", step, None),
     ]
 }

@@ -208,4 +208,9 @@ fn add_job_events(log: &mut Log) {
         ..Default::default()
     };
     log.put("u", "JobStopRequested", Payload::JobStopRequested(stop));
+    log.put(
+        "u",
+        "JobStepStored",
+        Payload::JobStepStored(Default::default()),
+    );
 }

@@ -66,6 +66,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         104: ("job_ended", "JobEnded", "payload"),
         105: ("jobs_paused", "JobsPaused", "payload"),
         106: ("job_stop_requested", "JobStopRequested", "payload"),
+        107: ("job_step_stored", "JobStepStored", "payload"),
         110: ("release_staged", "ReleaseStaged", "payload"),
         111: ("release_part_put", "ReleasePartPut", "payload"),
         112: ("rollout_ended", "RolloutEnded", "payload"),
@@ -355,6 +356,7 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
         9: ("rules", "JobRules"),
         10: ("next_ms", "uint64"),
         11: ("waited_ms", "uint64"),
+        12: ("paced_until_us", "uint64"),
     },
     "JobRules": {
         1: ("repeatable", "bool"),
@@ -388,6 +390,13 @@ MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = {
     },
     "JobsPaused": {1: ("node", "uint64"), 2: ("paused", "bool"), 3: ("reason", "string")},
     "JobStopRequested": {1: ("name", "string"), 2: ("submitted", "uint64"), 3: ("previous", "uint64")},
+    "JobStepStored": {
+        1: ("name", "string"),
+        2: ("submitted", "uint64"),
+        3: ("step", "string"),
+        4: ("digest", "bytes"),
+        5: ("result", "bytes"),
+    },
     "Rejection": {1: ("kind", "string"), 2: ("message", "string")},
     "Answer": {
         1: ("session_created", "SessionCreatedAnswer", "kind"),

@@ -186,6 +186,7 @@ macro_rules! commands {
     };
     (@session_id session $body:ident) => { &$body.session_id };
     (@session_id commit $body:ident) => { &$body.commit.session_id };
+    (@session_id start $body:ident) => { &$body.start.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -263,6 +264,8 @@ commands! {
         cluster rollout::StageRelease,
         cluster rollout::PutReleasePart,
         cluster rollout::EndRollout,
+        start jobs::StartPacedJob,
+        session jobs::PutStep,
     }
 }
 

@@ -104,6 +104,7 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
         Payload::JobEnded(body) => job::change(&mut fold, |jobs| jobs.ended(body))?,
         Payload::JobsPaused(body) => job::paused(&mut fold, body)?,
         Payload::JobStopRequested(body) => job::change(&mut fold, |jobs| jobs.stopped(body))?,
+        Payload::JobStepStored(body) => job::change(&mut fold, |jobs| jobs.step_stored(body))?,
     }
     requests::keep(&mut fold)?;
     fold.end();

@@ -8,6 +8,7 @@ mod pause;
 pub(super) mod reasons;
 pub(crate) mod retry;
 mod watch;
+mod steps;
 
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
@@ -27,4 +28,6 @@ service! {
     "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause::handle;
     "StopJob" stop_job(StopJobRequest) -> StopJobResponse = cancel::stop;
     "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = watch::handle;
+    "GetStep" get_step(GetStepRequest) -> GetStepResponse = steps::get;
+    "PutStep" put_step(PutStepRequest) -> PutStepResponse = steps::put;
 }

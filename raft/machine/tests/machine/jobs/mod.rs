@@ -5,6 +5,7 @@ mod exact;
 mod fence;
 mod lifetimes;
 mod stops;
+mod pacing;
 mod submits;
 mod users;
 mod waiting;

@@ -31,6 +31,11 @@ impl ToolSpec {
         self.supports_streaming && self.yields()
     }
 
+    /// Whether the tool's jobs run one at a time in their session. Its streams are then jobs too.
+    pub fn is_serial(&self) -> bool {
+        self.durable.as_ref().is_some_and(|durable| durable.serial)
+    }
+
     /// Whether the tool's function is a generator, or returns an iterator.
     pub fn yields(&self) -> bool {
         self.metadata.contains_key(RETURNS_STREAM)

@@ -1,6 +1,7 @@
 //! What a call has in addition if it is an attempt of a job.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,12 @@ pub struct JobCapacity {
     pub quick_tools: BTreeMap<String, u32>,
 }
 
+/// Receives the items that one run of a job yields.
+pub trait ItemSink: std::fmt::Debug + Send + Sync {
+    /// Called with the lock of the pool, so it must not block.
+    fn push(&self, item: &worker::Progress);
+}
+
 /// One start of a job. Its timeout begins each time it gets a worker.
 #[derive(Debug)]
 pub struct JobAttempt {
@@ -56,6 +63,7 @@ pub struct JobAttempt {
     deadline: Mutex<Option<Instant>>,
     is_loss_excused: AtomicBool,
     progress: Mutex<Option<Box<worker::Progress>>>,
+    items: OnceLock<Box<dyn ItemSink>>,
     timeout_report: SetOnce<Box<worker::Result>>,
 }
 
@@ -72,6 +80,7 @@ impl JobAttempt {
             deadline: Mutex::default(),
             is_loss_excused: AtomicBool::new(false),
             progress: Mutex::default(),
+            items: OnceLock::new(),
             timeout_report: SetOnce::new(),
         }
     }
@@ -121,7 +130,15 @@ impl JobAttempt {
         self.progress.lock().as_deref().cloned()
     }
 
+    /// Pass all items to `sink`. Only the first sink counts.
+    pub fn send_items_to(&self, sink: Box<dyn ItemSink>) {
+        let _ = self.items.set(sink);
+    }
+
     pub(crate) fn set_progress(&self, mut progress: worker::Progress) {
+        if let Some(sink) = self.items.get() {
+            sink.push(&progress);
+        }
         if progress.encoded_len() <= PROGRESS_BYTES_MAX {
             // Otherwise, these bytes would keep the whole message of the worker in memory.
             progress.binary_value = progress.binary_value.to_vec().into();

@@ -62,7 +62,7 @@ pub use call::{
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
-pub use job::{JobAttempt, JobCapacity, JobTerms};
+pub use job::{ItemSink, JobAttempt, JobCapacity, JobTerms};
 pub use job_rooms::{JobRoom, Reservation};
 pub use pools::Pools;
 pub use reads::Reads;

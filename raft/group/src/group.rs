@@ -328,6 +328,18 @@ impl Group {
         self.inner.channels.get(node, address, Purpose::Calls)
     }
 
+    /// Like [`Self::channel_to`], for long streams that must not hold up calls. Each number has its own connection.
+    pub fn stream_channel_to(
+        &self,
+        node: u64,
+        address: &NodeAddress,
+        number: usize,
+    ) -> PeerChannel {
+        self.inner
+            .channels
+            .get(node, address, Purpose::Streams(number))
+    }
+
     /// Report whether this node's disk is nearly full. Unless a majority of voters has space, only commands that free
     /// space are accepted.
     pub fn set_short_of_space(&self, is_short: bool) {

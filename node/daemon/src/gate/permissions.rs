@@ -81,7 +81,7 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
     ("snakepit.cluster.v1.Cluster", Run, &["PutPool", "RemovePool"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
-    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "Turn"]),
+    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", Node, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
@@ -90,7 +90,7 @@ const METHODS: [(&str, Permission, &[&str]); 27] = [
     ]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "RetryJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
-    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs"]),
+    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "StreamJob"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),
     ("snakepit.session.v1.Sessions", Read, &[

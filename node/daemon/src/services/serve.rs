@@ -171,7 +171,7 @@ impl Node {
             Err(failure)
                 if matches!(
                     method.name,
-                    "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs"
+                    "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StreamJob"
                 ) =>
             {
                 Err(self.replica.explain_for_jobs(failure).await)

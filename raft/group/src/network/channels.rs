@@ -21,6 +21,7 @@ pub(crate) enum Purpose {
     Snapshot,
     Forward,
     Calls,
+    Streams(usize),
 }
 
 /// A channel to another node. Each call on it introduces this node.

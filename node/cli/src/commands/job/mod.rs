@@ -13,7 +13,7 @@ use serde_json::json;
 use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, Pauses};
 
 use crate::input::duration;
-use crate::output::{answers, warn_of_pauses};
+use crate::output::{answers, job_stream, warn_of_pauses};
 use crate::{Context, Error, Result, failed, note};
 
 /// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
@@ -70,6 +70,20 @@ pub(crate) enum Verb {
     Pause(pause::PauseArgs),
     /// Resume starting jobs after `job pause` or a restore
     Resume(pause::ResumeArgs),
+    /// Print the items that a job yields, one line of JSON each, until it finishes
+    ///
+    /// If the job's function runs again or items are no longer buffered, a warning goes to standard error. Scripts
+    /// should use -o json, which prints these as the events "restart" and "gap" among the items.
+    ///
+    /// Exits with 0 if the job succeeded, and with 1 if it failed or was cancelled. Interrupting this command does not
+    /// stop the job.
+    Stream {
+        #[command(flatten)]
+        job: Target,
+        /// Continue after this offset [default: from the first item]
+        #[arg(long, value_name = "OFFSET")]
+        offset: Option<String>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -127,6 +141,9 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         },
         Verb::Pause(args) => pause::pause(context, client, &args).await,
         Verb::Resume(args) => pause::resume(context, client, &args).await,
+        Verb::Stream { job, offset } => {
+            job_stream::follow(context, &job.id(), &offset.unwrap_or_default()).await
+        }
     }
 }
 

@@ -31,9 +31,9 @@ const LOOK_LIMIT_MS: u32 = 5_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
-struct JobId {
-    name: String,
-    session: String,
+pub(super) struct JobId {
+    pub(super) name: String,
+    pub(super) session: String,
 }
 
 impl TryFrom<String> for JobId {
@@ -121,7 +121,7 @@ impl Job {
         }
     }
 
-    fn with_values(job: session::Job) -> Self {
+    pub(super) fn with_values(job: session::Job) -> Self {
         let mut shown = Self::without_values(&job);
         if is_open(&job) {
             let progress = job

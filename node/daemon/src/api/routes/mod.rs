@@ -5,6 +5,7 @@ mod commits;
 mod events;
 mod jobs;
 mod sessions;
+mod streams;
 mod submits;
 mod tools;
 mod variables;
@@ -75,8 +76,8 @@ pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
         tools::list, "List the tools on all nodes."),
     Route::new(("POST", CALL, "call"), bridge("ExecuteTool"), &[KEY],
         calls::call, "Call a tool and wait for its result."),
-    Route::new(("POST", STREAM, "stream"), bridge("ExecuteStreamingTool"), &[LAST_EVENT_ID],
-        calls::stream, "Call a tool and stream the values that it yields."),
+    Route::new(("POST", STREAM, "stream"), bridge("ExecuteStreamingTool"), &[KEY, LAST_EVENT_ID],
+        streams::tool, "Call a tool and stream the values that it yields. A serial tool runs as a job, has the events of stream_job, and accepts a key."),
     Route::new(("GET", "/v1/calls", "list_calls"), cluster("ListCalls", true), &[],
         calls::list, "List the calls that are running or queued on this node."),
     Route::new(("POST", SUBMIT, "submit"), COMMIT_JOBS, &[KEY],
@@ -95,4 +96,6 @@ pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
         events::list, "Search the event log."),
     Route::new(("GET", "/v1/events/follow", "follow_events"), READ_EVENTS, &[LAST_EVENT_ID],
         events::follow, "Stream the event log."),
+    Route::new(("GET", "/v1/job/stream", "stream_job"), job("StreamJob"), &[LAST_EVENT_ID],
+        streams::job, "Stream a job's items. The event `job` has its id, `restart` voids earlier items, `gap` marks missing ones, and `end` has the finished job."),
 ]);

@@ -1,4 +1,5 @@
-//! Tells waiting requests when their job has ended. One task reads the new events for all of them, and runs only while
+//! Tells waiting requests when their job or one of its attempts has ended, and when an attempt has begun.
+//! One task reads the new events for all of them, and runs only while
 //! a request waits.
 
 use std::collections::HashMap;
@@ -114,13 +115,13 @@ impl JobEnds {
             from = 1 + stored.last().map_or(end, |event| event.position);
             for event in stored {
                 let event = events::decode(&event.bytes).map_err(invalid_data)?;
-                if let Payload::JobEnded(ended) = event.payload
-                    && let Some(sender) = self
-                        .inner
-                        .locked()
-                        .jobs
-                        .get(&(event.session_id, ended.name))
-                {
+                let name = match event.payload {
+                    Payload::JobStarted(started) => started.name,
+                    Payload::JobPostponed(postponed) => postponed.name,
+                    Payload::JobEnded(ended) => ended.name,
+                    _ => continue,
+                };
+                if let Some(sender) = self.inner.locked().jobs.get(&(event.session_id, name)) {
                     sender.send_replace(());
                 }
             }

@@ -294,8 +294,8 @@ fn the_newest_progress_is_kept_unless_it_is_too_large() {
     let (sequence, _answer, job) = bench.job(false);
     let item = |bytes| worker_proto::Progress {
         sequence,
-        value: None,
         binary_value: vec![0; bytes].into(),
+        ..Default::default()
     };
     let items = vec![item(1), item(2), item(70_000)];
     bench.update(|state, now| state.handle_progress(1, items, now));

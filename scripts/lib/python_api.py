@@ -17,7 +17,7 @@ PAGE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 # The names of `snakepit` by subject. A twin for asyncio follows its name by itself. Names with a path are
 # not exported, but methods return them.
 SUBJECTS = {
-    "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk ToolInfo",
+    "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk StreamEvent ToolInfo",
     "Sessions and variables": "Session SessionInfo Transaction Variable Registered Versions Dependency",
     "Jobs": "Job JobOptions JobStatus durable current_job CurrentJob",
     "Locks": "Optimization Lock _client._ops.locks.Lease",

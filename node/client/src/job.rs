@@ -4,6 +4,7 @@ mod id;
 mod pauses;
 mod request;
 mod status;
+mod stream;
 
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub use self::id::JobId;
 pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 pub use self::status::Job;
+/// A message in the stream of a job.
+pub use snakepit_proto::session::JobUpdate;
 /// The messages for an attempt of a job, and for the numbers of a tool's jobs.
 pub use snakepit_proto::session::{JobAttempt, ToolJobs};
 

@@ -66,7 +66,7 @@ pub use error::{ClientError, ErrorText};
 pub use export::{ImportSessionResponse, Moment, SessionExport};
 pub use history::{HistoryEntry, HistoryPage, Rollback};
 pub use indexed::Indexed;
-pub use job::{Job, JobAttempt, JobId, JobPage, JobQuery, JobRequest, Pauses, ToolJobs};
+pub use job::{Job, JobAttempt, JobId, JobPage, JobQuery, JobRequest, JobUpdate, Pauses, ToolJobs};
 pub use json::{
     any_from_json, any_to_json, argument_from_text, bytes_to_json, parse_json, type_name_of,
 };

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from snakepit._client._aio_tool_stream import AsyncToolStream
     from snakepit._client._client import Client, connect
     from snakepit._client._job import Job
+    from snakepit._client._job_reader import StreamEvent
     from snakepit._client._ops.batches import Versions
     from snakepit._client._ops.catalog import ToolInfo
     from snakepit._client._ops.jobs import JobStatus
@@ -100,6 +101,7 @@ __all__ = [
     "SessionInfo",
     "SnakepitError",
     "StreamChunk",
+    "StreamEvent",
     "Subject",
     "ToolChunk",
     "ToolError",
@@ -140,6 +142,7 @@ _NAMES = {
     "_client._aio_session": ["AsyncSession"],
     "_client._client": ["Client", "connect"],
     "_client._job": ["Job"],
+    "_client._job_reader": ["StreamEvent"],
     "_client._ops.batches": ["Versions"],
     "_client._ops.catalog": ["ToolInfo"],
     "_client._ops.jobs": ["JobStatus"],

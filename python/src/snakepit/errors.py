@@ -21,6 +21,7 @@
     │   └── Lost                             check whether it took effect; a retry gets the same error
     ├── JobCancelled                         retry the job, or give up
     ├── StillRunning (TimeoutError)          wait again; the job continues
+    ├── StreamInterrupted                    discard the items, or accept the gap; then iterate on
     ├── WrongResult                          the tool ran; use `value`, and fix its return type
     ├── DataLoss                             stop, and repair the node
     └── ToolError                            the tool raised an exception; the connection is fine
@@ -204,6 +205,17 @@ class StillRunning(SnakepitError, TimeoutError):
     """Waiting for the job timed out. The job itself continues."""
 
     default_hint = "call result again, or cancel the job"
+    default_maybe_done = True
+
+
+class StreamInterrupted(SnakepitError):
+    """The next item of a job does not continue the earlier ones. You can go on iterating afterwards.
+
+    `reason` is `restart` if the job's function is running again, which voids its earlier items, or `gap` if
+    items are no longer buffered. The job itself is not affected.
+    """
+
+    default_hint = "use the stream's events() to handle this, or the job's result()"
     default_maybe_done = True
 
 

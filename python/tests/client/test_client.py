@@ -146,7 +146,7 @@ def test_streams(client: snakepit.Client) -> None:
     with pytest.raises(snakepit.ToolError, match="ValueError: half way"):
         list(client.stream("raises"))
     with pytest.raises(errors.Invalid, match="idempotency key"):
-        client.stream("count", options=CallOptions(idempotency_key="k"))
+        list(client.stream("count", options=CallOptions(idempotency_key="k")))
 
 
 def test_retry_keeps_the_request_id(node: FakeNode, session: snakepit.Session) -> None:

@@ -327,8 +327,6 @@ def test_serial_jobs_keep_their_turn_between_attempts(client: Any, session: Any)
     assert result(client, session.submit("turn", text="b")) == 2
     assert client.call("turn", session, text="c").value == 3
     assert session.get("chat") == ["a", "b", "c"]
-    with pytest.raises(errors.Refused, match="serial"):
-        list(client.stream("serial_count", session, to=1))
 
 
 def test_a_key_makes_one_job_of_two_calls(client: Any, session: Any) -> None:

@@ -178,7 +178,7 @@ def test_other_processes_can_offer_atomic_tools(node: FakeNode) -> None:
         assert changes(link.result(link.call("change", session="s1"))) == [("x", "set", 1)]
 
 
-def test_streams_cannot_be_atomic() -> None:
+def test_only_serial_streams_can_be_atomic() -> None:
     @tool
     def count(session: Transaction) -> Iterator[int]:
         yield 1
@@ -189,7 +189,9 @@ def test_streams_cannot_be_atomic() -> None:
     for function, parameter in ((count, "session"), (chat, "ctx")):
         with pytest.raises(errors.Invalid, match=f"the tool {function.__name__} cannot have a tr") as caught:
             load(function)
-        assert caught.value.hint == f"write `{parameter}: Session`, or return a list"
+        assert (
+            caught.value.hint == f"use @durable(serial=True), write `{parameter}: Session`, or return a list"
+        )
 
 
 def test_transactions_have_the_name_of_sessions() -> None:

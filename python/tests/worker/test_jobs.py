@@ -76,6 +76,13 @@ def test_only_the_newest_progress_is_sent(link: Link, gate: Gate) -> None:
     assert sequence not in link.chunks
 
 
+def test_a_node_that_wants_items_gets_all_before_the_result(link: Link) -> None:
+    job = wire.JobAttempt(id="j@s", attempt=1, wants_items=True)
+    sequence = start(link, "count", {**NEW, "job": job}, to=2000)
+    assert link.result(sequence).metadata["items"] == "2000"
+    assert progress(link, sequence) == [{"at": number} for number in range(1, 2001)]
+
+
 @pytest.mark.parametrize("tool", ["endless", "endless_async"])
 def test_a_cancelled_generator_ends_at_its_next_item(link: Link, tool: str, tmp_path: Path) -> None:
     sequence = start(link, tool, ATTEMPT, closed=str(tmp_path / "closed"))

@@ -6,6 +6,7 @@ pub(crate) mod changes;
 pub(crate) mod columns;
 pub(crate) mod difference;
 mod errors;
+pub(crate) mod job_stream;
 pub(crate) mod local_cluster;
 mod reads;
 mod results;

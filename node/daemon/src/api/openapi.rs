@@ -151,7 +151,11 @@ fn add_operations(
     let is_durable = tool.durable.is_some();
     let ways = [
         (CALL, "call", is_durable || !tool.only_streams()),
-        (STREAM, "stream", tool.supports_streaming && !is_durable),
+        (
+            STREAM,
+            "stream",
+            tool.supports_streaming && (!is_durable || tool.is_serial()),
+        ),
         (SUBMIT, "submit", true),
     ];
     for (path, verb, _) in ways.into_iter().filter(|way| way.2) {

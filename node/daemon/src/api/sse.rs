@@ -32,6 +32,8 @@ pub(super) enum Event<T> {
     Ready(String),
     /// The end of a stream that has a result.
     End(super::value::Value),
+    /// An event with its name, id and data. If the name is `end`, it is the last one.
+    Named(&'static str, String, super::value::Value),
 }
 
 pub(super) struct Events<T> {
@@ -43,6 +45,13 @@ pub(super) struct Events<T> {
 }
 
 impl<T> Events<T> {
+    pub(super) fn of_call(events: BoxStream<'static, Result<Event<T>>>) -> Self {
+        Self {
+            has_effect: true,
+            ..Self::of_read(events, false)
+        }
+    }
+
     pub(super) fn of_read(
         events: BoxStream<'static, Result<Event<T>>>,
         is_for_event_source: bool,
@@ -110,16 +119,29 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
                 status = &mut end => Some(Err(Problem::from(status))),
                 next = events.next() => next,
             };
-            if needs_id && let Some(Ok(Event::Message(Some(id), _) | Event::Ready(id))) = &next {
-                last_id = Some(id.clone());
+            let (goes_on, id) = match &next {
+                Some(Ok(Event::Message(id, _))) => (true, id.as_ref()),
+                Some(Ok(Event::Ready(id))) => (true, Some(id)),
+                Some(Ok(Event::Named(name, id, _))) => (*name != "end", Some(id)),
+                _ => (false, None),
+            };
+            if needs_id && id.is_some() {
+                last_id = id.cloned();
             }
-            let goes_on = matches!(next, Some(Ok(Event::Message(..) | Event::Ready(_))));
             let state = goes_on.then(|| (events, end, last_id.take()));
             let event = match next {
                 Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
                 Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
                 Some(Ok(Event::End(result))) => {
                     encode(Some("end"), None, &BTreeMap::from([("result", result)]))
+                }
+                Some(Ok(Event::Named(name, id, data))) => {
+                    let id = if needs_id && !goes_on {
+                        END_ID.into()
+                    } else {
+                        id
+                    };
+                    encode(Some(name), Some(id), &data)
                 }
                 Some(Err(problem)) => {
                     let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];

@@ -1,5 +1,6 @@
 //! The other nodes: the tools and the load of their workers, and calls that run there.
 
+mod items;
 mod keys;
 pub(crate) mod known_tools;
 
@@ -43,6 +44,8 @@ struct Peer {
     address: NodeAddress,
     client: CallsClient<WholeRequests<PeerChannel>>,
     keys: KeysClient<PeerChannel>,
+    /// For the items of jobs. There are several, because a connection carries only 1,024 requests.
+    items: [CallsClient<PeerChannel>; 4],
     load: Mutex<PeerLoad>,
 }
 
@@ -172,6 +175,9 @@ impl Peers {
         let peer = Arc::new(Peer {
             address: member.address.clone(),
             keys: KeysClient::new(channel.clone()),
+            items: std::array::from_fn(|number| {
+                CallsClient::new(group.stream_channel_to(member.id, &member.address, number))
+            }),
             client: CallsClient::new(WholeRequests(channel))
                 .max_decoding_message_size(message_bytes_max)
                 .max_encoding_message_size(message_bytes_max),

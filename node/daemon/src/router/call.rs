@@ -22,7 +22,7 @@ const TOOL_BYTES_MAX: usize = 256;
 /// Keys in the metadata of a call.
 const TIMEOUT_MS: &str = "timeout_ms";
 pub(super) const POOL: &str = "pool";
-const IDEMPOTENCY_KEY: &str = "idempotency_key";
+pub(super) const IDEMPOTENCY_KEY: &str = "idempotency_key";
 
 impl Router {
     /// Accepts the call of a client. Its session, if any, must exist.

@@ -6,6 +6,7 @@
 //! | `intake`, `optional_arguments` | `Intake` | waits for its pool, and adds the arguments that the tool gets only if it declares them |
 //! | `catalog` | `Catalog` | finds the tool among those of all nodes |
 //! | `streams` | `Streams` | runs a call with many responses |
+//! | `streams::job` | `JobStreams` | follows the items of a job |
 //! | `jobs` | `DurableCalls` | turns the call of a durable tool into a job |
 //! | `idempotency` | `Idempotency` | lets a call with an idempotency key run only once |
 //! | `atomic` | `Executor` | runs the call; for an atomic tool, with `Prefetcher`, `SessionQueues` and `Committer` |
@@ -50,7 +51,7 @@ use self::journal::CallJournal;
 pub(crate) use self::journal::{send_reads, send_stream_reads, send_worker};
 use self::lost_calls::LostCalls;
 use self::placement::bindings::Bindings;
-use self::streams::Streams;
+use self::streams::{JobStreams, Streams};
 use crate::peers::Peers;
 use crate::replica::{Jobs, Replica};
 
@@ -72,6 +73,7 @@ pub struct Router {
     idempotency: Arc<Idempotency>,
     durable: Arc<DurableCalls>,
     pub(crate) streams: Arc<Streams>,
+    pub(crate) job_streams: Arc<JobStreams>,
 }
 
 impl std::fmt::Debug for Router {
@@ -174,6 +176,14 @@ impl Router {
             job_tools: job_tools.clone(),
             idempotency: idempotency.clone(),
         });
+        let job_streams = Arc::new(JobStreams {
+            replica: replica.clone(),
+            jobs: jobs.clone(),
+            peers: peers.clone(),
+            catalog: catalog.clone(),
+            dispatcher: dispatcher.clone(),
+            items: Arc::default(),
+        });
         let streams = Arc::new(Streams {
             replica: replica.clone(),
             pools: pools.clone(),
@@ -184,6 +194,7 @@ impl Router {
             dispatcher: dispatcher.clone(),
             idempotency: idempotency.clone(),
             durable: durable.clone(),
+            job_streams: job_streams.clone(),
         });
         Arc::new(Self {
             replica,
@@ -202,6 +213,7 @@ impl Router {
             idempotency,
             durable,
             streams,
+            job_streams,
         })
     }
 
@@ -209,6 +221,8 @@ impl Router {
     pub(crate) fn start(&self, stop: &CancellationToken) {
         tokio::spawn(self.cluster_pools.clone().run_pool_updates(stop.clone()));
         tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
+        let expiry = self.job_streams.items.clone().run_expiry();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(expiry));
         let lost_calls = LostCalls {
             replica: self.replica.clone(),
             peers: self.peers.clone(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::StreamExt as _;
 use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
@@ -18,12 +19,14 @@ use crate::services::{Reply, Scope};
 service! {
     impl calls_server::Calls {
         type ExecuteStreamStream = ResponseStream<ToolChunk>;
+        type ReadItemsStream = ResponseStream<ReadItemsResponse>;
     }
     always "Execute" execute(RoutedCall) -> ExecuteToolResponse = execute;
     always "ExecuteStream" execute_stream(RoutedCall) -> ResponseStream<ToolChunk> = execute_stream;
     always "Capacity" capacity(CapacityRequest) -> CapacityResponse = capacity;
     always "CallState" call_state(CallStateRequest) -> CallStateResponse = call_state;
     always "Turn" turn(TurnRequest) -> TurnResponse = turn;
+    always "ReadItems" read_items(ReadItemsRequest) -> ResponseStream<ReadItemsResponse> = read_items;
 }
 
 async fn execute(scope: Scope, request: RoutedCall) -> Reply<ExecuteToolResponse> {
@@ -76,6 +79,14 @@ async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateR
         },
     };
     Ok((0, response))
+}
+
+async fn read_items(
+    scope: Scope,
+    request: ReadItemsRequest,
+) -> Reply<ResponseStream<ReadItemsResponse>> {
+    let batches = scope.node.router.job_streams.items.read(request);
+    Ok((0, Box::pin(batches.map(Ok))))
 }
 
 async fn turn(scope: Scope, request: TurnRequest) -> Reply<TurnResponse> {

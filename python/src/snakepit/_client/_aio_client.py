@@ -188,6 +188,9 @@ class AsyncClient:
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
+        A serial tool runs as a job, which the stream follows as `Job.stream` does. Only such a stream accepts
+        an `idempotency_key`.
+
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.
         """
@@ -196,11 +199,17 @@ class AsyncClient:
             options = tools.for_user_of(_scope_of(session), typed.options)
             call = tools.stream(typed.name, typed.arguments, _id_of(session), options)
             convert = functools.partial(_typed_calls.convert_returned, tool)
-            return AsyncToolStream(self._endpoints, tools.converting(call, typed.convert), options, convert)
+            call = tools.converting(call, typed.convert)
+            return AsyncToolStream(self._endpoints, call, options, convert, convert_item=typed.convert)
         if positional:
             raise _typed_calls.positional_error(tool)
+        job_key = arguments.get("idempotency_key") if options is DEFAULT_OPTIONS else None
         options, arguments = tools.separate_options(options, arguments, stream=True)
-        return self.stream_with(tool, arguments, session, options=options)
+        options = tools.for_user_of(_scope_of(session), options)
+        call = tools.stream(tool, arguments, _id_of(session), options)
+        # Only the node knows whether the tool is serial. For other tools, this is an ordinary argument.
+        call.request.job_key = job_key if isinstance(job_key, str) else ""
+        return AsyncToolStream(self._endpoints, call, options)
 
     def stream_with(
         self,

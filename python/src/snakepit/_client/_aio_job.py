@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any, Generic, Self
 
+from snakepit._client._aio_tool_stream import AsyncToolStream
+from snakepit._client._job_reader import JobReader
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import Address, JobStatus
+from snakepit._client._ops.tools import CallOptions
 from snakepit._client._result_type import T_co
 from snakepit._client._sender import AsyncSender
 from snakepit._client._traces import short_traces
+from snakepit._running import current
+from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit.errors import WrongResult
 
 
@@ -81,6 +87,23 @@ class AsyncJob(Generic[T_co]):
             error.job_id = self.id
             raise
         return value
+
+    def stream(self, offset: str = "") -> AsyncToolStream[Any]:
+        """Iterate over the items that the job yields, in order, until it has finished.
+
+        The stream begins with the first item of the job's latest run, or after `offset`, which comes from an
+        earlier stream. Any number of readers can follow a job, and none of them affects it. Tools can't
+        stream jobs.
+        """
+        endpoints = self._checked_sender().transport
+        if current.get() is not None or not isinstance(endpoints, AsyncEndpoints):
+            raise jobs.waiting_in_tool(self.id)
+        job = JobReader(self._address.scope.metadata, endpoints.count, self.id, offset)
+        convert = self._convert
+        convert_result = None if convert is None else lambda value, **_: convert(value)
+        return AsyncToolStream(
+            endpoints, job.call(), CallOptions(timeout_s=math.inf), convert_result, job=job
+        )
 
     async def cancel(self) -> bool:
         """Cancel the job. Returns False if it has already finished.

@@ -3,14 +3,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any, Generic, Self
 
+from snakepit._client._job_reader import JobReader
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import Address, JobStatus
+from snakepit._client._ops.tools import CallOptions
 from snakepit._client._result_type import T_co
 from snakepit._client._sender import Sender
+from snakepit._client._tool_stream import ToolStream
 from snakepit._client._traces import short_traces
+from snakepit._running import current
+from snakepit._transport._endpoints import Endpoints
 from snakepit.errors import WrongResult
 
 
@@ -82,6 +88,21 @@ class Job(Generic[T_co]):
             error.job_id = self.id
             raise
         return value
+
+    def stream(self, offset: str = "") -> ToolStream[Any]:
+        """Iterate over the items that the job yields, in order, until it has finished.
+
+        The stream begins with the first item of the job's latest run, or after `offset`, which comes from an
+        earlier stream. Any number of readers can follow a job, and none of them affects it. Tools can't
+        stream jobs.
+        """
+        endpoints = self._checked_sender().transport
+        if current.get() is not None or not isinstance(endpoints, Endpoints):
+            raise jobs.waiting_in_tool(self.id)
+        job = JobReader(self._address.scope.metadata, endpoints.count, self.id, offset)
+        convert = self._convert
+        convert_result = None if convert is None else lambda value, **_: convert(value)
+        return ToolStream(endpoints, job.call(), CallOptions(timeout_s=math.inf), convert_result, job=job)
 
     def cancel(self) -> bool:
         """Cancel the job. Returns False if it has already finished.

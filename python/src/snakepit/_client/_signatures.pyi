@@ -223,6 +223,9 @@ class ClientStream(Method):
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
+        A serial tool runs as a job, which the stream follows as `Job.stream` does. Only such a stream accepts
+        an `idempotency_key`.
+
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.
         """
@@ -839,6 +842,9 @@ class AsyncClientStream(Method):
         the tool raises an exception, you receive the values it has already yielded, and then ToolError is
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
+
+        A serial tool runs as a job, which the stream follows as `Job.stream` does. Only such a stream accepts
+        an `idempotency_key`.
 
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of
         its name, values are converted to the type it yields.

@@ -5,16 +5,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any, Generic, Self
 
+from snakepit._client._job_reader import JobReader, StreamEvent
 from snakepit._client._ops.tools import CallOptions, ToolChunk, value_of
 from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.session_v1_pb2 import JobUpdate
 from snakepit._transport._endpoints import Endpoints, Stream
-from snakepit.errors import SnakepitError
+from snakepit.errors import Invalid, SnakepitError, Unavailable
 
 
 @short_traces
@@ -24,6 +27,11 @@ class ToolStream(Generic[T_co]):
     If the node fails and the pool's `journal` setting is `full`, the stream resumes on another node without
     gaps or duplicates. This may rerun an idempotent tool; if it then yields different values, the stream
     raises Lost. Use `chunks` to get sequence numbers as well.
+
+    `Job.stream` and the stream of a serial tool follow a job instead. They resume on another node with any
+    `journal`, and closing them doesn't affect the job. They end once the job's outcome is committed, and
+    raise the same errors as `Job.result`. If the job's function runs again or items are no longer buffered,
+    iteration raises StreamInterrupted; `events` reports this without an exception.
     """
 
     def __init__(
@@ -31,17 +39,36 @@ class ToolStream(Generic[T_co]):
         endpoints: Endpoints,
         call: Call[ToolChunk | None],
         options: CallOptions,
-        convert_result: Callable[[Any], Any] | None = None,
+        convert_result: Callable[..., Any] | None = None,
+        *,
+        convert_item: Callable[[Any], Any] | None = None,
+        job: JobReader | None = None,
     ) -> None:
         self._endpoints = endpoints
         self._state = ToolStreamState(
             call, endpoints.budget_s(call.method, options.timeout_s), nodes=endpoints.count
         )
         self._request_id = options.request_id
-        self._stream: Stream[pb.ToolChunk] | None = None
+        self._stream: Stream[Any] | None = None
         self._ended = False
         self._convert_result = convert_result
+        self._convert_item = convert_item
         self._returned: pb.ExecuteToolResponse | None = None
+        self._has_key = bool(options.idempotency_key)
+        # The stream of a call is a job once this has an id.
+        self._job = job or JobReader(call.method.metadata, endpoints.count)
+        # Whether `_stream` is the call of a tool, and not a request for a job.
+        self._is_call = True
+
+    @property
+    def job_id(self) -> str:
+        """The id of the job that the stream follows, or an empty string. Known from the first event on."""
+        return self._job.job_id
+
+    @property
+    def offset(self) -> str:
+        """The position after the latest value or event of a job. Pass it to `Job.stream` to resume there."""
+        return self._job.offset
 
     @property
     def call_id(self) -> str:
@@ -55,22 +82,29 @@ class ToolStream(Generic[T_co]):
 
     @property
     def result(self) -> Any:
-        """What the tool's generator returned; None until you have read the stream to its end.
+        """What the generator returned, or the job's result; None until you have read the stream to its end.
 
         In a typed call, it is converted to the `R` of ``Generator[Y, None, R]``, or WrongResult is raised.
         """
         if self._returned is None:
             return None
         value = value_of(self._returned)
-        return value if self._convert_result is None else self._convert_result(value)
+        if self._convert_result is None:
+            return value
+        return self._convert_result(value, of_job=bool(self.job_id))
 
     def chunks(self) -> Iterator[ToolChunk[T_co]]:
         """Iterate over the values with their sequence numbers and metadata."""
         while (chunk := self._next()) is not None:
             yield chunk
 
+    def events(self) -> Iterator[StreamEvent]:
+        """Iterate over the values together with a job's id, restarts and gaps."""
+        while (event := self._next_event()) is not None:
+            yield event if isinstance(event, StreamEvent) else StreamEvent("item", event.value, self.offset)
+
     def close(self) -> None:
-        """Close the stream and cancel the tool call."""
+        """Close the stream and cancel the tool call. A job continues."""
         self._ended = True
         if self._stream is not None:
             self._stream.close()
@@ -91,23 +125,58 @@ class ToolStream(Generic[T_co]):
         self.close()
 
     def _next(self) -> ToolChunk[T_co] | None:
+        while isinstance(event := self._next_event(), StreamEvent):
+            if event.kind != "job":
+                raise self._job.interruption(event.kind)
+        return event
+
+    def _next_event(self) -> ToolChunk[T_co] | StreamEvent | None:
+        job = self._job
         while not self._ended:
-            try:
-                for response in self._open():
-                    chunk = self._state.call.read(response)
-                    if chunk is not None:
-                        self._state.record(chunk)
-                        return chunk
-                    if response.HasField("result"):
-                        self._returned = response.result
+            if job.pending:
+                return self._take()
+            if job.end is not None:
                 self.close()
+                job.raise_outcome()
+                self._returned = job.end.result
+                break
+            try:
+                if (chunk := self._read()) is not None:
+                    return chunk
             except SnakepitError as error:
                 time.sleep(self._reset(error))
         return None
 
-    def _open(self) -> Stream[pb.ToolChunk]:
+    def _take(self) -> ToolChunk[T_co] | StreamEvent:
+        event = self._job.take()
+        if isinstance(event, StreamEvent):
+            return event
+        self._state.record(event)
+        return event if self._convert_item is None else replace(event, value=self._convert_item(event.value))
+
+    def _read(self) -> ToolChunk[T_co] | None:
+        """The next value of an ordinary stream. None at its end, and after an update of a job."""
+        for response in self._open():
+            if not self._is_call or response.job_update:
+                self._job.receive(JobUpdate.FromString(response.job_update) if self._is_call else response)
+                return None
+            if self._has_key:
+                hint = "make the tool serial, and upgrade all nodes"
+                raise Invalid("the node has ignored the stream's idempotency key", hint=hint, maybe_done=True)
+            if (chunk := self._state.call.read(response)) is not None:
+                self._state.record(chunk)
+                return chunk
+            if response.HasField("result"):
+                self._returned = response.result
+        if self.job_id and not self._ended:
+            raise Unavailable("the stream has ended before its job", hint="resume it from its offset")
+        self.close()
+        return None
+
+    def _open(self) -> Stream[Any]:
         if self._stream is None:
-            call = self._state.call
+            self._is_call = not self.job_id
+            call = self._state.call if self._is_call else self._job.call()
             self._stream = self._endpoints.stream(
                 call.method, call.request, timeout_s=self._state.remaining_s(), request_id=self._request_id
             )
@@ -118,7 +187,8 @@ class ToolStream(Generic[T_co]):
             self._stream.close()
         self._stream, self._request_id = None, ""
         try:
-            return self._state.delay_after(error)
+            # With a key, sending the call again finds the same job.
+            return (self._job if self.job_id or self._has_key else self._state).delay_after(error)
         except SnakepitError:
             self._ended = True
             raise

@@ -19,6 +19,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
 from snakepit._testing._arguments import check_arguments
+from snakepit._testing._job_streams import Items, JobStream
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods, _trace_context
 from snakepit._values._durations import to_ms
@@ -47,6 +48,7 @@ class Stored:
     failures: int = 0
     # When it was first found due. A serial job keeps this turn between its attempts.
     turn: int = 0
+    items: Items = field(default_factory=Items)
 
     @property
     def id(self) -> str:
@@ -115,6 +117,18 @@ class Jobs:
                     if request.node in (0, NODE_ID):
                         self._is_paused = request.paused
                     return sessions.PauseJobsResponse(all_paused=self._is_paused)
+
+    def stream(self, request: sessions.StreamJobRequest, *, is_call: bool = False) -> JobStream:
+        """The items of a job. Reading them runs what is due, as waiting does."""
+        with self._lock:
+            job = self._find(request.session_id, request.name)
+
+        def finish() -> sessions.Job:
+            self.wait(request.session_id, request.name)
+            with self._lock:
+                return self._show(job)
+
+        return JobStream(job.id, job.items, request.offset, finish, is_call=is_call)
 
     def has(self, session_id: str, name: str) -> bool:
         """Whether a job has this name, also an ended one."""
@@ -335,7 +349,11 @@ class Jobs:
                 shown.started_ms = _real_ms() + self._now_ms
                 shown.ClearField("result")
             attempt = JobAttempt(
-                id=job.id, attempt=shown.attempt, due_ms=shown.due_ms, idempotency_key=job.key
+                id=job.id,
+                attempt=shown.attempt,
+                due_ms=shown.due_ms,
+                idempotency_key=job.key,
+                wants_items=True,
             )
             try:
                 response = self._run(_request(job), shown.call_id, shown.principal, attempt)

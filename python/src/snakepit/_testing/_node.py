@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import itertools
 from typing import TYPE_CHECKING, Any, Final
@@ -15,9 +16,10 @@ from snakepit._client._ops import jobs, submits, tools
 from snakepit._client._session import Session
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
-from snakepit._proto.session_v1_pb2 import CommitRequest, GetJobRequest, Submit
+from snakepit._proto.session_v1_pb2 import CommitRequest, GetJobRequest, StreamJobRequest, Submit
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
 from snakepit._running import current
+from snakepit._testing._job_streams import JobStream
 from snakepit._testing._jobs import NODE_ID, Jobs
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
@@ -90,8 +92,8 @@ class Node:
             self.jobs.delete_all(request.session_id)
         return self._memory.answer(method, request, cause)
 
-    def _call_durable(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> pb.ExecuteToolResponse:
-        """Submit a call as a job, and wait for it."""
+    def _submit_call(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> tuple[str, bool]:
+        """Submit a call as a job. Returns its name, and whether it has existed."""
         name, session_id = submits.random_name(), request.session_id
         if key := request.metadata.get("idempotency_key"):
             name = hashlib.sha256(repr((cause.principal, key)).encode()).hexdigest()
@@ -115,7 +117,12 @@ class Node:
                 reused = errors.Invalid(message, hint="use a new key for each call")
                 reused.reason = "key_reused"
                 raise reused from None
-        job = self.jobs.answer(GetJobRequest(session_id=session_id, name=name, wait_ms=1), cause)
+        return name, is_repeat
+
+    def _call_durable(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> pb.ExecuteToolResponse:
+        """Submit a call as a job, and wait for it."""
+        name, is_repeat = self._submit_call(request, cause)
+        job = self.jobs.answer(GetJobRequest(session_id=request.session_id, name=name, wait_ms=1), cause)
         if not job.HasField("result") and (error := jobs.error_of(job)) is not None:
             raise error
         response: pb.ExecuteToolResponse = job.result
@@ -131,19 +138,40 @@ class Node:
         response.node_id = NODE_ID
         return response
 
-    def show_progress(self, invocation: Invocation, progress: Progress) -> None:
-        """Keep the newest item of a job. Raises Refused if its attempt has ended."""
-        with self._memory.lock:
-            shown = self.jobs.running(invocation.call.job, invocation.call.call_id).shown
-            shown.progress.CopyFrom(progress.value)
-            shown.binary_progress = progress.binary_value
+    def begin_run(self, invocation: Invocation) -> None:
+        """Note that the function of a job starts, perhaps not for the first time."""
+        with self._memory.lock, contextlib.suppress(errors.Refused):
+            self.jobs.running(invocation.call.job, invocation.call.call_id).items.begin_run()
 
-    def stream(self, method: Method[Q, A], request: Q) -> ChunkStream:
-        """The chunks of a streaming tool. Other streams, such as watches, are not supported."""
+    def show_progress(self, invocation: Invocation, progress: Progress) -> None:
+        """Keep an item of a job. Raises Refused if its attempt has ended."""
+        with self._memory.lock:
+            job = self.jobs.running(invocation.call.job, invocation.call.call_id)
+            job.items.add(progress)
+            job.shown.progress.CopyFrom(progress.value)
+            job.shown.binary_progress = progress.binary_value
+
+    def stream(self, method: Method[Q, A], request: Q) -> ChunkStream | JobStream:
+        """The items of a streaming tool or a job. Other streams, such as watches, are not supported."""
+        if isinstance(request, StreamJobRequest):
+            return self.jobs.stream(request)
         if not isinstance(request, pb.ExecuteToolRequest):
             self._memory.answer(method, request, pb.ChangeCause())
             raise AssertionError(method.name)
-        return self._worker.stream(request, self._accept(method, request))
+        spec = self._worker.find(request.tool_name)
+        if spec is None or not spec.durable.serial:
+            if request.with_job and "idempotency_key" in request.metadata:
+                problem = (
+                    f"tool {request.tool_name} is not serial, so its stream cannot have an idempotency key"
+                )
+                raise errors.Invalid(problem, hint="omit the key, or submit a job and stream that")
+            return self._worker.stream(request, self._accept(method, request))
+        if request.job_key:
+            request.metadata["idempotency_key"] = request.job_key
+            request.parameters_if_declared["idempotency_key"].CopyFrom(request.parameters["idempotency_key"])
+            del request.parameters["idempotency_key"]
+        name, _ = self._submit_call(request, pb.ChangeCause(principal=self._caller(method), node=NODE_ID))
+        return self.jobs.stream(StreamJobRequest(session_id=request.session_id, name=name), is_call=True)
 
     def close(self) -> None:
         """Clean up the adapter."""
@@ -240,7 +268,7 @@ class AsyncMemoryEndpoints(AsyncEndpoints):
 class _AsyncChunks:
     """`ChunkStream` in place of a stream of gRPC for asyncio."""
 
-    def __init__(self, chunks: ChunkStream) -> None:
+    def __init__(self, chunks: ChunkStream | JobStream) -> None:
         self._chunks = chunks
 
     async def read(self) -> Any:

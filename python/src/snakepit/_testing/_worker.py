@@ -64,6 +64,7 @@ class Worker:
             if job is not None:
                 invocation.call.job.CopyFrom(job)
                 self._attempt = invocation
+                self._node.begin_run(invocation)
             try:
                 result = self._commit(invocation, self._run(invocation))
                 break
@@ -85,10 +86,6 @@ class Worker:
         if not invocation.entry.supports_streaming:
             hint = "use call, or return a generator"
             raise errors.Invalid(f"tool {request.tool_name} does not stream; {hint}", hint=hint)
-        if invocation.entry.is_serial:
-            raise errors.Refused(
-                f"the serial tool {request.tool_name} cannot be a stream", hint="call or submit it"
-            )
         invocation.credits = SyncCredits(CHUNK_CREDITS_DEFAULT)
         received = self._streams[invocation.sequence] = queue.SimpleQueue()
 
@@ -104,7 +101,7 @@ class Worker:
         """Receive a chunk from the runner, in place of the connection to the node."""
         self._streams[chunk.sequence].put(chunk)
 
-    def show_progress(self, progress: Progress) -> None:
+    def send_item(self, progress: Progress, _value_bytes: int) -> None:
         """Receive an item of a job from the runner. Stops its generator if the job has ended."""
         attempt = self._attempt
         assert attempt is not None  # noqa: S101

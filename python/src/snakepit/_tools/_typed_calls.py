@@ -107,14 +107,20 @@ def prepare(
     return TypedCall(name, arguments, options, shape.reader)
 
 
-def convert_returned(function: Callable[..., Any], value: Any) -> Any:
+def convert_returned(function: Callable[..., Any], value: Any, *, of_job: bool = False) -> Any:
     """Convert what the generator of a stream has returned, or raise WrongResult."""
     while isinstance(function, Bound):
         function = function.function
+    if of_job:
+        return _convert(_name(function), functools.partial(_read_result_of_job, function), value)
     result = _results.awaited(Signature(function).result).plain
     if result.origin not in _results.STREAMS or len(result.args) < 3:
         return value
     return _convert(_name(function), functools.partial(_read_as, result.args[2]), value)
+
+
+def _read_result_of_job(function: Callable[..., Any], value: Any) -> Any:
+    return _result_reader(Signature(function), stream=False)(value)
 
 
 def _read_as(parsed: Type, value: Any) -> Any:

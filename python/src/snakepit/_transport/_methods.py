@@ -181,6 +181,9 @@ CANCEL_JOBS: Final = Method(
 PAUSE_JOBS: Final = Method(
     "PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse, service=JOBS, feature="jobs"
 )
+STREAM_JOB: Final = Method(
+    "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, service=JOBS, feature="streams of jobs"
+)
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)
 

@@ -180,11 +180,12 @@ def _check_transaction(marked: _Marked, signature: Signature) -> None:
                 f"the tool {name} has a transaction as its parameter {parameter}, which no caller can pass",
                 hint="name the parameter `session`",
             )
-    if is_atomic(function) and (marked.metadata.supports_streaming or is_stream(function)):
+    is_serial = isinstance(marked.metadata, DurableMetadata) and marked.metadata.serial
+    if is_atomic(function) and not is_serial and (marked.metadata.supports_streaming or is_stream(function)):
         raise Invalid(
             f"the tool {name} cannot have a transaction, because it is a stream: its values are sent before "
             "its changes commit",
-            hint=f"write `{own}: Session`, or return a list",
+            hint=f"use @durable(serial=True), write `{own}: Session`, or return a list",
         )
 
 

@@ -56,6 +56,7 @@ class Invocation:
         "error",
         "executor",
         "has_timed_out",
+        "item_count",
         "output",
         "rejected_arguments",
         "requested_stop",
@@ -90,6 +91,8 @@ class Invocation:
         # Its exception, until that is logged.
         self.error: BaseException | None = None
         self.has_timed_out = False
+        # How many items the generator of a job has yielded.
+        self.item_count = 0
         # Whether its error is in the arguments, so that the tool did not start.
         self.rejected_arguments = False
         self.task: asyncio.Task[None] | None = None

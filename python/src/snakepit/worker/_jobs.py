@@ -1,4 +1,4 @@
-"""What differs if a call is an attempt of a job: its generator shows progress, and its error can be final."""
+"""What differs if a call is an attempt of a job: its generator sends items, and its error can be final."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple, cast
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
-from snakepit._proto.worker_v1_pb2 import Progress
-from snakepit._values import _chunks
+from snakepit._proto.worker_v1_pb2 import Progress, Result
+from snakepit._values import _chunks, _encoding
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
 from snakepit.worker import _failure_log
@@ -21,8 +21,10 @@ from snakepit.worker._invocation import Invocation
 from snakepit.worker._outbox import Outbox
 from snakepit.worker._outcome import DEADLINE
 
-# Nodes ignore larger items.
+# Nodes show no larger item as progress.
 PROGRESS_BYTES_MAX: Final = 64 << 10
+# The key of the number of items in the metadata of a result.
+ITEM_COUNT: Final = "items"
 
 
 class Encoded(NamedTuple):
@@ -70,7 +72,10 @@ def iterator_error(value: object) -> Invalid:
 
 
 class Items:
-    """Runs the generator of a job to its end. Its result is what it returns, or else its last item."""
+    """Runs the generator of a job to its end. Its result is what it returns, or else its last item.
+
+    If an atomic generator yields only strings, their concatenation takes the place of the last one.
+    """
 
     def __init__(
         self, invocation: Invocation, outbox: Outbox, encode: Callable[[Any], tuple[WireAny, bytes | None]]
@@ -79,6 +84,11 @@ class Items:
         self._outbox = outbox
         self._encode = encode
         self._last: Encoded | None = None
+        self._sends_all = invocation.call.job.wants_items
+        entry = invocation.entry
+        # A decorator can hide that an atomic tool yields. Such jobs have always had their last item.
+        is_declared = entry.supports_streaming or (entry.results is not None and entry.results.is_stream)
+        self._texts: list[str] | None = [] if entry.is_atomic and is_declared else None
 
     def run(self, items: Iterator[Any]) -> Any:
         """Take all items. The caller closes the generator."""
@@ -87,7 +97,7 @@ class Items:
                 try:
                     item = next(items)
                 except StopIteration as end:
-                    return self._last if end.value is None else end.value
+                    return self._result() if end.value is None else end.value
                 self._show(item)
         finally:
             self._outbox.end_progress(self._invocation.sequence)
@@ -107,7 +117,16 @@ class Items:
                 self._show(item)
         finally:
             self._outbox.end_progress(self._invocation.sequence)
-        return self._last
+        return self._result()
+
+    def _result(self) -> Encoded | None:
+        results = self._invocation.entry.results
+        types = () if results is None else results.item.choices
+        # Without any item, only the annotation can tell.
+        is_text = self._texts or any(one.hint is str or one.kind == "any" for one in types)
+        if self._texts is None or not is_text:
+            return self._last
+        return Encoded(*_encoding.encode("".join(self._texts), name="result"))
 
     def _must_stop(self, items: object) -> bool:
         invocation = self._invocation
@@ -121,14 +140,32 @@ class Items:
         return invocation.stop_reason is not None
 
     def _show(self, item: Any) -> None:
+        invocation, data = self._invocation, _chunks.parts(item)[0]
         try:
-            value, payload = self._last = Encoded(*self._encode(_chunks.parts(item)[0]))
+            value, payload = self._last = Encoded(*self._encode(data))
         except Invalid as error:
             mark_final(error)
             raise
-        if len(value.value) + len(payload or b"") <= PROGRESS_BYTES_MAX:
-            sequence = self._invocation.sequence
-            self._outbox.show_progress(Progress(sequence=sequence, value=value, binary_value=payload or b""))
+        if self._texts is not None and isinstance(data, str):
+            self._texts.append(data)
+        else:
+            self._texts = None
+        invocation.item_count += 1
+        progress = Progress(sequence=invocation.sequence, value=value, binary_value=payload or b"")
+        size = len(value.value) + len(payload or b"")
+        if self._sends_all:
+            progress.number = invocation.item_count
+            self._outbox.send_item(progress, size)
+        elif size <= PROGRESS_BYTES_MAX:
+            self._outbox.show_progress(progress)
+
+
+def add_item_count(result: Result, invocation: Invocation) -> None:
+    """Say in the result of a job how many items it has had, so that their readers notice missing ones."""
+    entry = invocation.entry
+    may_yield = entry.results is not None and entry.results.is_stream
+    if invocation.call.job.wants_items and (may_yield or invocation.item_count):
+        result.metadata[ITEM_COUNT] = str(invocation.item_count)
 
 
 def mark_final(error: BaseException) -> None:

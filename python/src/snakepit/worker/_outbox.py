@@ -10,6 +10,7 @@ from contextvars import Context
 from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Chunk, FromWorker, Progress, Result, Results
+from snakepit.worker._item_queue import ItemQueue
 
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
@@ -50,6 +51,7 @@ class Outbox:
         self._progress: dict[int, Progress] = {}
         self._due_progress: deque[int] = deque()
         self._is_progress_planned = False
+        self._items = ItemQueue()
 
     def post(self, item: Result | Chunk) -> None:
         """Send a result or a chunk. Can be called from any thread."""
@@ -67,6 +69,12 @@ class Outbox:
             # If the loop has ended, the result cannot be sent.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.collect, context=self._context)
+
+    def send_item(self, item: Progress, value_bytes: int) -> None:
+        """Send an item of a job now, unless it is too large. Can be called from any thread."""
+        if value_bytes <= self._batch_bytes_max:
+            self._items.add(item, value_bytes)
+            self.wake()
 
     def show_progress(self, progress: Progress) -> None:
         """Send an item of a job soon, unless a newer one replaces it. Can be called from any thread."""
@@ -148,8 +156,13 @@ class Outbox:
             await self._has_work.wait()
             if self._control:
                 await write(self._control.popleft())
-            elif self._ready:
-                await self._write_batch(write)
+            elif self._ready or self._items.is_busy:
+                # The items of these results are in the queue by now. Those of later results may not be.
+                count = len(self._ready)
+                if self._items.is_busy:
+                    await self._write_items(write)
+                if count:
+                    await self._write_batch(write, count)
             elif self._due_progress:
                 if (progress := self._progress.pop(self._due_progress.popleft(), None)) is not None:
                     await write(FromWorker(results=Results(progress=[progress])))
@@ -162,9 +175,18 @@ class Outbox:
                 self._is_writing = False
                 self._has_work.clear()
 
-    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
+    async def _write_items(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
+        try:
+            for items in self._items.take(self._batch_bytes_max):
+                await write(FromWorker(results=Results(progress=items)))
+        finally:
+            self._items.written()
+        # A generator can keep this busy, and writing need not suspend it.
+        await asyncio.sleep(0)
+
+    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]], count: int) -> None:
         has_chunks = bool(self._unacknowledged)
-        batch = self._batch()
+        batch = self._batch(count)
         try:
             await write(FromWorker(results=batch))
         except ConnectionError:
@@ -196,7 +218,7 @@ class Outbox:
 
         Returns False if the loop must write them, because the stream broke or there are other messages.
         """
-        if self._discarded or self._unacknowledged:
+        if self._discarded or self._unacknowledged or self._items.is_busy:
             return False
         items = self._pop_posted()
         try:
@@ -237,11 +259,11 @@ class Outbox:
             pass
         return items
 
-    def _batch(self) -> Results:
+    def _batch(self, count_max: int) -> Results:
         batch = Results()
         ready = self._ready
         size = 0
-        for count in range(len(ready)):
+        for count in range(min(len(ready), count_max)):
             size += ready[0].ByteSize()
             if count and (count >= BATCH_MAX or size > self._batch_bytes_max):
                 break

@@ -353,6 +353,8 @@ class Runner:
         if chain is not None:
             self._chains.give_back(chain, invocation, result)
         invocation.sent = None
+        if invocation.job is not None:
+            _jobs.add_item_count(result, invocation)
         if invocation.output is not None:
             invocation.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:

@@ -9,7 +9,7 @@ use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPositio
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::input::{Parameters, duration, pair};
-use crate::output::{answers, print_note};
+use crate::output::{answers, job_stream, print_note};
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -82,7 +82,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         }
         return replay::run(context, replay).await;
     }
-    let (is_verbose, asks_for_stream) = (args.verbose, args.stream);
+    let (is_verbose, asks_for_stream, limit) = (args.verbose, args.stream, args.deadline);
     let shows_output = is_verbose || args.output_of_tool;
     let client = context.client()?;
     let limited = match args.deadline {
@@ -99,6 +99,17 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     };
     let mut request = request(args, tool.as_ref())?;
     request.is_limited_by_pool = !context.globals.is_timeout_given;
+    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(ToolSpec::is_serial) {
+        let id = client.submit_call(request).await.map_err(failure)?;
+        let followed = job_stream::follow(context, &id, "");
+        let Some(limit) = limit else {
+            return followed.await;
+        };
+        return tokio::time::timeout(limit, followed).await.map_err(|_| {
+            Error::unavailable(format!("the call timed out, but its job {id} continues"))
+                .hint("follow it with `snakepit job stream`")
+        })?;
+    }
     if is_stream {
         return stream::run(context, request, is_verbose).await;
     }

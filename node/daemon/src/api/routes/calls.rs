@@ -1,14 +1,12 @@
 //! Calls of tools.
 
-use std::future::ready;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use axum::Json;
-use futures_util::StreamExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolChunk};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::cluster::ListCallsRequest;
 
 use super::tools::Target;
@@ -16,17 +14,15 @@ use crate::api::Result;
 use crate::api::caller::Caller;
 use crate::api::input::Object;
 use crate::api::problem::Problem;
-use crate::api::sse::{Event, Events, parse_id};
 use crate::api::value::{Value, some};
-use crate::json::results::chunk_text;
-use crate::services::bridge::{execute_streaming_tool, execute_tool};
+use crate::services::bridge::execute_tool;
 use crate::services::cluster::list_calls;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CallQuery {
-    tool: String,
-    session: Option<String>,
+    pub(super) tool: String,
+    pub(super) session: Option<String>,
     /// Run the call only in this pool.
     #[serde(default)]
     pool: String,
@@ -37,7 +33,11 @@ pub(super) struct CallQuery {
 }
 
 impl CallQuery {
-    async fn request(&self, caller: &mut Caller, arguments: Object) -> Result<ExecuteToolRequest> {
+    pub(super) async fn request(
+        &self,
+        caller: &mut Caller,
+        arguments: Object,
+    ) -> Result<ExecuteToolRequest> {
         let target = Target {
             tool: &self.tool,
             session: self.session.as_deref().unwrap_or(""),
@@ -50,7 +50,7 @@ impl CallQuery {
         Ok(self.with_options(caller, request))
     }
 
-    fn with_options(
+    pub(super) fn with_options(
         &self,
         caller: &mut Caller,
         mut request: ExecuteToolRequest,
@@ -121,63 +121,6 @@ pub(super) async fn call(
         execute_tool::handle,
     );
     Ok(Json(response.await?.try_into()?))
-}
-
-pub(super) async fn stream(
-    mut caller: Caller,
-    query: CallQuery,
-    arguments: Object,
-) -> Result<Events<Value>> {
-    let last = caller.last_event_id(None)?;
-    let mut request = match last.as_deref().map(parse_id).transpose()? {
-        None => query.request(&mut caller, arguments).await?,
-        // The log has the arguments.
-        Some((resume_from, resume_call_id)) => {
-            let request = ExecuteToolRequest {
-                tool_name: query.tool.clone(),
-                session_id: query.session.clone().unwrap_or_default(),
-                resume_call_id,
-                resume_from,
-                ..Default::default()
-            };
-            query.with_options(&mut caller, request)
-        }
-    };
-    request.with_result = true;
-    let chunks = caller.client.call(
-        caller.user.as_ref(),
-        caller.method,
-        request,
-        execute_streaming_tool::handle,
-    );
-    let chunks = chunks
-        .await
-        .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
-    let events = chunks.filter_map(|chunk| {
-        ready(match chunk {
-            Ok(ToolChunk {
-                result: Some(returned),
-                ..
-            }) => Some(CallResult::try_from(*returned).map(|call| Event::End(call.result))),
-            Ok(chunk) => event(&chunk),
-            Err(status) => Some(Err(status.into())),
-        })
-    });
-    Ok(Events {
-        events: events.boxed(),
-        has_effect: true,
-        is_for_event_source: false,
-    })
-}
-
-/// Each value has an id, also if its stream cannot continue. Without one, a client that connects again would start the
-/// tool again.
-fn event(chunk: &ToolChunk) -> Option<Result<Event<Value>>> {
-    let call_id = some(chunk.call_id.as_str())
-        .unwrap_or("unrecorded")
-        .escape_default();
-    let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
-    Some(Value::plain(&chunk_text(chunk)?).map(|value| Event::Message(Some(id), value)))
 }
 
 #[derive(Deserialize, JsonSchema)]

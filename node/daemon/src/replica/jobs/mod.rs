@@ -10,6 +10,7 @@
 //! | `read` | reads a job from its row and its events |
 //! | `expired` | reads the jobs of expired sessions from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
+//! | `follow` | the state of a job, for the reader of its items |
 //! | `retry` | submits an ended job again |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
 
@@ -18,6 +19,7 @@ pub(crate) mod cron;
 pub(super) mod effects;
 mod ends;
 mod expired;
+mod follow;
 mod keys;
 mod read;
 mod retry;
@@ -28,6 +30,7 @@ mod wait;
 use std::sync::Arc;
 
 use self::ends::JobEnds;
+pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::read::job_state;
 pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};

@@ -8,13 +8,14 @@ use std::time::Duration;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, JobRow, Payload, Postponement};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
-use snakepit_proto::bridge::ExecuteToolRequest;
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
 use super::JobAttempts;
 use super::end::{End, loss};
+use super::items::{COUNT, RUN};
 use super::meters::record_wait;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::history::{cached_event_at, event_at};
@@ -48,8 +49,9 @@ impl JobAttempts {
 
     async fn run_tool_of(&self, attempt: &Attempt, reservation: &Reservation) -> Result<End, Stop> {
         let call = self.call_of(attempt, reservation).await;
-        let (mut call, takes_values) =
+        let (mut call, takes_values, yields) =
             call.map_err(|failure| without_arguments(self.replica.id(), failure))?;
+        let _items = self.items.begin(&call, attempt.runs, yields);
         let mut turn = None;
         if takes_values {
             if self.queues.lines.is_open_for(&call) {
@@ -73,7 +75,14 @@ impl JobAttempts {
         };
         let limit = Duration::from_millis(attempt.rules.timeout_ms);
         match self.dispatcher.run_here(whole).await {
-            Ok(response) => Ok(End::of_response(call, response).with_turn(turn, takes_values)),
+            Ok(mut response) => {
+                if response.metadata.contains_key(COUNT) {
+                    response
+                        .metadata
+                        .insert(RUN.into(), attempt.runs.to_string());
+                }
+                Ok(End::of_response(call, response).with_turn(turn, takes_values))
+            }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { maybe: false })) => {
                 let cause =
                     format!("the time limit of {limit:?} has passed before the tool could begin");
@@ -133,12 +142,12 @@ impl JobAttempts {
         self.replica.read_blocking(count).await.unwrap_or(0)
     }
 
-    /// The call of an attempt, and whether its tool can get variables with it.
+    /// The call of an attempt, whether its tool can get variables with it, and whether it is a generator.
     async fn call_of(
         &self,
         attempt: &Attempt,
         reservation: &Reservation,
-    ) -> Result<(ToolCall, bool), Failure> {
+    ) -> Result<(ToolCall, bool, bool), Failure> {
         let (row, pool) = (&attempt.job.row, &attempt.job.pool);
         if attempt.runs == 0
             && let Payload::JobStarted(started) = self.job_event(row.last_event).await?.payload
@@ -152,10 +161,11 @@ impl JobAttempts {
             let names = parameters.map(|parameter| &parameter.name);
             let declared = names.filter(|name| optional.contains_key(*name)).cloned();
             let takes_values = !provider.offer && provider.spec.is_some_and(|spec| spec.atomic);
-            (declared.collect::<Vec<_>>(), takes_values)
+            let yields = provider.spec.is_some_and(ToolSpec::yields);
+            (declared.collect::<Vec<_>>(), takes_values, yields)
         };
         let tool = self.pools.providers(&row.tool, pool, read).pop();
-        let (declared, takes_values) = tool.unwrap_or_default();
+        let (declared, takes_values, yields) = tool.unwrap_or_default();
         for (name, value) in declared
             .iter()
             .filter_map(|name| optional.remove_entry(name))
@@ -170,6 +180,7 @@ impl JobAttempts {
             attempt: row.attempts,
             due_ms: row.due_ms,
             idempotency_key: row.idempotency_key(),
+            wants_items: true,
         };
         let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let call = ToolCall {
@@ -188,7 +199,7 @@ impl JobAttempts {
             ..ToolCall::default()
         };
         let takes_values = call.atomic && takes_values;
-        Ok((call, takes_values))
+        Ok((call, takes_values, yields))
     }
 
     async fn job_event(&self, position: u64) -> Result<Event, Failure> {

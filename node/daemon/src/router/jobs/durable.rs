@@ -33,6 +33,14 @@ pub(in crate::router) struct DurableCalls {
     pub idempotency: Arc<Idempotency>,
 }
 
+/// The job of a call.
+pub(in crate::router) struct SubmittedCall {
+    pub session_id: String,
+    pub name: String,
+    /// Whether an earlier call may have submitted it.
+    may_exist: bool,
+}
+
 impl DurableCalls {
     /// Whether a call is a job. An idempotency key stays with its first call, even if the tool has become durable since, or
     /// is no longer durable.
@@ -81,41 +89,12 @@ impl DurableCalls {
     ) -> Result<ExecuteToolResponse, Failure> {
         context.check_may_wait()?;
         let _permit = self.replica.watch_permit(context)?;
-        let session_id = call.session_id().to_owned();
-        let mut submit = submit_of(std::mem::take(&mut call.request), "");
-        submit.pool.clone_from(&call.pool);
-        let lasting_name = self.lasting_name(&call, &session_id, &submit, context);
-        let lasting_name = lasting_name.await?;
-        let may_exist = lasting_name.is_some();
-        let name = lasting_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
-        if context.resumes_job {
-            // Without a job, the first attempt may have run as a plain call, so nothing may start.
-            let group = &self.replica.group;
-            group
-                .barrier(Consistency::Linearizable, context.deadline)
-                .await?;
-            if !self.has_job(&call, &session_id, &name)? {
-                return Err(Rejection::no_job(&session_id, &name).into());
-            }
-        }
-        submit.name.clone_from(&name);
-        // A caller may give its id to several calls, so only the name of the job tells which of them are the same.
+        let SubmittedCall {
+            session_id,
+            name,
+            may_exist,
+        } = self.submit_call(&mut call, context).await?;
         let request_id = start_id(&call.call_id);
-        request_id.clone_into(&mut Arc::make_mut(&mut context.origin).request_id);
-        // Wrong arguments fail in the tool, as in any other call.
-        let submits = self
-            .job_tools
-            .mark_unchecked(vec![submit], !session_id.is_empty());
-        let submits = submits.await?;
-        let session_id = match self.jobs.submit_jobs(context, &session_id, submits).await {
-            Err(Failure::Rejected(rejection))
-                if rejection.kind == RejectionKind::AlreadyExists
-                    && !call.idempotency_key.is_empty() =>
-            {
-                return Err(key_reused());
-            }
-            submitted => submitted?.1,
-        };
         // Waiting calls must not use up the permits of the requests that would let their jobs end.
         context.permit = None;
         let response = self
@@ -132,6 +111,53 @@ impl DurableCalls {
             response.recorded = matches!(is_own.await, Ok(false));
         }
         Ok(response)
+    }
+
+    /// Submits the job of a call, unless it exists. This takes the request out of the call.
+    pub(in crate::router) async fn submit_call(
+        &self,
+        call: &mut ToolCall,
+        context: &mut RequestContext,
+    ) -> Result<SubmittedCall, Failure> {
+        let session_id = call.session_id().to_owned();
+        let mut submit = submit_of(std::mem::take(&mut call.request), "");
+        submit.pool.clone_from(&call.pool);
+        let lasting_name = self.lasting_name(call, &session_id, &submit, context);
+        let lasting_name = lasting_name.await?;
+        let may_exist = lasting_name.is_some();
+        let name = lasting_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
+        if context.resumes_job {
+            // Without a job, the first attempt may have run as a plain call, so nothing may start.
+            let group = &self.replica.group;
+            group
+                .barrier(Consistency::Linearizable, context.deadline)
+                .await?;
+            if !self.has_job(call, &session_id, &name)? {
+                return Err(Rejection::no_job(&session_id, &name).into());
+            }
+        }
+        submit.name.clone_from(&name);
+        // A caller may give its id to several calls, so only the name of the job tells which of them are the same.
+        Arc::make_mut(&mut context.origin).request_id = start_id(&call.call_id);
+        // Wrong arguments fail in the tool, as in any other call.
+        let submits = self
+            .job_tools
+            .mark_unchecked(vec![submit], !session_id.is_empty());
+        let submits = submits.await?;
+        let session_id = match self.jobs.submit_jobs(context, &session_id, submits).await {
+            Err(Failure::Rejected(rejection))
+                if rejection.kind == RejectionKind::AlreadyExists
+                    && !call.idempotency_key.is_empty() =>
+            {
+                return Err(key_reused());
+            }
+            submitted => submitted?.1,
+        };
+        Ok(SubmittedCall {
+            session_id,
+            name,
+            may_exist,
+        })
     }
 
     /// The name that a call gets again if it is repeated. `None` if nothing identifies the call.
@@ -197,13 +223,18 @@ impl DurableCalls {
         }
     }
 
-    /// Refuses the stream of a serial tool. It could not wait for its turn.
+    /// `None` if the tool is not known.
+    pub(in crate::router) fn is_serial(&self, call: &ToolCall) -> Option<bool> {
+        self.job_tools.is_marked_serial(call.tool(), &call.pool)
+    }
+
+    /// Refuses the stream of a serial tool for a caller that cannot follow jobs. It would not notice a restart.
     pub(in crate::router) fn check_may_stream(&self, call: &ToolCall) -> Result<(), Failure> {
-        if self.job_tools.is_marked_serial(call.tool(), &call.pool) != Some(true) {
+        if self.is_serial(call) != Some(true) {
             return Ok(());
         }
         Err(Failure::Refused(format!(
-            "tool {} is serial, so it cannot run as a stream; hint: call it without streaming, or submit it and read its progress",
+            "tool {} is serial, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
             call.tool()
         )))
     }

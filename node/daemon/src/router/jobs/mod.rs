@@ -9,6 +9,7 @@
 //! | `start` | which jobs this node takes, and the rules of their attempts |
 //! | `known_tools` | remembers the tools of each pool across restarts |
 //! | `attempt` | runs an attempt on the workers of this node |
+//! | `items` | buffers what attempts yield, for the streams of their jobs |
 //! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
 //! | `meters` | the metrics of jobs |
 
@@ -17,6 +18,7 @@ mod attempt;
 mod durable;
 mod end;
 mod guesses;
+pub(super) mod items;
 mod known_tools;
 mod meters;
 mod start;
@@ -33,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) use self::durable::DurableCalls;
 use self::end::End;
 use self::guesses::Guesses;
+use self::items::ItemBuffers;
 use self::known_tools::KnownTools;
 pub(super) use self::tools::JobTools;
 use crate::replica::Jobs;
@@ -73,6 +76,7 @@ struct JobAttempts {
     dispatcher: Arc<Dispatcher>,
     queues: Arc<SessionQueues>,
     committer: Arc<Committer>,
+    items: Arc<ItemBuffers>,
 }
 
 impl Router {
@@ -88,6 +92,7 @@ impl Router {
                 dispatcher: self.dispatcher.clone(),
                 queues: self.queues.clone(),
                 committer: self.committer.clone(),
+                items: self.job_streams.items.clone(),
             },
             wanted_tools: Mutex::default(),
             known_tools: KnownTools::start(&self.replica.settings.node.data_dir, &self.pools, stop),

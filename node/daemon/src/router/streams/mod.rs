@@ -1,26 +1,31 @@
 //! Calls that return a stream. A stream that has started is not started again.
 
 mod chunk_log;
+mod job;
+mod offset;
 mod repetition;
 mod resume;
 
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
+use snakepit_machine::ID_BYTES_MAX;
 use snakepit_pool::{CallError, Journal, Pools, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::{Code, Status};
 
+pub(crate) use self::job::JobStreams;
 use self::repetition::Repetition;
-use super::call::{start_span, to_peer};
+use super::call::{IDEMPOTENCY_KEY, start_span, to_peer};
 use super::journal::{
     CallRecorder, LoggedOutcome, note_reads, note_worker, outcome_of_failure, outcome_of_status,
     take_stream_reads,
 };
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::messages::convert::ResponseStream;
 use crate::peers::Peers;
-use crate::replica::Replica;
+use crate::replica::{Replica, RequestContext};
 use crate::router::attempts::Dispatcher;
 use crate::router::catalog::Catalog;
 use crate::router::idempotency::Idempotency;
@@ -44,9 +49,57 @@ pub(crate) struct Streams {
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(super) idempotency: Arc<Idempotency>,
     pub(super) durable: Arc<DurableCalls>,
+    pub(super) job_streams: Arc<JobStreams>,
 }
 
 impl Streams {
+    /// Whether the stream of a caller that can follow jobs is one. Only these can have an idempotency key.
+    pub(crate) async fn is_job(&self, call: &ToolCall) -> Result<bool, Failure> {
+        let has_key = !call.idempotency_key.is_empty();
+        let mut is_serial = Some(false);
+        if call.request.resume_call_id.is_empty() {
+            self.intake.wait_for_pool_of(call).await?;
+            is_serial = self.durable.is_serial(call);
+        }
+        match is_serial {
+            Some(false) if has_key => Err(Failure::Invalid(format!(
+                "tool {} is not serial, so its stream cannot have an idempotency key; hint: omit the key, or submit a job and stream that",
+                call.tool()
+            ))),
+            known => Ok(known.unwrap_or(has_key)),
+        }
+    }
+
+    /// Submits the call of a serial tool as a job, and follows it. For `job_key`, see [`ExecuteToolRequest`].
+    ///
+    /// [`ExecuteToolRequest`]: snakepit_proto::bridge::ExecuteToolRequest
+    pub(crate) async fn stream_as_job(
+        &self,
+        mut call: ToolCall,
+        job_key: String,
+        mut context: RequestContext,
+    ) -> Result<ResponseStream<ToolChunk>, Failure> {
+        if call.idempotency_key.is_empty() && !job_key.is_empty() {
+            check_length(IDEMPOTENCY_KEY, &job_key, ID_BYTES_MAX)?;
+            call.idempotency_key = job_key;
+            let argument = call.request.parameters.remove_entry(IDEMPOTENCY_KEY);
+            call.request.parameters_if_declared.extend(argument);
+        }
+        context.check_may_wait()?;
+        let permit = self.replica.watch_permit(&context)?;
+        let job = self.durable.submit_call(&mut call, &mut context).await?;
+        let updates = self.job_streams.follow_submitted(
+            context,
+            permit,
+            (job.session_id, job.name),
+            call.deadline,
+        );
+        Ok(Box::pin(updates.map_ok(|update| ToolChunk {
+            job_update: update.encode_to_vec().into(),
+            ..ToolChunk::default()
+        })))
+    }
+
     /// Runs a streaming call and records it as its pool's journal requires, or continues a recorded stream.
     pub(crate) async fn stream(
         self: &Arc<Self>,

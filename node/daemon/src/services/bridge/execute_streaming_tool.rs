@@ -13,8 +13,14 @@ pub(crate) async fn handle(
     // The log records whether a call returns a stream.
     request.stream = true;
     let with_result = std::mem::take(&mut request.with_result);
+    let with_job = std::mem::take(&mut request.with_job);
+    let job_key = std::mem::take(&mut request.job_key);
     let router = &scope.node.router;
     let call = router.accept(&scope.context, request).await?;
+    if with_job && router.streams.is_job(&call).await? {
+        let chunks = router.streams.stream_as_job(call, job_key, scope.context);
+        return Ok((0, Box::pin(chunks).await?));
+    }
     let chunks = router.streams.stream(call).await?;
     if !with_result {
         return Ok((0, without_result(chunks)));

@@ -61,7 +61,7 @@ class CallOptions:
     - `idempotent`: allow the call to run again if its worker or node fails, even if the tool isn't marked as
       idempotent.
     - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
-      instead of running again. Not supported for streams.
+      instead of running again. Among streams, only those of serial tools accept it.
     - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
       whose identical calls with the same id share one job.
     - `correlation_id`: attached to all of the call's events and requests.
@@ -157,7 +157,7 @@ def separate_options(
     if not names:
         return options, arguments
     if stream:
-        # A stream cannot have an idempotency key.
+        # Most streams cannot have an idempotency key.
         names.discard("idempotency_key")
     if isinstance(arguments.get("metadata"), Mapping) and not _can_be_option(
         "metadata", arguments["metadata"]
@@ -225,8 +225,8 @@ def stream(
 ) -> Call[ToolChunk | None]:
     """Run a streaming tool. `read` returns None for a chunk that no tool yielded."""
     request = _request(tool, arguments, session_id, options)
-    if options.idempotency_key:
-        raise Invalid("a stream cannot have an idempotency key", hint="use `call` instead")
+    # Nodes ignore a key in `metadata` without this flag, and would reject it for most tools.
+    request.with_job = bool(options.idempotency_key) or "idempotency_key" not in request.metadata
     request.stream = request.with_result = True
     return _scope(options).call(_waiting(_methods.EXECUTE_STREAMING_TOOL, options), request, _yielded)
 

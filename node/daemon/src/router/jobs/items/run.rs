@@ -1,0 +1,138 @@
+//! The items of one run of a job's function. They are packed, because a token is much smaller than its message.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint};
+use prost_types::Any;
+use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
+use snakepit_proto::session::JobItem;
+use snakepit_proto::worker::Progress;
+
+/// Maximum size of an item. Readers get a gap in place of a larger one.
+const ITEM_BYTES_MAX: usize = 1 << 20;
+const PAGE_BYTES: usize = 4 << 10;
+/// A batch ends with the item that reaches one of these limits.
+const BATCH_ITEMS: usize = 128;
+const BATCH_BYTES: usize = 16 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Run {
+    /// Its number within its attempt.
+    pub number: u32,
+    /// The number of the next item.
+    pub next: u64,
+    /// Whether its worker is older, and sends only some items, without numbers.
+    pub is_sampled: bool,
+    /// The memory of its pages.
+    pub bytes: usize,
+    pub is_finished: bool,
+    pages: VecDeque<Page>,
+}
+
+/// Consecutive items of one type. Each is its value and its binary value, after their lengths.
+#[derive(Debug)]
+struct Page {
+    first: u64,
+    end: u64,
+    type_url: String,
+    data: Vec<u8>,
+}
+
+impl Page {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.type_url.len() + self.data.capacity()
+    }
+}
+
+fn take_part<'a>(data: &mut &'a [u8]) -> &'a [u8] {
+    let length = decode_varint(data).unwrap_or_default() as usize;
+    data.split_off(..length).unwrap_or_default()
+}
+
+impl Run {
+    pub(super) fn new(number: u32) -> Self {
+        Self {
+            number,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn push(&mut self, item: &Progress) {
+        self.is_sampled |= item.number == 0;
+        let Some(value) = item.value.as_ref().filter(|_| item.number > self.next) else {
+            return;
+        };
+        self.next = item.number;
+        let size = value.value.len() + item.binary_value.len();
+        if size + value.type_url.len() > ITEM_BYTES_MAX {
+            return;
+        }
+        let first = item.number - 1;
+        let fits = |page: &Page| {
+            page.end == first
+                && page.type_url == value.type_url
+                && page.data.len() + size + 8 <= PAGE_BYTES
+        };
+        let fits = self.pages.back().is_some_and(fits);
+        let last = fits.then(|| self.pages.pop_back()).flatten();
+        self.bytes -= last.as_ref().map_or(0, Page::bytes);
+        let mut page = last.unwrap_or_else(|| Page {
+            first,
+            end: first,
+            type_url: value.type_url.clone(),
+            data: Vec::with_capacity(size + 8),
+        });
+        for part in [&value.value[..], &item.binary_value[..]] {
+            encode_varint(part.len() as u64, &mut page.data);
+            page.data.extend_from_slice(part);
+        }
+        page.end = item.number;
+        self.bytes += page.bytes();
+        self.pages.push_back(page);
+    }
+
+    /// Drops the oldest items.
+    pub(super) fn drop_page(&mut self) {
+        self.bytes -= self.pages.pop_front().map_or(0, |page| page.bytes());
+    }
+
+    /// The next consecutive items for a reader.
+    pub(super) fn read(&self, request: &ReadItemsRequest) -> ReadItemsResponse {
+        let from = match request.run == self.number {
+            true => request.from,
+            false => 0,
+        };
+        let start = self.pages.partition_point(|page| page.end <= from);
+        let first = self.pages.get(start).map_or(self.next, |page| page.first);
+        let first = first.max(from);
+        let (mut items, mut bytes, mut next) = (Vec::new(), 0, first);
+        'pages: for page in self.pages.range(start..) {
+            let mut data = &page.data[..];
+            for number in page.first..page.end {
+                if number > next || items.len() >= BATCH_ITEMS || bytes >= BATCH_BYTES {
+                    break 'pages;
+                }
+                let (value, binary) = (take_part(&mut data), take_part(&mut data));
+                if number == next {
+                    (next, bytes) = (next + 1, bytes + value.len() + binary.len());
+                    items.push(JobItem {
+                        value: Some(Any {
+                            type_url: page.type_url.clone(),
+                            value: value.to_vec(),
+                        }),
+                        binary_value: Bytes::copy_from_slice(binary),
+                        ..JobItem::default()
+                    });
+                }
+            }
+        }
+        ReadItemsResponse {
+            run: self.number,
+            first,
+            items,
+            more: next < self.next,
+            is_tracked: !self.is_sampled,
+        }
+    }
+}

@@ -1,0 +1,88 @@
+use futures_util::{FutureExt as _, StreamExt as _};
+use prost_types::Any;
+
+use super::*;
+
+fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> OpenRun {
+    let call = ToolCall {
+        call_id: id.into(),
+        ..ToolCall::default()
+    };
+    buffers.begin(&call, run, true)
+}
+
+fn push(run: &OpenRun, number: u64, text: &str) {
+    run.sink.push(&Progress {
+        number,
+        value: Some(Any {
+            type_url: "string".into(),
+            value: text.into(),
+        }),
+        ..Progress::default()
+    });
+}
+
+/// Returns the batches that are ready: their run, their first number, and their joined items.
+fn reader(buffers: &Arc<ItemBuffers>, id: &str) -> impl FnMut() -> Vec<(u32, u64, String)> + use<> {
+    let request = ReadItemsRequest {
+        call_id: id.into(),
+        ..ReadItemsRequest::default()
+    };
+    let mut batches = buffers.read(request).boxed();
+    move || {
+        let ready = std::iter::from_fn(|| batches.next().now_or_never().flatten());
+        let shown = ready.map(|batch| {
+            let values = batch.items.into_iter().filter_map(|item| item.value);
+            let text = String::from_utf8(values.flat_map(|any| any.value).collect());
+            (batch.run, batch.first, text.unwrap())
+        });
+        shown.collect()
+    }
+}
+
+#[test]
+fn a_reader_sees_missing_numbers_and_new_runs() {
+    let buffers = Arc::<ItemBuffers>::default();
+    let mut read = reader(&buffers, "a");
+    assert_eq!(read(), [(0, 0, String::new())]);
+    let first = begin(&buffers, "a", 0);
+    for (number, text) in [(1, "a"), (2, "b"), (2, "x"), (4, "d")] {
+        push(&first, number, text);
+    }
+    assert_eq!(read(), [(0, 0, "ab".into()), (0, 3, "d".into())]);
+    push(&first, 5, &"x".repeat(2 << 20));
+    assert_eq!(read(), [(0, 5, String::new())]);
+    let second = begin(&buffers, "a", 1);
+    push(&first, 6, "stale");
+    push(&second, 1, "new");
+    assert_eq!(read(), [(1, 0, "new".into())]);
+    drop(read);
+    assert!(buffers.0.locked().readers.is_empty());
+}
+
+#[test]
+fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
+    let buffers = Arc::<ItemBuffers>::default();
+    push(&begin(&buffers, "small", 0), 1, "kept");
+    let text = "x".repeat(512 << 10);
+    let large = (0..10).map(|id| begin(&buffers, &id.to_string(), 0));
+    for run in &large.collect::<Vec<_>>() {
+        (1..=10).for_each(|number| push(run, number, &text));
+        assert!(buffers.0.locked().runs[&run.sink.id].bytes <= RUN_BYTES_MAX);
+    }
+    assert!(buffers.0.locked().bytes <= NODE_BYTES_MAX);
+    assert_eq!(reader(&buffers, "small")(), [(0, 0, "kept".into())]);
+    let numbers = Vec::from_iter(reader(&buffers, "0")().into_iter().map(|batch| batch.1));
+    assert!(numbers[0] > 0 && numbers == Vec::from_iter(numbers[0]..10));
+}
+
+#[test]
+fn items_expire_after_their_run() {
+    let buffers = Arc::<ItemBuffers>::default();
+    push(&begin(&buffers, "old", 0), 1, "gone");
+    let running = begin(&buffers, "running", 0);
+    push(&running, 1, "kept");
+    buffers.0.locked().expire(Instant::now() + KEEP);
+    assert_eq!(reader(&buffers, "old")(), [(0, 0, String::new())]);
+    assert_eq!(reader(&buffers, "running")(), [(0, 0, "kept".into())]);
+}

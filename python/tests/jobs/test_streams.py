@@ -1,0 +1,239 @@
+"""The streams of jobs: in memory, on one node in all APIs, and while nodes fail."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
+from tests.api.client import Api
+from tests.jobs import chat_tools
+from tests.jobs.nodes import NODE_TIMEOUT, Nodes, running
+from tests.support import surfaces
+from tests.support.mcp_node import Mcp, snakepit
+from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.waiting import WAIT_S, Gate
+
+
+@pytest.fixture(scope="module")
+def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    key = str(tmp_path_factory.mktemp("streams") / "node.key")
+    snakepit("cluster", "keygen", key)
+    with local_cluster(adapter=chat_tools, workers=2, environment={"SNAKEPIT_NODE__KEY": key}) as local:
+        yield local
+
+
+NODE, ASYNC_NODE = (pytest.param(name, marks=needs_nodes) for name in ("node", "async node"))
+on_a_node = pytest.mark.parametrize("client", [NODE], indirect=True)
+
+
+@pytest.fixture(params=["memory", "async memory", NODE, ASYNC_NODE])
+def client(request: pytest.FixtureRequest) -> Iterator[Any]:
+    surface = "async" if request.param.startswith("async") else "sync"
+    if request.param.endswith("node"):
+        yield from surfaces.connect(surface, request.getfixturevalue("local").endpoints)
+    else:
+        yield from surfaces.connect(surface, chat_tools, through=testing)
+
+
+@pytest.fixture
+def session(client: Any) -> Any:
+    return client.create_session(f"s-{uuid.uuid4().hex[:8]}")
+
+
+def shown(events: Any) -> list[Any]:
+    return [event.value if event.kind == "item" else event.kind for event in events]
+
+
+def first_token(stream: Any) -> Iterator[StreamEvent]:
+    """Read a turn up to where its model waits."""
+    events = iter(stream.events())
+    assert shown([next(events), next(events)]) == ["job", "1 "]
+    return events
+
+
+def test_a_turn_streams_to_several_readers_and_commits_once(client: Any, session: Any, gate: Gate) -> None:
+    sent = client.stream("answer", session, text=gate.path, idempotency_key="k")
+    first_token(sent)
+    sent.close()
+    job, options = client.job(sent.job_id), CallOptions(idempotency_key="k")
+    again = client.stream("answer", session, options=options, text=gate.path)
+    events = first_token(again)
+    assert (again.job_id, job.status().progress, session.get("chat", [])) == (job.id, "1 ", [])
+    gate.open()
+    assert (shown(events), again.result, len(session.get("chat"))) == (["messages"], "1 messages", 2)
+    assert list(job.stream(sent.offset)) == ["messages"]
+    assert list(job.stream()) == ["1 ", "messages"]
+    assert list(job.stream(again.offset)) == []
+    assert client.call("answer", session, text="next").value == "3 messages"
+
+
+def test_editing_the_chat_restarts_the_answer(client: Any, session: Any, gate: Gate) -> None:
+    job = session.submit("answer", text=gate.path)
+    plain, stream = job.stream(), job.stream()
+    events, _ = first_token(stream), next(plain)
+    offset = stream.offset
+    session.append("chat", {"role": "user", "content": "edit"})
+    gate.open()
+    assert [step for step in shown(events) if step != "messages"] == ["restart", "2 "]
+    assert (stream.result, job.status().attempt, len(session.get("chat"))) == ("2 messages", 1, 3)
+    assert shown(job.stream(offset).events()) == ["job", "restart", "2 ", "messages"]
+    with pytest.raises(errors.StreamInterrupted) as caught:
+        list(plain)
+    assert (caught.value.reason, caught.value.job_id, list(plain)) == ("restart", job.id, ["2 ", "messages"])
+
+
+def test_a_stream_ends_with_the_outcome_of_its_job(client: Any, session: Any) -> None:
+    job = session.submit("spell", text="ab", failures=2)
+    with pytest.raises(errors.ToolError, match="the model is down"):
+        job.result(WAIT_S)
+    stream = job.stream()
+    assert (next(stream), next(stream)) == ("a", "b")
+    with pytest.raises(errors.ToolError, match="the model is down"):
+        next(stream)
+    session.submit("spell", job_name=job.name, replace_job=True, text="c")
+    assert shown(job.stream(stream.offset).events()) == ["job", "restart", "c"]
+    later = session.submit("spell", text="d", delay_s=3600)
+    later.cancel()
+    with pytest.raises(errors.JobCancelled):
+        list(later.stream())
+    with pytest.raises(errors.NotFound):
+        list(session.job("unknown").stream())
+    assert session.get("spelled") == ["c"]
+
+
+def test_only_the_strings_of_atomic_generators_are_joined(client: Any, session: Any) -> None:
+    for tool, arguments, items, result in (
+        (chat_tools.spell, {"text": "abc"}, ["a", "b", "c"], "abc"),
+        ("spell", {"text": ""}, [], ""),
+        ("mixed", {}, ["a", 1, "b"], "b"),
+        ("plain_spell", {"text": "abc"}, ["a", "b", "c"], "c"),
+    ):
+        stream = client.stream(tool, session, **arguments)
+        assert (list(stream), stream.result) == (items, result)
+    stream = session.submit("single").stream()
+    assert (list(stream), stream.result) == ([], 1)
+    with pytest.raises(errors.Invalid, match="not serial"):
+        list(client.stream("numbers", options=CallOptions(idempotency_key="k"), to=1))
+
+
+@on_a_node
+def test_a_slow_reader_holds_up_nothing_and_is_told_of_gaps(session: Any) -> None:
+    job = session.submit("blocks", sizes=[500_000] * 30 + [2 << 20, 1], delay_s=0.1)
+    events = job.stream().events()
+    assert next(events).kind == "job"
+    assert job.result(WAIT_S) == bytes(1)
+    assert [step if step == "gap" else len(step) for step in shown(events)][-3:] == [500_000, "gap", 1]
+    assert shown(job.stream().events())[:2] == ["job", "gap"]
+    assert list(session.submit("numbers", to=5000).stream()) == list(range(5000))
+    with pytest.raises(errors.Invalid, match="not an offset"):
+        list(job.stream("nonsense"))
+
+
+@on_a_node
+def test_a_killed_worker_restarts_the_answer(client: Any, session: Any, gate: Gate) -> None:
+    events = first_token(client.stream("answer", session, text=gate.path))
+    for pid in filter(None, (worker.pid for worker in client.workers())):
+        os.kill(pid, signal.SIGKILL)
+    assert shown([next(events), next(events)]) == ["restart", "1 "]
+    gate.open()
+    assert (shown(events), len(session["chat"])) == (["messages"], 2)
+
+
+@on_a_node
+def test_an_erasure_ends_the_stream(client: Any, gate: Gate) -> None:
+    session = client.create_session("sealed:chat", subject="ann")
+    done = session.submit("spell", text="ab")
+    assert list(done.stream()) == ["a", "b"]
+    events = first_token(client.stream("answer", session, text=gate.path))
+    client.erase_subject("ann")
+    gate.open()
+    for stream in (events, done.stream()):
+        with pytest.raises(errors.Refused):
+            next(stream)
+
+
+@on_a_node
+def test_server_sent_events(local: LocalCluster, session: Any, gate: Gate) -> None:
+    api, body = Api.of(local), {"text": gate.path}
+    owner = api.as_user(local, "owner")
+    send = owner.at(session=session.id).having(idempotency_key="k")
+    with send.follow("POST stream/answer", body) as events:
+        job, token = next(events), next(events)
+    assert (job.event, token.event, token.data) == ("job", "message", "1 ")
+    assert api.as_user(local, "other").problem(403, "GET job/stream", **job.data)["kind"] == "denied"
+    leaver = api.as_user(local, "leaver", "--role", "auditor")
+    with leaver.follow("GET job/stream", **job.data, offset=token.id) as events:
+        snakepit("user", "rm", "leaver", "--endpoints", local.endpoints[0])
+        assert [event.event for event in events][-1] == "problem"
+    gate.open()
+    with send.follow("POST stream/answer", body) as events:
+        assert [event.data for event in events][:3] == [job.data, "1 ", "messages"]
+    source = owner.at(**job.data, event_source="true")
+    for resumed, line in ((send, "POST stream/answer"), (source, "GET job/stream")):
+        with resumed.having(last_event_id=token.id).follow(line) as events:
+            _, rest, end = events
+        assert (rest.data, end.event, end.data["result"]) == ("messages", "end", "1 messages")
+    assert source.having(last_event_id=end.id).send("GET job/stream").status == 204
+    with api.follow("POST stream/spell", {"text": "", "failures": 2}, session=session.id) as events:
+        _, end = events
+    assert (end.event, end.data["state"], end.data["error"]["kind"]) == ("end", "failed", "tool")
+    send.problem(400, "POST stream/numbers", {"to": 1})
+    assert {"/v1/job/stream", "/v1/stream/answer"} <= api("GET openapi.json")["paths"].keys()
+
+
+@on_a_node
+def test_the_command_line_and_mcp(local: LocalCluster, session: Any) -> None:
+    node = ("--endpoints", local.endpoints[0])
+    call = ("call", "spell", "text=ab", "-s", session.id, "--idempotency-key", "k", *node)
+    assert snakepit(*call).split() == ['"a"', '"b"']
+    job, first, _, end = map(json.loads, snakepit(*call, "-o", "json").splitlines())
+    assert (first["value"], end["result"], session["spelled"]) == ("a", "ab", ["ab"])
+    assert snakepit("job", "stream", job["id"], "--offset", first["offset"], *node).split() == ['"b"']
+    assert Mcp(local.mcp_urls[0]).value("spell", session_id=session.id, text="cd") == {"result": "cd"}
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[Nodes]:
+    with running(3, chat_tools, 1, {NODE_TIMEOUT: "3000"}) as nodes:
+        yield nodes
+
+
+@needs_nodes
+@pytest.mark.parametrize("fault", ["freeze", "kill"])
+def test_a_stream_survives_the_node_of_its_job(nodes: Nodes, gate: Gate, fault: str) -> None:
+    lost, endpoints = nodes.cluster.leader() % 3 + 1, nodes.cluster.endpoints
+    nodes.run_jobs_only_on(lost)
+    session = nodes.client.create_session(fault)
+    with nodes.connect_without(lost) as other, connect([endpoints[lost - 1], *endpoints]) as own:
+        done = other.job(session.submit("spell", text="abc").id).stream()
+        assert next(done) == "a"
+        middle = done.offset
+        assert list(other.job(done.job_id).stream(middle)) == list(done) == ["b", "c"]
+        sent = other.stream("answer", session.id, text=gate.path)
+        readers = [first_token(sent)]
+        if fault == "kill":
+            readers.append(first_token(own.job(sent.job_id).stream()))
+        other.resume_jobs()
+        with nodes.frozen(lost) if fault == "freeze" else contextlib.nullcontext():
+            if fault == "kill":
+                nodes.cluster.kill(lost)
+            for events in readers:
+                assert shown([next(events), next(events)]) == ["restart", "1 "]
+            gate.open()
+            for events in readers:
+                assert shown(events)[-1] == "messages"
+            assert (sent.result, len(other.session(fault)["chat"])) == ("1 messages", 2)
+            if fault == "kill":
+                # A reader that has all items does not need the node.
+                assert shown(other.job(done.job_id).stream(done.offset).events()) == ["job"]
+                late = other.job(done.job_id).stream(middle)
+                assert (shown(late.events()), late.result) == (["job", "gap"], "abc")
+                nodes.start(lost)

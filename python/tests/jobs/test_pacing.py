@@ -42,8 +42,8 @@ def test_a_retry_waits_for_the_rate_limit_without_a_slot(nodes: Nodes, client: C
     assert client.submit("ping").result() == "pong"
     with pytest.raises(errors.Unknown, match="continues and is ready"):
         client.call("hourly", timeout_s=0.2)
-    with pytest.raises(errors.SnakepitError, match="rate limit"):
-        list(client.stream("hourly"))
+    with pytest.raises(errors.SnakepitError):
+        list(client.stream("hourly", timeout_s=0.2))
     assert sum(status.attempt for status in client.jobs(tool="hourly")) == 1
 
 

@@ -84,7 +84,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ]),
     ("snakepit.cluster.v1.Cluster", Audit, &["GetReleases"]),
     ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
-    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "Turn"]),
+    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
     ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
     ("snakepit.peer.v1.Forward", Node, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
     ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
@@ -94,7 +94,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("snakepit.peer.v1.Releases", Node, &["Plan", "Progress"]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PutStep", "RetryJob", "StopJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
-    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "WatchWithJobs"]),
+    ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "StreamJob", "WatchWithJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),
     ("snakepit.session.v1.Sessions", Observe, &["ListSubjects"]),
     ("snakepit.session.v1.Sessions", Read, &[

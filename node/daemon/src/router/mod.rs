@@ -6,6 +6,7 @@
 //! | `intake`, `optional_arguments` | `Intake` | waits for its pool, and adds the arguments that the tool gets only if it declares them |
 //! | `catalog` | `Catalog` | finds the tool among those of all nodes |
 //! | `streams` | `Streams` | runs a call with many responses |
+//! | `streams::job` | `JobStreams` | follows the items of a job |
 //! | `jobs` | `DurableCalls` | turns the call of a durable tool into a job |
 //! | `idempotency` | `Idempotency` | lets a call with an idempotency key run only once |
 //! | `atomic` | `Executor` | runs the call; for an atomic tool, with `Prefetcher`, `SessionQueues` and `Committer` |
@@ -51,7 +52,7 @@ use self::journal::CallJournal;
 pub(crate) use self::journal::{send_reads, send_stream_reads, send_worker};
 use self::lost_calls::LostCalls;
 use self::placement::bindings::Bindings;
-use self::streams::Streams;
+use self::streams::{JobStreams, Streams};
 use crate::peers::Peers;
 use crate::releases::{NodeReleases, Rollouts};
 use crate::replica::{Jobs, Replica};
@@ -75,6 +76,7 @@ pub struct Router {
     idempotency: Arc<Idempotency>,
     durable: Arc<DurableCalls>,
     pub(crate) streams: Arc<Streams>,
+    pub(crate) job_streams: Arc<JobStreams>,
 }
 
 impl std::fmt::Debug for Router {
@@ -184,6 +186,14 @@ impl Router {
             job_tools: job_tools.clone(),
             idempotency: idempotency.clone(),
         });
+        let job_streams = Arc::new(JobStreams {
+            replica: replica.clone(),
+            jobs: jobs.clone(),
+            peers: peers.clone(),
+            catalog: catalog.clone(),
+            dispatcher: dispatcher.clone(),
+            items: Arc::default(),
+        });
         let streams = Arc::new(Streams {
             replica: replica.clone(),
             pools: pools.clone(),
@@ -194,6 +204,7 @@ impl Router {
             dispatcher: dispatcher.clone(),
             idempotency: idempotency.clone(),
             durable: durable.clone(),
+            job_streams: job_streams.clone(),
         });
         Arc::new(Self {
             replica,
@@ -213,6 +224,7 @@ impl Router {
             idempotency,
             durable,
             streams,
+            job_streams,
         })
     }
 
@@ -226,6 +238,8 @@ impl Router {
         tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
         let starvation = starvation::watch(self.replica.clone(), self.cluster_pools.pools.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(starvation));
+        let expiry = self.job_streams.items.clone().run_expiry();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(expiry));
         let lost_calls = LostCalls {
             replica: self.replica.clone(),
             peers: self.peers.clone(),

@@ -206,6 +206,9 @@ PUT_STEP: Final = Method(
     repeatable=True,
     feature="steps",
 )
+STREAM_JOB: Final = Method(
+    "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, service=JOBS, feature="streams of jobs"
+)
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)
 

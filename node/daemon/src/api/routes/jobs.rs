@@ -33,9 +33,9 @@ const LOOK_LIMIT_MS: u32 = 5_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
-struct JobId {
-    name: String,
-    session: String,
+pub(super) struct JobId {
+    pub(super) name: String,
+    pub(super) session: String,
 }
 
 impl TryFrom<String> for JobId {

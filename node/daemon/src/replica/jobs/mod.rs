@@ -11,6 +11,7 @@
 //! | `past` | rebuilds the row that a job had after one of its events |
 //! | `expired` | reads the jobs of expired sessions from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
+//! | `follow` | the state of a job, for the reader of its items |
 //! | `retry` | submits an ended job again |
 //! | `steps` | stores and reads the results of steps |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
@@ -20,6 +21,7 @@ pub(crate) mod cron;
 pub(super) mod effects;
 mod ends;
 mod expired;
+mod follow;
 mod keys;
 mod past;
 mod read;
@@ -32,6 +34,7 @@ mod wait;
 use std::sync::Arc;
 
 use self::ends::JobEnds;
+pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::keys::hash as lasting_hash;
 pub(crate) use self::past::job_after;
 pub(crate) use self::read::{explained_job, job_state};

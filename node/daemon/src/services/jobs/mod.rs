@@ -9,6 +9,7 @@ pub(super) mod reasons;
 pub(crate) mod retry;
 mod watch;
 mod steps;
+pub(crate) mod stream;
 
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
@@ -19,6 +20,7 @@ use crate::services::serve::service;
 service! {
     impl jobs_server::Jobs {
         type WatchWithJobsStream = ResponseStream<WatchUpdate>;
+        type StreamJobStream = ResponseStream<JobUpdate>;
     }
     "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = commit::handle;
     "GetJob" get_job(GetJobRequest) -> Job = get::handle;
@@ -30,4 +32,5 @@ service! {
     "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = watch::handle;
     "GetStep" get_step(GetStepRequest) -> GetStepResponse = steps::get;
     "PutStep" put_step(PutStepRequest) -> PutStepResponse = steps::put;
+    "StreamJob" stream_job(StreamJobRequest) -> ResponseStream<JobUpdate> = stream::handle;
 }

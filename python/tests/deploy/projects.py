@@ -77,7 +77,10 @@ class Deployer:
         for index, name in [("mine", "shared"), ("mine", "private"), ("theirs", "shared")]:
             write_wheel(folder / index, name)
         (folder / "holds").mkdir()
-        self.node_environment = self._index("theirs") | {"HOLDS": str(folder / "holds"), "SNAKEPIT_PYTHON": sys.executable}
+        self.node_environment = self._index("theirs") | {
+            "HOLDS": str(folder / "holds"),
+            "SNAKEPIT_PYTHON": sys.executable,
+        }
 
     def _index(self, name: str) -> dict[str, str]:
         return {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release, ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow, ChunkRow,
+    Answer, BackupRow, ChunkRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release,
+    ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.

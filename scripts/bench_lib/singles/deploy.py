@@ -25,7 +25,10 @@ def main(parser: argparse.ArgumentParser) -> None:
     options = parser.parse_args()
     binary = str(Path(options.binary).resolve())
     times: dict[str, list[float]] = {"deploy": [], "release rollback": []}
-    with tempfile.TemporaryDirectory() as parent, LocalCluster(3, binary=binary, environment={"SNAKEPIT_PYTHON": sys.executable}) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as parent,
+        LocalCluster(3, binary=binary, environment={"SNAKEPIT_PYTHON": sys.executable}) as cluster,
+    ):
         folder = Path(parent, "chat")
         subprocess.run([binary, "init", folder], check=True, capture_output=True)
 

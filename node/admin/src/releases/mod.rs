@@ -59,7 +59,8 @@ pub fn read_project(dir: &Path) -> Result<Project> {
         .hint("remove it, or name a directory of the project"));
     }
     let secrets = project.settings.get("env_file").and_then(Json::as_str);
-    if let Some(Ok(secrets)) = secrets.map(|path| dir.join(expand_home(path.into())).canonicalize()) {
+    if let Some(Ok(secrets)) = secrets.map(|path| dir.join(expand_home(path.into())).canonicalize())
+    {
         let files = snakepit_release::list(dir)?.files;
         let is_it = |name: &String| dir.join(name).canonicalize().is_ok_and(|it| it == secrets);
         if let Some((name, _)) = files.iter().find(|(name, _)| is_it(name)) {

@@ -104,7 +104,9 @@ impl<'a> Rollout<'a> {
                 return Ok(());
             }
             // Its workers may have read secrets that have been corrected since.
-            self.client.cancel_rollout(&self.pool, &candidate.rollout).await?;
+            self.client
+                .cancel_rollout(&self.pool, &candidate.rollout)
+                .await?;
         }
         if let Some(current) = releases.current {
             let mut pools = self.client.list_pools().await?.value.into_iter();

@@ -82,7 +82,7 @@ impl Installer {
             settings,
             |this, release, mut settings, stage| async move {
                 this.confirm(&settings.name, &release).await;
-let result = async {
+                let result = async {
                     let installed = this.install(&release, &settings).await?;
                     point_at(&mut settings, &release, &installed);
                     *stage.locked() = Stage::Starting { ready: 0 };
@@ -110,7 +110,7 @@ let result = async {
             release,
             settings.clone(),
             |this, release, settings, stage| async move {
-this.confirm(&settings.name, &release).await;
+                this.confirm(&settings.name, &release).await;
                 loop {
                     match this.install(&release, &settings).await {
                         Ok(it) => return this.finish(&release, &stage, Stage::Installed(it, None)),
@@ -163,8 +163,12 @@ this.confirm(&settings.name, &release).await;
         };
         self.replica.barrier(&context).await.is_ok()
             && self.replica.state.rows().releases().is_ok_and(|row| {
-                let live = row.pools.get(pool).into_iter().flat_map(|it| [&it.current, &it.candidate]);
-live.flatten().any(|it| it.rollout == release.rollout)
+                let live = row
+                    .pools
+                    .get(pool)
+                    .into_iter()
+                    .flat_map(|it| [&it.current, &it.candidate]);
+                live.flatten().any(|it| it.rollout == release.rollout)
             })
     }
 

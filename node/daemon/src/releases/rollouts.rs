@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use snakepit_machine::{Body, EndRollout, Principal, Release, ReleasesRow, RolloutOutcome, RowsExt as _, json};
+use snakepit_machine::{
+    Body, EndRollout, Principal, Release, ReleasesRow, RolloutOutcome, RowsExt as _, json,
+};
 use snakepit_pool::PoolSettings;
 use snakepit_proto::cluster::RolloutProgress;
 use snakepit_raft::Role;
@@ -60,7 +62,10 @@ impl Rollouts {
             {
                 (position, row) = (latest, releases);
             }
-            let candidates = row.pools.iter().filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
+            let candidates = row
+                .pools
+                .iter()
+                .filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
             let candidates: Vec<_> = candidates.collect();
             let status = self.replica.group.status();
             if status.term != term || status.role != Role::Leader {
@@ -80,7 +85,9 @@ impl Rollouts {
         let mut nodes = self.progress(pool, &candidate.rollout).await;
         // Nobody waits for a member that is down, or that still copies the cluster's data.
         for member in self.replica.group.status().members {
-            let is_silent = member.silence.is_some_and(|time| time.min(led) > SILENCE_MAX);
+            let is_silent = member
+                .silence
+                .is_some_and(|time| time.min(led) > SILENCE_MAX);
             if is_silent || !(member.voter || member.change.is_empty()) {
                 let lags =
                     |node: &RolloutProgress| matches!(&*node.state, "unreachable" | "waiting");

@@ -143,7 +143,9 @@ impl ClusterPools {
         let labels = &settings.node.labels;
         let place = |name: &str, definition: &str| {
             let pool = parse(name, definition)?;
-Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
+            Ok(labels::missing(labels, &pool.placement)
+                .is_empty()
+                .then_some(pool))
         };
         let wanted = merge(&settings.pools, rows, labels);
         self.releases.apply(wanted, &releases, place);
@@ -206,7 +208,9 @@ Ok(labels::missing(labels, &pool.placement).is_empty().then_some(pool))
 
     /// Refuse settings with which the workers of a deployed pool would run something else under the id of its release.
     async fn check_keeps_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
-        let row = self.replica.read_blocking(|state| state.rows().releases().map_err(invalid_data));
+        let row = self
+            .replica
+            .read_blocking(|state| state.rows().releases().map_err(invalid_data));
         let row = row.await?;
         let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
         let deployed = current.and_then(|it| parse(&pool.name, &it.definition_json).ok());

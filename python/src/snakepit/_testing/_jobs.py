@@ -17,7 +17,7 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import StopRequest, PACING_SINCE, current
+from snakepit._running import PACING_SINCE, StopRequest, current
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._job_streams import Items, JobStream
 from snakepit._testing._memory import Memory

@@ -218,7 +218,8 @@ _CAUSES: Final = (
 
 # Fields that events have got since their first release. They appear only if they differ from their defaults.
 _ADDED: Final = {
-    "ClusterRestored": ("line", "rank", "incarnation", "is_copy"), "ListChanged": ("dropped",),
+    "ClusterRestored": ("line", "rank", "incarnation", "is_copy"),
+    "ListChanged": ("dropped",),
     "CallEnded": ("code", "tool_version"),
     "JobStarted": ("paced_until_us",),
 }

@@ -225,7 +225,8 @@ impl Idempotency {
             Box::pin(self.intake.add_declared_arguments(&mut call, true)).await?;
         }
         let _running = self.journal.mark_running(&call.call_id);
-        let (version, with_arguments) = (self.catalog.tool_version(&call), journal == Journal::Full);
+        let (version, with_arguments) =
+            (self.catalog.tool_version(&call), journal == Journal::Full);
         let start = self
             .journal
             .log_start(&call, &version, &ids.start, ids.round, with_arguments);

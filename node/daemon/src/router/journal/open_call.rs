@@ -28,7 +28,9 @@ impl OpenCall {
             async move {
                 let running = Some(journal.mark_running(&call.call_id));
                 let request_id = start_id(&call.call_id);
-                journal.log_start(&call, &tool_version, &request_id, 1, true).await?;
+                journal
+                    .log_start(&call, &tool_version, &request_id, 1, true)
+                    .await?;
                 Ok(Self {
                     journal,
                     call,

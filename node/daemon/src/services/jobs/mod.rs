@@ -7,9 +7,9 @@ pub(crate) mod list;
 mod pause;
 pub(super) mod reasons;
 pub(crate) mod retry;
-mod watch;
 mod steps;
 pub(crate) mod stream;
+mod watch;
 
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;

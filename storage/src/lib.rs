@@ -15,6 +15,7 @@ pub mod backup;
 pub mod codec;
 pub mod error;
 mod file_digest;
+pub mod file_store;
 mod fold;
 mod head;
 pub mod history;

@@ -251,7 +251,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = log(dir.path());
         let folder = dir.path().join("backup");
-        let mut writer = BackupWriter::create(&folder, None).unwrap();
+        let store = snakepit_storage::file_store::local(&folder);
+        let mut writer = BackupWriter::create(&store, None).unwrap();
         for event in state.events(1, usize::MAX, usize::MAX).unwrap() {
             writer.push(&event).unwrap();
         }

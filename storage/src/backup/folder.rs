@@ -2,34 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::{panic, thread};
 
-use snakepit_proto::files::file_error;
 use snakepit_proto::hex;
 
-use super::file::{check_size, open, open_checked};
-use super::manifest::{End, Manifest, position_in_name};
+use super::file::{open, open_checked};
+use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
 use crate::codec::stored_event::GENESIS;
+use crate::file_store::{FileInfo, Listing, Store, local};
 use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::stored_event::StoredEvent;
 
-/// Size of the largest file that can be a manifest, in bytes.
-const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of manifests that are read at the same time.
+const READERS_MAX: usize = 16;
+/// Maximum number of further listings while the leader is changing the folder.
+const RELISTINGS_MAX: usize = 3;
+/// The name of an empty file that records a backup of keys. A time follows it.
+const KEYS_COPIED: &str = "keys-copied-";
 
 /// The files of a folder with backups.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Folder {
-    pub(super) dir: PathBuf,
+    pub(super) store: Store,
+    pub(super) files: Listing,
     /// The manifests, by their ends. Several have the same end if a file was repaired, or if two runs met.
     pub(super) by_end: BTreeMap<End, Vec<Manifest>>,
     /// Names of manifests that are incomplete or damaged.
     pub(super) damaged: Vec<String>,
-    /// Names of all files with events.
-    pub(super) segments: Vec<String>,
 }
 
 /// Events that a backup needs, and that no intact file has.
@@ -62,49 +65,78 @@ impl Folder {
     /// # Errors
     ///
     /// If the folder or a manifest belongs to another user, or a later release has written a manifest.
-    pub fn read(dir: &Path) -> io::Result<Self> {
-        let mut this = Self {
-            dir: dir.to_owned(),
-            ..Self::default()
-        };
+    pub fn read(store: &Store) -> io::Result<Self> {
+        Self::read_again(store, None)
+    }
+
+    /// Like [`Self::read`]. The manifests that `known` has are read only if they have changed.
+    pub(super) fn read_again(store: &Store, known: Option<&Self>) -> io::Result<Self> {
+        let mut this = Self::of(store, list(store)?, known)?;
+        // Files seem to be missing or damaged if the leader writes or deletes them during a listing.
+        for _ in 0..RELISTINGS_MAX {
+            let is_whole = |latest: &Manifest| this.whole().contains_key(&latest.end());
+            if this.damaged.is_empty() && this.latest().is_none_or(is_whole) {
+                break;
+            }
+            let files = list(store)?;
+            if files == this.files {
+                break;
+            }
+            this = Self::of(store, files, Some(&this))?;
+        }
+        Ok(this)
+    }
+
+    fn of(store: &Store, files: Listing, known: Option<&Self>) -> io::Result<Self> {
+        let mut unread: BTreeMap<_, _> = files.iter().collect();
+        unread.retain(|name, file| name.ends_with(".json") && file.bytes <= manifest::BYTES_MAX);
         let mut manifests = Vec::new();
-        for name in names(dir)? {
-            if is_segment(&name) {
-                this.segments.push(name);
-                continue;
-            }
-            let is_small = || {
-                dir.join(&name)
-                    .metadata()
-                    .is_ok_and(|file| file.len() <= MANIFEST_BYTES_MAX)
-            };
-            if !name.ends_with(".json") || !is_small() {
-                continue;
-            }
-            match Manifest::read(dir, &name) {
-                Ok(Some(manifest)) => manifests.push(manifest),
-                _ if position_in_name(&name).is_none() || name.starts_with('.') => {}
-                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error),
-                _ => this.damaged.push(name),
+        if let Some(known) = known {
+            for manifest in known.manifests() {
+                let name = &manifest.name;
+                if known.files.get(name) == files.get(name) && unread.remove(name).is_some() {
+                    manifests.push(manifest.clone());
+                }
             }
         }
+        let mut damaged = Vec::new();
+        for (name, manifest) in read_manifests(store, &Vec::from_iter(unread))? {
+            match manifest {
+                Some(manifest) => manifests.push(manifest),
+                None if is_manifest(name) => damaged.push(name.clone()),
+                None => {}
+            }
+        }
+        let mut this = Self {
+            store: store.clone(),
+            files,
+            by_end: BTreeMap::new(),
+            damaged,
+        };
         // Of a manifest and its copies, the one with the shortest name counts.
-        manifests.sort_by_key(|manifest| manifest.name.len());
+        manifests.sort_by_key(|manifest| (manifest.name.len(), manifest.name.clone()));
         let ends = manifests
             .iter()
             .map(|manifest| (manifest.name.clone(), manifest.end()));
         let ends: BTreeMap<_, _> = ends.collect();
         for mut manifest in manifests {
             if manifest.previous_hash.is_empty() {
-                manifest.previous_hash = previous_hash(dir, &manifest, &ends).unwrap_or_default();
+                manifest.previous_hash = previous_hash(&this, &manifest, &ends).unwrap_or_default();
             }
             this.add(manifest);
         }
         Ok(this)
     }
 
-    /// Add a manifest that was written to the folder.
-    pub fn add(&mut self, manifest: Manifest) {
+    /// Add a manifest that was written to the folder, and its file.
+    pub(super) fn add_written(&mut self, manifest: &Manifest) {
+        let (bytes, modified) = (manifest.bytes, None);
+        let file = FileInfo { bytes, modified };
+        self.files.insert(manifest.file.clone(), file);
+        self.add(manifest.clone());
+    }
+
+    fn add(&mut self, manifest: Manifest) {
         let same_end = self.by_end.entry(manifest.end()).or_default();
         let is_copy = |other: &Manifest| {
             let name = manifest.name.clone();
@@ -116,6 +148,62 @@ impl Folder {
         };
         if !same_end.iter().any(is_copy) {
             same_end.push(manifest);
+            // Readers take the first one, so they avoid files that are about to be deleted.
+            same_end.sort_by_key(|manifest| manifest.is_tail);
+        }
+    }
+
+    /// The place of its files.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The names of all files with events.
+    pub(super) fn segments(&self) -> impl Iterator<Item = &String> {
+        self.files.keys().filter(|name| is_segment(name))
+    }
+
+    /// Open a file with events, which needs no manifest.
+    pub(super) fn segment(&self, name: &str) -> io::Result<SegmentFile> {
+        let (path, bytes) = (self.store.locate(name), self.size(name)?);
+        let handle = self.store.open(name, bytes).map_err(unreadable(&path))?;
+        SegmentFile::new(path, handle, bytes)
+    }
+
+    fn size(&self, name: &str) -> io::Result<u64> {
+        let missing = || unusable(&self.store.locate(name), "it does not exist");
+        Ok(self.files.get(name).ok_or_else(missing)?.bytes)
+    }
+
+    fn check_size(&self, manifest: &Manifest) -> io::Result<()> {
+        let (bytes, expected) = (self.size(&manifest.file)?, manifest.bytes);
+        if bytes != expected {
+            let reason = format_args!("it has {bytes} bytes instead of {expected}");
+            return Err(unusable(&self.store.locate(&manifest.file), reason));
+        }
+        Ok(())
+    }
+
+    /// The keys of the subjects that were created up to this time have copies elsewhere. Milliseconds since 1970.
+    pub fn keys_copied_ms(&self) -> u64 {
+        let time = |name: &String| name.strip_prefix(KEYS_COPIED)?.parse().ok();
+        self.files.keys().filter_map(time).max().unwrap_or(0)
+    }
+
+    /// Raise [`Self::keys_copied_ms`] for those who read the folder later.
+    ///
+    /// # Errors
+    ///
+    /// If the record cannot be written.
+    pub fn record_keys_copied(&self, time_ms: u64) -> io::Result<()> {
+        if time_ms <= self.keys_copied_ms() {
+            return Ok(());
+        }
+        let name = format!("{KEYS_COPIED}{time_ms}");
+        match self.store.create(&name) {
+            // Another run has copied the same keys.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            file => file?.finish(),
         }
     }
 
@@ -165,14 +253,9 @@ impl Folder {
         let named = self
             .histories()
             .map(|history| history.founding().to_owned());
-        let firsts = self
-            .segments
-            .iter()
-            .filter(|name| name.starts_with("events-1-"));
+        let firsts = self.segments().filter(|name| name.starts_with("events-1-"));
         let read = firsts.filter_map(|name| {
-            let event = SegmentFile::open(&self.dir.join(name))
-                .ok()?
-                .events(1, 1, 0);
+            let event = self.segment(name).ok()?.events(1, 1, 0);
             Some(History::id_of(&event.ok()?.pop()?.hash))
         });
         named.chain(read).collect()
@@ -183,7 +266,7 @@ impl Folder {
         let mut whole = BTreeMap::new();
         for manifest in self.manifests() {
             let follows = manifest.first == 1 || whole.contains_key(&manifest.start());
-            if follows && check_size(&self.dir, manifest).is_ok() {
+            if follows && self.check_size(manifest).is_ok() {
                 whole.entry(manifest.end()).or_insert(manifest);
             }
         }
@@ -217,7 +300,7 @@ impl Folder {
                     before: None,
                     is_gap: true,
                     last: end.0,
-                    error: unusable(&self.dir.join(name.unwrap_or(&last.name)), reason),
+                    error: unusable(&self.store.locate(name.unwrap_or(&last.name)), reason),
                 }));
             };
             chain.push(manifest);
@@ -226,7 +309,7 @@ impl Folder {
         chain.reverse();
         for (index, manifest) in chain.iter().enumerate() {
             if !whole.contains_key(&manifest.end()) {
-                let size = self.any_copy(manifest, |copy| check_size(&self.dir, copy));
+                let size = self.any_copy(manifest, |copy| self.check_size(copy));
                 size.map_err(|error| defect(&chain, index, error))?;
             }
         }
@@ -243,11 +326,7 @@ impl Folder {
         chain.rotate_left(done);
         let mut plan = Rereading::default();
         for manifest in chain {
-            let changed = |name| {
-                fs::metadata(self.dir.join(name))
-                    .and_then(|file| file.modified())
-                    .ok()
-            };
+            let changed = |name: &String| self.files.get(name).and_then(|file| file.modified);
             if left > 0 {
                 left = left.saturating_sub(manifest.bytes);
                 plan.next = manifest.position;
@@ -269,7 +348,7 @@ impl Folder {
         let mut files = chain.iter().enumerate();
         files.find_map(|(index, manifest)| {
             rereading.due.take(&manifest.end())?;
-            let opened = self.any_copy(manifest, |copy| open_checked(&self.dir, copy));
+            let opened = self.any_copy(manifest, |copy| open_checked(&self.store, copy));
             opened.err().map(|error| defect(&chain, index, error))
         })
     }
@@ -291,8 +370,8 @@ impl Folder {
     /// Read one event of a manifest, without reading its whole file.
     pub(super) fn peek(&self, manifest: &Manifest, position: u64) -> io::Result<StoredEvent> {
         self.any_copy(manifest, |copy| {
-            let path = self.dir.join(&copy.file);
-            let events = open(&self.dir, copy)?.events(position, 1, 0);
+            let path = self.store.locate(&copy.file);
+            let events = open(&self.store, copy)?.events(position, 1, 0);
             let event = events.map_err(unreadable(&path))?.pop();
             event.ok_or_else(|| unusable(&path, format_args!("it lacks event {position}")))
         })
@@ -309,11 +388,15 @@ fn defect(chain: &[&Manifest], index: usize, error: io::Error) -> Box<Defect> {
 }
 
 /// The hash before the events of a manifest of an earlier release. `ends` are those of all manifests, by name.
-fn previous_hash(dir: &Path, manifest: &Manifest, ends: &BTreeMap<String, End>) -> Option<String> {
+fn previous_hash(
+    folder: &Folder,
+    manifest: &Manifest,
+    ends: &BTreeMap<String, End>,
+) -> Option<String> {
     if manifest.first == 1 {
         return Some(hex(&GENESIS));
     }
-    if let Ok(file) = SegmentFile::open(&dir.join(&manifest.file)) {
+    if let Ok(file) = folder.segment(&manifest.file) {
         return Some(hex(&file.hashes().0));
     }
     let (position, hash) = ends.get(manifest.previous.as_ref()?)?;
@@ -324,7 +407,9 @@ fn previous_hash(dir: &Path, manifest: &Manifest, ends: &BTreeMap<String, End>) 
 pub fn is_backup(path: &Path) -> bool {
     let is_ours = |name: &String| is_segment(name) || position_in_name(name).is_some();
     match path.is_dir() {
-        true => names(path).is_ok_and(|names| names.iter().any(is_ours)),
+        true => local(path)
+            .list()
+            .is_ok_and(|files| files.keys().any(is_ours)),
         false => path.extension() == Some(OsStr::new("json")),
     }
 }
@@ -338,19 +423,41 @@ fn is_segment(name: &str) -> bool {
     parts.is_some_and(|(_, id)| id.len() == 8)
 }
 
-/// The sorted names of the files in a folder.
-fn names(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            return Err(unreadable(dir)(error));
-        }
-        entries => entries.map_err(file_error("list", dir))?,
+/// Whether a file must be a manifest. Other files may be one.
+fn is_manifest(name: &str) -> bool {
+    position_in_name(name).is_some() && !name.starts_with('.')
+}
+
+fn list(store: &Store) -> io::Result<Listing> {
+    store.list().map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => unreadable(&store.locate(""))(error),
+        _ => error,
+    })
+}
+
+/// Read files as manifests; `None` for those that are none, or are damaged. In a bucket, each takes a request.
+fn read_manifests<'a>(
+    store: &Store,
+    files: &[(&'a String, &FileInfo)],
+) -> io::Result<Vec<(&'a String, Option<Manifest>)>> {
+    let read = |&(name, file): &(&'a String, &FileInfo)| {
+        let manifest = match Manifest::read(store, name, file.bytes) {
+            Err(error) if is_manifest(name) && error.kind() != ErrorKind::InvalidData => Err(error),
+            result => Ok(result.ok().flatten()),
+        };
+        Ok((name, manifest?))
     };
-    let mut names = Vec::new();
-    for entry in entries {
-        names.extend(entry?.file_name().into_string().ok());
-    }
-    names.sort();
-    Ok(names)
+    thread::scope(|scope| {
+        let parts = files.chunks(files.len().div_ceil(READERS_MAX).max(READERS_MAX));
+        let readers = parts.map(|part| {
+            let read_part = move || part.iter().map(read).collect::<io::Result<Vec<_>>>();
+            thread::Builder::new().spawn_scoped(scope, read_part)
+        });
+        let mut all = Vec::new();
+        for reader in readers.collect::<io::Result<Vec<_>>>()? {
+            let part = reader.join();
+            all.extend(part.unwrap_or_else(|payload| panic::resume_unwind(payload))?);
+        }
+        Ok(all)
+    })
 }

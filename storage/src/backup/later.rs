@@ -8,7 +8,6 @@ use snakepit_proto::hex;
 
 use super::manifest::{End, Manifest, position_in_name};
 use super::{Backup, Folder};
-use crate::segment::SegmentFile;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
@@ -38,8 +37,8 @@ impl Folder {
             add(manifest.start(), manifest.end(), &manifest.file);
             named.insert(&manifest.file);
         }
-        for name in self.segments.iter().filter(|name| !named.contains(name)) {
-            if let Ok(file) = SegmentFile::open(&self.dir.join(name)) {
+        for name in self.segments().filter(|name| !named.contains(name)) {
+            if let Ok(file) = self.segment(name) {
                 let ((first, last), (previous, hash)) = (file.range(), file.hashes());
                 let start = (first.saturating_sub(1), hex(&previous));
                 add(start, (last, hex(&hash)), name);
@@ -56,7 +55,7 @@ impl Folder {
         mut visit: impl FnMut(&StoredEvent) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut read = |name: &String| {
-            let file = SegmentFile::open(&self.dir.join(name))?;
+            let file = self.segment(name)?;
             while after < file.range().1 {
                 for event in file.events(after + 1, READ_EVENTS, READ_BYTES)? {
                     visit(&event)?;
@@ -205,8 +204,7 @@ impl Backup {
         };
         let line = line_through(&pieces, &folder.whole(), latest.end());
         let has_event = |(start, end): &(End, End)| {
-            let read =
-                |name: &String| SegmentFile::open(&folder.dir.join(name))?.events(position, 1, 0);
+            let read = |name: &String| folder.segment(name)?.events(position, 1, 0);
             let mut events = pieces[end][start].iter().flat_map(read).flatten();
             self.contains(end) || (start.0 < position && events.any(|event| event.hash == *hash))
         };

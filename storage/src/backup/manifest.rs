@@ -1,21 +1,24 @@
 //! Manifests: each describes a file with events, and says which events come before them.
 
-use std::fs;
-use std::io::{self};
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use snakepit_proto::files::{Readers, create};
 
 use super::{unreadable, unusable};
 use crate::codec::meta::ChainMeta;
 use crate::error::CodecError;
+use crate::file_store::Store;
 use crate::history::History;
+use crate::identity::is_zero;
 use crate::state_store::LogHead;
 use crate::tree::{Frontier, Hash};
 
 /// The manifest format that this build reads and writes.
 pub(super) const FORMAT_VERSION: u32 = 1;
+
+/// Size of the largest file that can be a manifest, in bytes.
+pub(super) const BYTES_MAX: u64 = 1 << 20;
 
 /// Name of the field that protects all others.
 const CHECKSUM: &str = "checksum";
@@ -71,6 +74,12 @@ pub struct Manifest {
     /// The next run first rereads the files after this position.
     #[serde(default)]
     pub reread: u64,
+    /// The seconds between the uploads of the leader that wrote it; 0 if `snakepit backup` did.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub interval_s: u64,
+    /// Whether the leader deletes it and its file, once a larger file has these events.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tail: bool,
 }
 
 /// The position and the chain hash of an event. Files that have the same end have the same events.
@@ -96,7 +105,7 @@ impl Manifest {
     }
 
     pub(super) fn chain(&self) -> io::Result<ChainMeta> {
-        let unusable = |reason: &str| unusable(Path::new(&self.name), reason);
+        let unusable = |reason: &str| unusable(&self.name, reason);
         let hash = |text: &String| match blake3::Hash::from_hex(text) {
             Ok(hash) => Ok(Hash::from(hash)),
             Err(_) => Err(unusable("a hash is damaged")),
@@ -113,9 +122,15 @@ impl Manifest {
     }
 
     /// Read a manifest. `None` if it is incomplete, because the run that wrote it was interrupted.
-    pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Self>> {
-        let path = dir.join(name);
-        let bytes = fs::read(&path).map_err(unreadable(&path))?;
+    pub(super) fn read(store: &Store, name: &str, size: u64) -> io::Result<Option<Self>> {
+        let path = store.locate(name);
+        if size > BYTES_MAX {
+            return Err(unusable(&path, "it is too large for a manifest"));
+        }
+        let mut bytes = vec![0; size as usize];
+        let file = store.open(name, size);
+        let read = file.and_then(|file| file.read_range(&mut bytes, 0));
+        read.map_err(unreadable(&path))?;
         let mut json: serde_json::Value = match serde_json::from_slice(&bytes) {
             Err(error) if error.is_eof() => return Ok(None),
             json => json.map_err(|error| unusable(&path, error))?,
@@ -131,8 +146,7 @@ impl Manifest {
         let version = version.ok_or_else(|| unusable(&path, "it has no format_version"))?;
         if version != u64::from(FORMAT_VERSION) {
             let version = u32::try_from(version).unwrap_or(u32::MAX);
-            let what = path.display().to_string();
-            return Err(CodecError::unknown_version(what, version, FORMAT_VERSION).into());
+            return Err(CodecError::unknown_version(path, version, FORMAT_VERSION).into());
         }
         let manifest = serde_json::from_value(json).map_err(|error| unusable(&path, error))?;
         let manifest = Self {
@@ -152,11 +166,13 @@ impl Manifest {
     }
 
     /// Write the manifest. Its name must be new.
-    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, store: &Store) -> io::Result<()> {
         let mut json = serde_json::to_value(self)?;
         json[CHECKSUM] = checksum(&mut json).into();
         let json = serde_json::to_string_pretty(&json)? + "\n";
-        create(&dir.join(&self.name), json.as_bytes(), Readers::Owner)
+        let mut file = store.create(&self.name)?;
+        file.write_all(json.as_bytes())?;
+        file.finish()
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use snakepit_proto::files::parent;
 
-use super::file::{event_ms, open_checked};
+use super::file::{covers, event_ms, open_checked};
 use super::folder::Folder;
 use super::manifest::{Manifest, chain_after, log_head};
+use crate::file_store::{Store, is_outage, local};
 use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::state_store::LogHead;
@@ -45,23 +46,30 @@ impl Backup {
             );
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
-        let (folder, manifest) = match path.is_dir() {
-            true => {
-                let folder = Folder::read(path)?;
-                let latest = folder.latest().cloned();
-                (folder, latest)
-            }
-            false => {
-                let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-                let dir = parent(path);
-                let manifest = Manifest::read(dir, name)?;
-                (Folder::read(dir)?, manifest)
-            }
+        let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+        match path.is_dir() {
+            true => Self::open_in(&local(path), None),
+            false => Self::open_in(&local(parent(path)), Some(name)),
+        }
+    }
+
+    /// Like [`Self::open`], in any store. `name` is that of a manifest.
+    ///
+    /// # Errors
+    ///
+    /// The same, and those of the store.
+    pub fn open_in(store: &Store, name: Option<&str>) -> io::Result<Self> {
+        let folder = Folder::read(store)?;
+        let manifest = match name.map(|name| (name, folder.files.get(name))) {
+            None => folder.latest().cloned(),
+            Some((name, Some(file))) => Manifest::read(store, name, file.bytes)?,
+            Some((_, None)) => None,
         };
         let manifest = manifest.ok_or_else(|| {
-            let mut message = format!("{} has no complete backup", path.display());
-            if let Some(name) = folder.damaged.first().filter(|_| path.is_dir()) {
-                message += &format!(": {name} is damaged");
+            let path = store.locate(name.unwrap_or_default());
+            let mut message = format!("{path} has no complete backup");
+            if let Some(damaged) = folder.damaged.first().filter(|_| name.is_none()) {
+                message += &format!(": {damaged} is damaged");
             }
             io::Error::new(io::ErrorKind::NotFound, message)
         })?;
@@ -82,6 +90,15 @@ impl Backup {
             manifest: Arc::new(manifest),
             open_file: Arc::default(),
         })
+    }
+
+    /// The same backup, with the present files of its folder if a leader changes them.
+    pub(crate) fn listed_again(&self) -> io::Result<Self> {
+        let mut this = self.clone();
+        if self.folder.manifests().any(|manifest| manifest.is_tail) {
+            this.folder = Arc::new(Folder::read_again(&self.folder.store, Some(&self.folder))?);
+        }
+        Ok(this)
     }
 
     /// The manifest of this backup, which describes its end.
@@ -112,7 +129,10 @@ impl Backup {
         let earlier = |manifest: &Manifest| manifest.position < position;
         let manifest = self.manifests.get(self.manifests.partition_point(earlier));
         let missing = || io::Error::other(format!("the backup has no event {position}"));
-        self.folder.peek(manifest.ok_or_else(missing)?, position)
+        match manifest.ok_or_else(missing)? {
+            tail if tail.is_tail => self.events(position, 1, 0)?.pop().ok_or_else(missing),
+            manifest => self.folder.peek(manifest, position),
+        }
     }
 
     /// Read at most `limit` events from a position on, until they have `bytes_max` bytes, but at least one. The result is
@@ -132,6 +152,9 @@ impl Backup {
         if index == self.manifests.len() {
             return Ok(Vec::new());
         }
+        // A file that has replaced a tail may go on beyond this backup.
+        let left = self.manifests[index].position + 1 - from_position;
+        let limit = limit.min(usize::try_from(left).unwrap_or(usize::MAX));
         self.file(index)?.events(from_position, limit, bytes_max)
     }
 
@@ -189,14 +212,37 @@ impl Backup {
     /// The file of a manifest.
     fn file(&self, index: usize) -> io::Result<Arc<SegmentFile>> {
         let mut open_file = lock(&self.open_file);
-        if let Some((open_index, file)) = &*open_file
-            && *open_index == index
+        let manifest = &self.manifests[index];
+        if let Some((open_index, file)) = &mut *open_file
+            && (*open_index == index || covers(file, manifest))
         {
+            *open_index = index;
             return Ok(file.clone());
         }
-        let open = |copy: &Manifest| open_checked(&self.folder.dir, copy);
-        let file = Arc::new(self.folder.any_copy(&self.manifests[index], open)?);
+        let open = |copy: &Manifest| open_checked(&self.folder.store, copy);
+        let file = Arc::new(match self.folder.any_copy(manifest, open) {
+            Err(error) if manifest.is_tail && !is_outage(&error) => {
+                self.merged(manifest)?.ok_or(error)?
+            }
+            file => file?,
+        });
         *open_file = Some((index, file.clone()));
         Ok(file)
+    }
+
+    /// The file into which the leader has merged a tail since the folder was listed.
+    fn merged(&self, tail: &Manifest) -> io::Result<Option<SegmentFile>> {
+        let folder = self.listed_again()?.folder;
+        let spans = |other: &&Manifest| {
+            !other.is_tail && other.first <= tail.first && tail.position <= other.position
+        };
+        for other in folder.manifests().filter(spans) {
+            match open_checked(&folder.store, other) {
+                Ok(file) if covers(&file, tail) => return Ok(Some(file)),
+                Err(error) if is_outage(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(None)
     }
 }

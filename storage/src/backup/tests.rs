@@ -1,8 +1,10 @@
 use std::fs;
+use std::path::Path;
 
 use snakepit_machine::{Event, Payload, stored};
 
 use super::*;
+use crate::file_store::local;
 use crate::stored_event::StoredEvent;
 
 /// Events with these positions, a second apart.
@@ -15,7 +17,7 @@ fn push(writer: &mut BackupWriter<'_>, through: u64) {
     }
 }
 
-fn event(position: u64, previous: &[u8; 32]) -> StoredEvent {
+pub(super) fn event(position: u64, previous: &[u8; 32]) -> StoredEvent {
     let event = Event {
         position,
         session_id: "s".into(),
@@ -32,12 +34,12 @@ fn event(position: u64, previous: &[u8; 32]) -> StoredEvent {
 }
 
 fn back_up(dir: &Path, before: Option<&Manifest>, through: u64, time: &str) -> Manifest {
-    let mut writer = BackupWriter::create(dir, before).unwrap();
+    let mut writer = BackupWriter::create(&local(dir), before).unwrap();
     push(&mut writer, through);
     let origin = BackupRun {
         cluster_id: "c".into(),
         time: time.into(),
-        sequence: Folder::read(dir).unwrap().next_sequence(),
+        sequence: Folder::read(&local(dir)).unwrap().next_sequence(),
         ..BackupRun::default()
     };
     writer.finish(origin).unwrap()
@@ -168,7 +170,7 @@ fn interrupted_runs_do_not_count() {
 
     // A wrong event is refused, and the unfinished file is deleted.
     let files = || fs::read_dir(dir.path()).unwrap().count();
-    let mut writer = BackupWriter::create(dir.path(), Some(&second)).unwrap();
+    let mut writer = BackupWriter::create(&local(dir.path()), Some(&second)).unwrap();
     assert_eq!(files(), 7);
     push(&mut writer, 5_001);
     assert!(writer.push(&event(5_002, &[7; 32])).is_err());
@@ -176,11 +178,16 @@ fn interrupted_runs_do_not_count() {
     assert_eq!(files(), 6);
 }
 
+fn recorded(name: &str) -> Manifest {
+    let golden = local(&Path::new(env!("CARGO_MANIFEST_DIR")).join("golden"));
+    let bytes = golden.list().unwrap()[name].bytes;
+    Manifest::read(&golden, name, bytes).unwrap().unwrap()
+}
+
 #[test]
 fn recorded_manifests_stay_readable() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let name = "backup_manifest.json";
-    let manifest = Manifest::read(&golden, name).unwrap().unwrap();
+    let manifest = recorded(name);
     let hash = |byte: &str| byte.repeat(32);
     let expected = Manifest {
         name: name.into(),
@@ -219,7 +226,7 @@ fn old_files_are_reread_in_turn_and_repaired_with_new_ones() {
     let dir = tempfile::tempdir().unwrap();
     let [first, second, mut third] = three(dir.path());
     rot(&dir.path().join(&second.file));
-    let folder = Folder::read(dir.path()).unwrap();
+    let folder = Folder::read(&local(dir.path())).unwrap();
     let mut found = Vec::new();
     for _ in 0..4 {
         let mut rereading = folder.plan_rereading(&third, 1, u64::MAX);
@@ -235,7 +242,7 @@ fn old_files_are_reread_in_turn_and_repaired_with_new_ones() {
         [None, Some((Some(first.clone()), 5_000)), None, None]
     );
 
-    let mut writer = BackupWriter::create(dir.path(), Some(&first)).unwrap();
+    let mut writer = BackupWriter::create(&local(dir.path()), Some(&first)).unwrap();
     push(&mut writer, 5_000);
     writer.finish(BackupRun::default()).unwrap();
     let backup = Backup::open(dir.path()).unwrap();
@@ -309,9 +316,7 @@ proptest::proptest! {
 
 #[test]
 fn recorded_manifests_keep_their_checksums() {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
-    let manifest = Manifest::read(&golden, "backup_manifest_numbered.json");
-    let manifest = manifest.unwrap().unwrap();
+    let manifest = recorded("backup_manifest_numbered.json");
     assert_eq!((manifest.sequence, manifest.position), (35, 813));
     assert_eq!(manifest.history.unwrap().rank, 1_798_293_934_826);
 }

@@ -1,18 +1,15 @@
 //! Writes a file with events, and its manifest.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, Write};
 
 use sha2::{Digest as _, Sha256};
-use snakepit_proto::files::{file_error, sync_if_supported};
 use snakepit_proto::hex;
 
 use super::file::{check_file, event_ms};
 use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
 use crate::codec::meta::ChainMeta;
 use crate::error::invalid_input;
+use crate::file_store::{NewFile, Store, is_outage};
 use crate::history::History;
 use crate::segment::SegmentWriter;
 use crate::state_store::LogHead;
@@ -40,15 +37,19 @@ pub struct BackupRun {
     pub nodes: Vec<String>,
     /// See [`Manifest::reread`].
     pub reread: u64,
+    /// See [`Manifest::interval_s`].
+    pub interval_s: u64,
+    /// See [`Manifest::is_tail`].
+    pub is_tail: bool,
 }
 
 /// Writes the next file of a backup. If it is dropped before [`Self::finish`], it deletes the file.
 pub struct BackupWriter<'a> {
-    dir: &'a Path,
+    store: Store,
     before: Option<&'a Manifest>,
     /// Part of the names of the file and its manifest, so that two runs never use the same names.
     id: String,
-    segment: SegmentWriter<NewFile>,
+    segment: SegmentWriter<Digested>,
     chain: ChainMeta,
 }
 
@@ -58,16 +59,17 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     ///
     /// If the file cannot be created.
-    pub fn create(dir: &'a Path, before: Option<&'a Manifest>) -> io::Result<Self> {
+    pub fn create(store: &Store, before: Option<&'a Manifest>) -> io::Result<Self> {
         let chain = chain_after(before)?;
-        let mut folder = DirBuilder::new();
-        let created = folder.recursive(true).mode(0o700).create(dir);
-        created.map_err(file_error("create folder", dir))?;
         let id = random_id();
         let first = chain.position + 1;
-        let file = NewFile::create(dir.join(format!("events-{first}-{id}.segment")))?;
+        let file = Digested {
+            out: store.create(&file_name(first, &id))?,
+            sha256: Sha256::new(),
+            bytes: 0,
+        };
         Ok(Self {
-            dir,
+            store: store.clone(),
             before,
             id,
             segment: SegmentWriter::new(file, first, chain.hash)?,
@@ -99,21 +101,31 @@ impl<'a> BackupWriter<'a> {
         events >= FILE_EVENTS_MAX || self.segment.bytes() >= FILE_BYTES_MAX
     }
 
+    /// Position of the last event so far.
+    pub(super) fn position(&self) -> u64 {
+        self.chain.position
+    }
+
+    /// Size of the file so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.segment.bytes()
+    }
+
     /// The tree and the hash chain of all events so far.
     pub fn head(&self) -> LogHead {
         log_head(&self.chain)
     }
 
-    /// Complete the file, read it again, and write its manifest. Without any error, both are on the disk.
+    /// Complete the file, read it again, and write its manifest. Without any error, both are durable.
     ///
     /// # Errors
     ///
     /// If something cannot be written, or is different when it is read again.
     pub fn finish(self, origin: BackupRun) -> io::Result<Manifest> {
         let head = self.head();
-        let mut file = self.segment.end()?;
-        file.sync()?;
-        let (dir, before) = (self.dir, self.before);
+        let file = self.segment.end()?;
+        let (store, before) = (&self.store, self.before);
+        let first = before.map_or(0, |before| before.position) + 1;
         // A clock may go back. Earlier releases sort manifests by their names.
         let earliest = before.map_or("", |before| before.time.as_str());
         let time = origin.time.as_str().max(earliest).to_owned();
@@ -130,24 +142,29 @@ impl<'a> BackupWriter<'a> {
             root: hex(&head.root),
             peaks: head.peaks.iter().map(|peak| hex(peak)).collect(),
             checkpoint: origin.checkpoint,
-            first: before.map_or(0, |before| before.position) + 1,
-            file: file.name(),
+            first,
+            file: file_name(first, &self.id),
             bytes: file.bytes,
-            sha256: hex(&file.sha256.clone().finalize()),
+            sha256: hex(&file.sha256.finalize()),
             previous: before.map(|before| before.name.clone()),
             previous_hash: hex(&chain_after(before)?.hash),
             sequence: origin.sequence,
             history: origin.history,
             nodes: origin.nodes,
             reread: origin.reread,
+            interval_s: origin.interval_s,
+            is_tail: origin.is_tail,
         };
-        if let Some(last) = check_file(dir, &manifest)? {
-            manifest.last_event_ms = event_ms(&last)?;
+        file.out.finish()?;
+        let discard = |_: &io::Error| drop(store.delete(&file_name(first, &self.id)));
+        let last = check_file(store, &manifest).inspect_err(discard)?;
+        manifest.last_event_ms = last.as_ref().map_or(Ok(0), event_ms).inspect_err(discard)?;
+        match manifest.write(store) {
+            Ok(()) => Ok(manifest),
+            // The manifest may have arrived, and then it needs the file.
+            Err(error) if is_outage(&error) => Err(error),
+            Err(error) => Err(error).inspect_err(discard),
         }
-        manifest.write(dir)?;
-        file.is_complete = true;
-        sync_if_supported(dir)?;
-        Ok(manifest)
     }
 
     /// End a run that has no new events: write another manifest for the last file, so that this backup is the latest one.
@@ -155,7 +172,7 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     ///
     /// If it cannot be written.
-    pub fn repeat(dir: &Path, last: &Manifest, origin: BackupRun) -> io::Result<Manifest> {
+    pub fn repeat(store: &Store, last: &Manifest, origin: BackupRun) -> io::Result<Manifest> {
         let time = origin.time.max(last.time.clone());
         let manifest = Manifest {
             name: manifest_name(&time, last.position, &random_id()),
@@ -164,10 +181,10 @@ impl<'a> BackupWriter<'a> {
             history: origin.history,
             nodes: origin.nodes,
             reread: origin.reread,
+            interval_s: origin.interval_s,
             ..last.clone()
         };
-        manifest.write(dir)?;
-        sync_if_supported(dir)?;
+        manifest.write(store)?;
         Ok(manifest)
     }
 }
@@ -176,64 +193,31 @@ fn random_id() -> String {
     uuid::Uuid::new_v4().simple().to_string()[..8].to_owned()
 }
 
+fn file_name(first: u64, id: &str) -> String {
+    format!("events-{first}-{id}.segment")
+}
+
 fn manifest_name(time: &str, position: u64, id: &str) -> String {
     let seconds = time.split(['.', 'Z']).next().unwrap_or_default();
     format!("{}Z-{position}-{id}.json", seconds.replace(':', "-"))
 }
 
-/// A new file, which is deleted if it is dropped before it has a manifest.
-struct NewFile {
-    path: PathBuf,
-    out: BufWriter<File>,
+/// A new file, with the size and the checksum of what was written to it.
+struct Digested {
+    out: Box<dyn NewFile>,
     sha256: Sha256,
     bytes: u64,
-    is_complete: bool,
 }
 
-impl NewFile {
-    fn create(path: PathBuf) -> io::Result<Self> {
-        let mut options = File::options();
-        let file = options.write(true).create_new(true).mode(0o600).open(&path);
-        Ok(Self {
-            out: BufWriter::new(file.map_err(file_error("create", &path))?),
-            path,
-            sha256: Sha256::new(),
-            bytes: 0,
-            is_complete: false,
-        })
-    }
-
-    fn name(&self) -> String {
-        let name = self.path.file_name().unwrap_or_default();
-        name.to_string_lossy().into_owned()
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        self.flush()?;
-        let synced = self.out.get_ref().sync_all();
-        synced.map_err(file_error("write", &self.path))
-    }
-}
-
-impl Write for NewFile {
+impl Write for Digested {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.out.write(bytes);
-        let written = written.map_err(|error| file_error("write", &self.path)(error))?;
+        let written = self.out.write(bytes)?;
         self.sha256.update(&bytes[..written]);
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let flushed = self.out.flush();
-        flushed.map_err(|error| file_error("write", &self.path)(error))
-    }
-}
-
-impl Drop for NewFile {
-    fn drop(&mut self) {
-        if !self.is_complete {
-            let _ = fs::remove_file(&self.path);
-        }
+        self.out.flush()
     }
 }

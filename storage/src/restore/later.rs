@@ -50,6 +50,8 @@ impl Later {
         match source {
             RestoreSource::Backup(backup) => {
                 let (own_users, mut is_other_history) = (this.users.clone(), false);
+                // The replay took a while, and a leader may have merged the later files meanwhile.
+                let backup = backup.listed_again()?;
                 let unread =
                     backup.visit_later(head.position, &head.chain_head, |branch, event| {
                         // The latest backup has another history, and is read from its beginning.

@@ -93,7 +93,8 @@ pub struct Restored {
     pub open_jobs: u64,
     /// Number of later events that were left out.
     pub left_out: u64,
-    /// Whether acknowledged writes may be missing, because too few data directories were given.
+    /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
+    /// a continuous backup.
     pub may_lack_writes: bool,
     /// Whether the restored cluster takes the place of the old one.
     pub replaces: bool,
@@ -103,6 +104,8 @@ pub struct Restored {
     pub users: Vec<String>,
     /// Why some later erasures and changes of users may be unknown.
     pub unread: Vec<String>,
+    /// The subjects whose keys were not found. Set by the caller, who provides the keys.
+    pub without_keys: Vec<String>,
 }
 
 /// Restore a cluster.
@@ -143,6 +146,9 @@ pub fn restore(
     restored.sessions = head.sessions;
     restored.open_jobs = count_open_jobs(&state)?;
     restored.left_out = source.position() - last;
+    if let RestoreSource::Backup(backup) = source {
+        restored.may_lack_writes = backup.manifest().interval_s > 0 && restored.left_out == 0;
+    }
     restored.unread = std::mem::take(&mut later.unread);
     let first = first_event(source, node, &options, &identity, &restored)?;
     restored.replaces = !first.line.is_empty();

@@ -2,8 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use snakepit_machine::SegmentRow;
@@ -12,14 +11,16 @@ use snakepit_proto::files::file_error;
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
 use crate::error::damaged;
+use crate::file_store::ReadAt;
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
 /// An open segment file. Events are checked against the hash chain when they are read.
 #[derive(Debug)]
 pub(crate) struct SegmentFile {
-    path: PathBuf,
-    handle: File,
+    /// Its path or URL, for errors.
+    path: String,
+    handle: Box<dyn ReadAt>,
     index: Index,
     /// The last block that was read, because neighbouring events are often read next.
     last_block: Mutex<Option<(usize, Arc<[StoredEvent]>)>>,
@@ -29,13 +30,18 @@ impl SegmentFile {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let handle = File::open(path).map_err(file_error("open", path))?;
         let bytes = handle.metadata()?.len();
+        Self::new(path.display().to_string(), Box::new(handle), bytes)
+    }
+
+    /// Read the index of an open file of this size, which may be in a bucket.
+    pub(crate) fn new(path: String, handle: Box<dyn ReadAt>, bytes: u64) -> io::Result<Self> {
         let with_path = |error: io::Error| {
-            let message = format!("{} cannot be read: {error}", path.display());
+            let message = format!("{path} cannot be read: {error}");
             io::Error::new(error.kind(), message)
         };
-        let index = read_index(&handle, bytes).map_err(with_path)?;
+        let index = read_index(&*handle, bytes).map_err(with_path)?;
         Ok(Self {
-            path: path.to_owned(),
+            path,
             handle,
             index,
             last_block: Mutex::default(),
@@ -118,8 +124,7 @@ impl SegmentFile {
         if last != Some((next, next_hash)) {
             return Err(damaged(format_args!(
                 "{} is damaged: its events from position {} on do not match the hash chain",
-                self.path.display(),
-                block.first
+                self.path, block.first
             )));
         }
         Ok(events)
@@ -128,38 +133,37 @@ impl SegmentFile {
     fn decompress(&self, block: &Block) -> io::Result<Vec<u8>> {
         let mut compressed = vec![0; block.bytes as usize];
         self.handle
-            .read_exact_at(&mut compressed, block.offset)
-            .map_err(file_error("read", &self.path))?;
+            .read_range(&mut compressed, block.offset)
+            .map_err(file_error("read", Path::new(&self.path)))?;
         let bound = zstd::bulk::Decompressor::upper_bound(&compressed)
             .unwrap_or(BLOCK_BYTES_MAX)
             .min(BLOCK_BYTES_MAX);
         zstd::bulk::decompress(&compressed, bound).map_err(|error| {
             damaged(format_args!(
                 "{} is damaged at byte {}: {error}",
-                self.path.display(),
-                block.offset
+                self.path, block.offset
             ))
         })
     }
 }
 
-fn read_index(handle: &File, bytes: u64) -> io::Result<Index> {
+fn read_index(handle: &dyn ReadAt, bytes: u64) -> io::Result<Index> {
     let bytes_min = segment::MAGIC.len() as u64 + TRAILER_BYTES;
     let truncated = || damaged("it is truncated");
     if bytes < bytes_min {
         return Err(truncated());
     }
     let mut magic = [0; 8];
-    handle.read_exact_at(&mut magic, 0)?;
+    handle.read_range(&mut magic, 0)?;
     segment::check_magic(&magic)?;
     let mut trailer = [0; TRAILER_BYTES as usize];
-    handle.read_exact_at(&mut trailer, bytes - TRAILER_BYTES)?;
+    handle.read_range(&mut trailer, bytes - TRAILER_BYTES)?;
     let (offset, length) = segment::decode_trailer(&trailer)?;
     if offset.checked_add(u64::from(length)) != Some(bytes - TRAILER_BYTES) {
         return Err(truncated());
     }
     let mut encoded = vec![0; length as usize];
-    handle.read_exact_at(&mut encoded, offset)?;
+    handle.read_range(&mut encoded, offset)?;
     let index: Index = codec::decode(&encoded)?;
     let ordered = index
         .blocks

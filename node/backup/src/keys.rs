@@ -37,13 +37,13 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
 }
 
 /// Copy the keys of all subjects and the signing key, and destroy the copies for erased subjects. Returns the number of
-/// subjects that have a key.
+/// subjects that have a key, and when the newest subject was created.
 pub(super) async fn copy(
     source: &Original,
     settings: &Settings,
     folder: &Path,
     notes: Notes,
-) -> Result<usize> {
+) -> Result<(usize, u64)> {
     let (data_dir, cluster_id) = (&settings.node.data_dir, &source.status.cluster_id);
     let identity = Identity::read(data_dir).map_err(Error::failed)?;
     if identity.is_none_or(|identity| identity.cluster_id != *cluster_id) {
@@ -87,7 +87,8 @@ pub(super) async fn copy(
             (None, None) => {
                 warn_about(&strangers, folder, notes);
                 copy_signing_key(&settings.audit.signing_key, folder)?;
-                return Ok(with_key(&subjects));
+                let newest_ms = subjects.iter().map(|subject| subject.created_ms).max();
+                return Ok((with_key(&subjects), newest_ms.unwrap_or(0)));
             }
             (None, Some(name)) if Instant::now() >= deadline => {
                 return Err(failed!("the node has no key for subject {name}").hint(

@@ -11,7 +11,7 @@ use crate::events::Copied;
 use crate::source::Original;
 use crate::{events, keys};
 
-/// Copy the new events to `dir`, and the keys to `key_dir`. `config` is the settings file of the node that has the keys.
+/// Copy the new events to `dir`, which may be the URL of a bucket, and the keys to `key_dir`. `config` is the settings file of the node that has the keys.
 pub async fn back_up(
     client: Client,
     dir: &Path,
@@ -20,8 +20,19 @@ pub async fn back_up(
     rereads_all: bool,
     notes: Notes,
 ) -> Result<Copied> {
+    if key_dir.is_some_and(snakepit_bucket::is_url) {
+        return Err(Error::usage(
+            "keys cannot go to a bucket, because its old versions would undo erasures",
+        )
+        .hint("pass a directory to --keys"));
+    }
     let settings = key_dir.map(|_| keys::settings(config)).transpose()?;
-    let folder = Folder::read(dir).map_err(Error::failed)?;
+    let store = snakepit_bucket::open(dir).map_err(Error::usage)?;
+    let folder = tokio::task::spawn_blocking(move || Folder::read(&store));
+    let folder = folder
+        .await
+        .map_err(Error::failed)?
+        .map_err(Error::failed)?;
     let source = Original::open(client).await?;
     let is_first = folder.latest().is_none();
     if is_first && source.status.backup_position > 0 {
@@ -31,20 +42,27 @@ pub async fn back_up(
             "warning: {dir} has no backup yet, although the cluster has been backed up before\nhint: check that its disk or share is mounted"
         );
     }
-    warn_without_parent(dir, notes);
+    if !snakepit_bucket::is_url(dir) {
+        warn_without_parent(dir, notes);
+    }
     if let Some(keys) = key_dir {
         warn_without_parent(keys, notes);
         warn_about_keys(keys, dir, is_first, notes);
     }
-    let mut copied = events::Run::new(&source, dir, folder, notes)
-        .copy(rereads_all)
-        .await?;
+    let (mut copied, folder) = events::copy(&source, folder, rereads_all, notes).await?;
     let last = copied.last.position;
     match key_dir.zip(settings) {
-        Some((folder, settings)) => {
-            let keys = keys::copy(&source, &settings, folder, notes).await;
+        Some((key_dir, settings)) => {
+            let keys = keys::copy(&source, &settings, key_dir, notes).await;
             let consequence = format!("the events up to {last} were copied, but not all keys");
-            copied.keys = Some(keys.map_err(|error| error.after(&consequence))?);
+            let (count, newest_ms) = keys.map_err(|error| error.after(&consequence))?;
+            copied.keys = Some(count);
+            // The leader finds this in its archive, so that `doctor` knows which keys have no copy.
+            if source.status.archive.is_some() {
+                folder
+                    .record_keys_copied(newest_ms)
+                    .map_err(Error::failed)?;
+            }
         }
         None => keys::warn_without(&source.client, notes).await?,
     }

@@ -22,6 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const SEE_STATUS: &str = "see `snakepit cluster status`";
 
 /// A cluster, at the moment of a backup.
+#[derive(Clone)]
 pub(crate) struct Original {
     pub client: Client,
     pub status: StatusResponse,

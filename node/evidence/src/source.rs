@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _, stream};
+use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::{
     Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, SessionQuery, StoredEvent,
 };
 use snakepit_machine::Event;
-use snakepit_storage::backup::is_backup;
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
 use tokio::task::JoinHandle;
 
@@ -33,7 +33,7 @@ impl LogSource {
     /// Open the directory of a stopped node, or a backup.
     pub fn open(dir: &Path) -> Result<Self> {
         if is_backup(dir) {
-            return Ok(Self::Backup(Backup::open(dir).map_err(Error::failed)?));
+            return Ok(Self::Backup(open_backup(dir).map_err(Error::failed)?));
         }
         let dir = data_dirs(dir)?.swap_remove(0);
         Ok(Self::Node(open(&dir)?, dir))

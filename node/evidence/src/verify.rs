@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::{Client, EventQuery};
 use snakepit_proto::hex;
-use snakepit_storage::backup::is_backup;
 use snakepit_storage::replay::{Replayed, VerifiedHead, in_threads};
-use snakepit_storage::{Backup, Replay, ReplayError, StoredEvent};
+use snakepit_storage::{Replay, ReplayError, StoredEvent};
 use tokio::runtime::Handle;
 
 use crate::checkpoint::{Checkpoint, VerifyingKey};
@@ -167,7 +167,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
 
 /// A backup.
 fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
-    let backup = Backup::open(path).map_err(Error::failed)?;
+    let backup = open_backup(path).map_err(Error::failed)?;
     source::warn_left_out(&backup, notes);
     let head = backup.log_head(0).map_err(Error::failed)?;
     Ok(NodeLog {

@@ -32,13 +32,13 @@ pub(super) fn erased(
 }
 
 /// Read the keys of all subjects from these folders, except those of erased subjects, and pass them on in batches. Returns
-/// the number of missing keys.
+/// the subjects whose keys are missing.
 pub(super) fn find_all(
     folders: &[PathBuf],
     state: &StateStore,
     mut found: impl FnMut(Vec<Key>) -> io::Result<()>,
-) -> io::Result<u64> {
-    let mut missing = 0;
+) -> io::Result<Vec<String>> {
+    let mut missing = Vec::new();
     let mut last_name: Option<String> = None;
     loop {
         let after_name = last_name.as_deref();
@@ -52,7 +52,7 @@ pub(super) fn find_all(
             let id: KeyId = subject.key_id.parse().map_err(io::Error::other)?;
             match find(folders, &id)? {
                 Some(key) => keys.push(key),
-                None => missing += 1,
+                None => missing.push(subject.name.clone()),
             }
         }
         found(keys)?;

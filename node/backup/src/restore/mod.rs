@@ -9,6 +9,7 @@ mod signing_key;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::Moment;
 use snakepit_evidence::format::{counted, time, without_fraction};
 use snakepit_evidence::source::{data_dirs, warn_left_out};
@@ -16,11 +17,10 @@ use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_node::config::Settings;
 use snakepit_node::subject_keys::KeyStore;
-use snakepit_storage::backup::is_backup;
+use snakepit_storage::DataDir;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
-use snakepit_storage::{Backup, DataDir};
 
 use self::owner::FileOwner;
 
@@ -45,13 +45,14 @@ impl OldEvents {
     /// Open a backup, or the data directories of stopped nodes. They may be in the directory of a local cluster.
     pub fn open(paths: &[PathBuf], notes: Notes) -> Result<Self> {
         if let Some(path) = paths.iter().find(|path| is_backup(path)) {
+            snakepit_bucket::open(path).map_err(Error::usage)?;
             if paths.len() > 1 {
                 return Err(Error::usage(format!(
                     "{} is a backup, which cannot be combined with other sources; hint: pass it as the only source",
                     path.display()
                 )));
             }
-            let backup = Backup::open(path).map_err(Error::failed)?;
+            let backup = open_backup(path).map_err(Error::failed)?;
             warn_left_out(&backup, notes);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
@@ -105,22 +106,22 @@ impl RestorePlan {
                 "warning: the backup ends at {end}, before the time given with --at; later writes are missing"
             );
         }
+        let is_backup = source.moment.is_some();
         let work = tokio::task::spawn_blocking(move || {
             self.run_blocking(source, &settings, options, notes)
         });
-        let (restored, missing_keys) = work.await.map_err(Error::failed)??;
-        report(&restored, missing_keys, notes);
+        let restored = work.await.map_err(Error::failed)??;
+        report(&restored, is_backup, notes);
         Ok(restored)
     }
 
-    /// Also returns the number of subjects whose keys are missing.
     fn run_blocking(
         self,
         source: OldEvents,
         settings: &Settings,
         options: RestoreOptions,
         notes: Notes,
-    ) -> Result<(Restored, u64)> {
+    ) -> Result<Restored> {
         let node = FirstNode {
             dir: settings.node.data_dir.clone(),
             cluster_id: settings.node.cluster_id.clone(),
@@ -130,7 +131,7 @@ impl RestorePlan {
         };
         let owner = FileOwner::of(&node.dir);
         let folders: Vec<_> = source.keys.into_iter().chain(self.keys.clone()).collect();
-        let mut missing_keys = 0;
+        let mut without_keys = Vec::new();
         let mut progress = progress(source.events.position(), notes);
         let restored = restore::restore(&source.events, &node, options, &mut |step, state| {
             match (step, &self.keys) {
@@ -143,7 +144,7 @@ impl RestorePlan {
                 // Now it is certain which subjects are erased.
                 (Step::Recorded, _) => {
                     let store = KeyStore::open(&node.dir)?;
-                    missing_keys = keys::find_all(&folders, state, |keys| store.put_all(keys))?;
+                    without_keys = keys::find_all(&folders, state, |keys| store.put_all(keys))?;
                 }
                 _ => {}
             }
@@ -153,12 +154,15 @@ impl RestorePlan {
         if let Some(owner) = owner {
             owner.give(&node.dir, notes);
         }
-        Ok((restored, missing_keys))
+        Ok(Restored {
+            without_keys,
+            ..restored
+        })
     }
 }
 
 /// Say what differs from the restored moment, and what is missing.
-fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
+fn report(restored: &Restored, is_backup: bool, notes: Notes) {
     if restored.left_out > 0 {
         tell!(
             notes,
@@ -187,7 +191,14 @@ fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
             counted(restored.open_jobs, "open job")
         );
     }
-    if restored.may_lack_writes {
+    if restored.may_lack_writes && is_backup {
+        tell!(
+            notes,
+            "warning: the source is a continuous backup, which ends with event {} of {}; if the cluster accepted writes after its last upload, they are missing",
+            restored.events,
+            time(restored.time_ms)
+        );
+    } else if restored.may_lack_writes {
         tell!(
             notes,
             "warning: the latest writes may be missing, because the sources do not include a majority of the data directories with their logs\nhint: if you have other data directories, pass them too"
@@ -200,10 +211,12 @@ fn report(restored: &Restored, missing_keys: u64, notes: Notes) {
             without_hint(reason)
         );
     }
-    if missing_keys > 0 {
+    if !restored.without_keys.is_empty() {
         tell!(
             notes,
-            "warning: the sealed values of {missing_keys} subjects cannot be read, because their keys are missing\nhint: delete the new data directory, and restore again with --keys set to the directory written by `snakepit backup --keys`"
+            "warning: the sealed values of {} subjects cannot be read, because their keys are missing: {}\nhint: delete the new data directory, and restore again with --keys set to the directory written by `snakepit backup --keys`",
+            restored.without_keys.len(),
+            some_of(&restored.without_keys)
         );
     }
 }

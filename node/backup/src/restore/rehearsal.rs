@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use snakepit_evidence::format::counted;
 use snakepit_evidence::source::warn_left_out;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_storage::NodeAddress;
 use snakepit_storage::backup::Manifest;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step,
 };
-use snakepit_storage::{Backup, NodeAddress};
 
 use super::{keys, progress, signing_key};
 use crate::keys::SIGNING_KEY;
@@ -25,9 +25,11 @@ pub async fn rehearse(
     interrupted: impl Future<Output = ()>,
     notes: Notes,
 ) -> Result<(Manifest, Restored, u64)> {
-    let backup = Backup::open(path).map_err(Error::failed)?;
+    let backup = snakepit_bucket::open_backup(path).map_err(Error::failed)?;
     warn_left_out(&backup, notes);
-    if let Some(name) = backup.damaged_later().next().filter(|_| path.is_dir()) {
+    let is_latest = backup.folder().latest() == Some(backup.manifest());
+    let is_folder = path.is_dir() || (snakepit_bucket::is_url(path) && is_latest);
+    if let Some(name) = backup.damaged_later().next().filter(|_| is_folder) {
         return Err(
             failed!("{name} is damaged, and may be the manifest of the latest backup")
                 .hint("run `snakepit backup`; if it succeeds, you can delete this file"),
@@ -63,7 +65,9 @@ pub async fn rehearse(
                 }
                 Step::Loaded(position) => progress(position),
                 // The keys stay where they are, because nobody would overwrite these copies.
-                Step::Recorded => missing = keys::find_all(folder.as_slice(), state, |_| Ok(()))?,
+                Step::Recorded => {
+                    missing = keys::find_all(folder.as_slice(), state, |_| Ok(()))?.len() as u64
+                }
                 _ => {}
             }
             Ok(())

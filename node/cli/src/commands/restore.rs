@@ -14,7 +14,7 @@ use crate::{Context, Result, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A backup directory, one backup's manifest, or the data directories of stopped nodes. To recover every
+    /// A backup directory or s3:// URL, one backup's manifest, or the data directories of stopped nodes. To recover every
     /// acknowledged write, pass the directories of a majority of the nodes
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<PathBuf>,
@@ -70,6 +70,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
             "may_lack_writes": restored.may_lack_writes,
             "replaces": restored.replaces,
             "erased": restored.erased,
+            "without_keys": restored.without_keys,
             "users": restored.users,
             "open_jobs": restored.open_jobs,
             "jobs_paused": restored.open_jobs > 0,

@@ -16,7 +16,7 @@ use crate::{Context, Result, failed};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Backup directory for this cluster. Backups are incremental: each run adds the new events
+    /// Backup directory or s3:// URL for this cluster. Backups are incremental: each run adds the new events
     dir: PathBuf,
     /// Directory in which to back up the keys of sealed sessions and the checkpoint signing key. Keys of erased
     /// subjects are destroyed there too
@@ -85,7 +85,7 @@ async fn back_up(context: &Context, args: &Args) -> Result {
         false => format!("events {first} to {last} were copied to {dir}"),
     };
     let json = json!({
-        "manifest": args.dir.join(&copied.last.name),
+        "manifest": copied.manifest,
         "time": copied.last.time,
         "first": first,
         "last": last,

@@ -25,7 +25,7 @@ pub(crate) struct EventOptions {
     pub to: Option<u64>,
     #[command(flatten)]
     pub filters: Filters,
-    /// Read from a backup or a stopped node's data directory instead of a running cluster
+    /// Read from a backup (a directory or an s3:// URL) or a stopped node's data directory instead of a running cluster
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }

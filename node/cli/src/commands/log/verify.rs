@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// the same directory [default: verify the nodes' logs]
     #[arg(conflicts_with = "dir")]
     export: Option<PathBuf>,
-    /// Verify a backup, a stopped node's data directory, or a stopped local cluster's directory; may be repeated
+    /// Verify a backup (a directory or an s3:// URL), a stopped node's data directory, or a stopped local cluster's directory; may be repeated
     #[arg(long, value_name = "DIR")]
     dir: Vec<PathBuf>,
     /// Signed checkpoint that the log must match

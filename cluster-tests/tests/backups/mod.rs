@@ -1,5 +1,6 @@
 //! Backups, and clusters that begin with their data.
 
+mod continuous;
 mod creating;
 mod restoring;
 mod two_histories;

@@ -271,3 +271,33 @@ fn verify_log(cluster: &Cluster) {
     let endpoints = cluster.endpoints(&cluster.ids());
     output_of(snakepit(&["log", "verify", "--endpoints", &endpoints]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
+async fn the_previous_release_restores_a_continuous_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().to_str().unwrap();
+    let spec = Spec::nodes(1).set("archive.url", format!("{folder:?}"));
+    let cluster = Cluster::start(spec.set("archive.interval_s", 1).faulty()).await;
+    // A tail, a segment that replaces it, and another tail.
+    for (session, ahead_s) in [("a", 0), ("b", 3_601), ("c", 3_601)] {
+        cluster.node_ref(1).faults().clock_ahead_s(ahead_s);
+        cluster.succeed(&["session", "create", session, "--ttl", "1d"]);
+        eventually("it is uploaded", || async {
+            let archive = cluster.status(1).await.archive.unwrap();
+            archive.position.filter(|_| archive.lag_ms == 0).ok_or(())
+        })
+        .await;
+    }
+    let data = tempfile::tempdir().unwrap();
+    let mut restore = Command::new(file_in("SNAKEPIT_PREVIOUS_BIN").unwrap());
+    restore.args(["restore", folder, "--copy"]);
+    restore.env("SNAKEPIT_NODE__CLUSTER_ID", "copy");
+    restore.env("SNAKEPIT_NODE__DATA_DIR", data.path().join("data"));
+    let (out, notes) = output_of(restore);
+    let printed = out + &notes;
+    assert!(
+        printed.contains("3 sessions") && !printed.contains("warning"),
+        "{printed}"
+    );
+}

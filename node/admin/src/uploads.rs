@@ -1,0 +1,80 @@
+//! How the continuous backup of a cluster is doing.
+
+use snakepit_client::Client;
+use snakepit_evidence::format::{counted, human_ms};
+use snakepit_machine::wording::split_hint;
+use snakepit_proto::cluster::ArchiveStatus;
+
+use crate::capacity::Warning;
+use crate::status::NodeStatus;
+
+/// Events are late if they have waited for this many intervals.
+const LATE_INTERVALS: u64 = 2;
+
+/// What the leader says. `None` if it does not answer, or has no `archive.url`.
+fn of_leader(nodes: &[NodeStatus]) -> Option<&ArchiveStatus> {
+    let statuses = nodes.iter().flat_map(|node| &node.status);
+    let leaders = statuses.filter(|status| status.role == "leader");
+    leaders.max_by_key(|status| status.term)?.archive.as_ref()
+}
+
+/// How far the uploads have come, if the leader knows it.
+pub fn progress(nodes: &[NodeStatus]) -> Option<String> {
+    let archive = of_leader(nodes)?;
+    let (url, position) = (&archive.url, archive.position?);
+    Some(match archive.lag_ms {
+        0 => format!("the archive in {url} is up to date, and ends with event {position}"),
+        lag_ms => {
+            let age = human_ms(lag_ms);
+            format!("the archive in {url} ends with event {position}; the next one is {age} old")
+        }
+    })
+}
+
+/// Why events are not uploaded, or would not be under another leader.
+pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    let mut warn = |problem, hint: &str| {
+        let hint = hint.to_owned();
+        warnings.push(Warning { problem, hint });
+    };
+    let statuses = nodes.iter().flat_map(|node| &node.status);
+    let urls = statuses.map(|status| (status.node_id, status.archive.as_ref().map(|own| &own.url)));
+    let urls: Vec<_> = urls.collect();
+    if let Some([(one, _), (other, _)]) = urls.windows(2).find(|pair| pair[0].1 != pair[1].1) {
+        warn(
+            format!("nodes {one} and {other} differ in archive.url"),
+            "set the same on all nodes, because whichever node leads does the uploads",
+        );
+    }
+    if let Some(archive) = of_leader(nodes) {
+        let (problem, hint) = split_hint(&archive.problem);
+        let hint = hint.unwrap_or("check that the leader can reach archive.url, and see its log");
+        let age = human_ms(archive.lag_ms);
+        let lag = format!("the oldest event that is not uploaded is {age} old");
+        match (problem, archive.lag_ms) {
+            ("", lag_ms) if lag_ms <= LATE_INTERVALS * archive.interval_s * 1_000 => {}
+            ("", _) => warn(format!("uploads are slow or stuck: {lag}"), hint),
+            (_, 0) => warn(format!("uploads are failing: {problem}"), hint),
+            _ => warn(format!("uploads are failing, and {lag}: {problem}"), hint),
+        }
+    }
+    warnings
+}
+
+/// A warning if the archive has sealed values that no backup of keys could decrypt.
+pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Option<Warning> {
+    let archive = of_leader(nodes).filter(|archive| archive.position.is_some())?;
+    let mut subjects = client.list_subjects().await.ok()?;
+    subjects.retain(|one| one.erased_ms == 0 && one.created_ms > archive.keys_copied_ms);
+    (!subjects.is_empty()).then(|| Warning {
+        problem: format!(
+            "no key backup is recorded for {}, so a restore could not decrypt their values",
+            counted(subjects.len() as u64, "subject")
+        ),
+        hint: format!(
+            "keys are never uploaded; run `snakepit backup '{}' --keys DIR` regularly on a node's machine",
+            archive.url
+        ),
+    })
+}

@@ -1,0 +1,190 @@
+"""Backups in a real S3 server: SeaweedFS on the loopback interface, with fixed test keys."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import threading
+import time
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from snakepit import LocalCluster, errors
+from snakepit._local import _ports
+from tests.manual.examples import Block, examples_of
+from tests.support.real_nodes import local_cluster, metric, needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+BUCKET = "acme-backups"
+KEY_ID, SECRET = "test-key-id", "test-key-secret"
+KEYS = {"SNAKEPIT_S3_ACCESS_KEY_ID": KEY_ID, "SNAKEPIT_S3_SECRET_ACCESS_KEY": SECRET}
+
+
+@dataclass
+class Server:
+    process: subprocess.Popen[bytes]
+    ports: dict[str, int]
+
+    @property
+    def parameters(self) -> str:
+        return f"endpoint=http://127.0.0.1:{self.ports['s3.port']}&allow_http=true"
+
+    def request(self, port: str, method: str, path: str) -> int:
+        """The status of a request without a signature; 0 if the port is closed."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.ports[port], timeout=WAIT_S)
+        with contextlib.closing(connection), contextlib.suppress(ConnectionError):
+            connection.request(method, path)
+            return connection.getresponse().status
+        return 0
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    if shutil.which("weed") is None:
+        pytest.skip("SeaweedFS is not installed; `scripts/setup --s3` downloads it with micromamba")
+    folder = tmp_path_factory.mktemp("s3")
+    credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
+    identity = {"name": "test", "credentials": credentials, "actions": ["Read", "Write", "List"]}
+    (folder / "keys.json").write_text(json.dumps({"identities": [identity]}))
+    with contextlib.ExitStack() as stack:
+        base = _ports.reserve_base(2, stack)
+        ports = {
+            f"{part}.{kind}": base + offset + step
+            for part, offset in zip(("master", "volume", "filer", "s3"), _ports.OFFSETS, strict=True)
+            for step, kind in enumerate(("port", "port.grpc"))
+        }
+        command = ["weed", "server", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false"]
+        command += ["-master.volumeSizeLimitMB=64", "-volume.max=30", "-volume.minFreeSpace=100MiB"]
+        command += ["-s3", "-s3.config=keys.json", "-s3.port.iceberg=0"]
+        command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
+        command += [f"-{name}={port}" for name, port in ports.items()]
+        log = stack.enter_context((folder / "log").open("wb"))
+        process = stack.enter_context(subprocess.Popen(command, cwd=folder, stdout=log, stderr=log))
+        stack.callback(process.kill)
+        server = Server(process, ports)
+        wait_until(lambda: server.request("s3.port", "GET", "/"))
+        assert server.request("filer.port", "POST", f"/buckets/{BUCKET}/") == 201
+        yield server
+
+
+def run(*arguments: str | Path, cluster: LocalCluster | None = None) -> tuple[Any, str]:
+    """Run a command that must succeed. Returns its JSON, and its warnings."""
+    endpoints = {"SNAKEPIT_ENDPOINTS": ",".join(cluster.endpoints)} if cluster else {}
+    command = [os.environ["SNAKEPIT_BIN"], *arguments, "-o", "json"]
+    done = subprocess.run(
+        command, env=os.environ | KEYS | endpoints, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return json.loads(done.stdout), done.stderr
+
+
+def archive(cluster: LocalCluster) -> dict[str, Any]:
+    """What the leader says about its uploads."""
+    leaders = (node["archive"] for node in cluster.status() if node["role"] == "leader")
+    return next(leaders, {"position": None, "lag_ms": 0, "problem": ""})
+
+
+def is_uploaded(cluster: LocalCluster) -> bool:
+    status = archive(cluster)
+    return bool(status["position"]) and not status["lag_ms"] and not status["problem"]
+
+
+@examples_of("docs/operations/backup-continuous.md", language="toml")
+def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples: list[Block]) -> None:
+    [settings] = examples
+    url = f"{tomllib.loads(settings.text)['archive']['url']}&{server.parameters}"
+    interval_s, keys = 2, tmp_path / "keys"
+    environment = KEYS | {"SNAKEPIT_ARCHIVE__URL": url, "SNAKEPIT_ARCHIVE__INTERVAL_S": str(interval_s)}
+    acknowledged: list[float] = []
+    with local_cluster(3, environment=environment) as cluster, cluster.connect() as client:
+        client.create_session("sealed:ada", subject="ada")["x"] = "secret"
+        wait_until(lambda: is_uploaded(cluster))
+        run("backup", url, "--keys", keys, "--config", cluster.dir / "node-1/node.toml", cluster=cluster)
+        client.create_session("sealed:bob", subject="bob")["x"] = "lost"
+        session = client.create_session("load")
+
+        def write() -> None:
+            with contextlib.suppress(errors.SnakepitError):
+                while True:
+                    session["count"] = len(acknowledged)
+                    acknowledged.append(time.monotonic())
+                    time.sleep(0.02)
+
+        threading.Thread(target=write, daemon=True).start()
+        wait_until(lambda: acknowledged and acknowledged[-1] - acknowledged[0] > 3 * interval_s)
+        for pid in cluster.pids:
+            os.kill(pid, signal.SIGKILL)
+    # The cluster's directory was temporary, so only the bucket and the keys are left.
+
+    [verified], _ = run("log", "verify", "--dir", url)
+    new = tmp_path / "new"
+    with contextlib.ExitStack() as stack:
+        base = str(_ports.reserve_base(1, stack))
+        stack.callback(run, "cluster", "down", "--dir", new)
+        options = ["--nodes", "1", "--workers", "0", "--base-port", base, "--detach"]
+        _, notes = run("cluster", "up", "--dir", new, "--from", url, "--keys", keys, *options)
+        assert f"continuous backup, which ends with event {verified['events']} of" in notes
+        assert 'their keys are missing: "bob"' in notes
+        node = ["--endpoints", f"127.0.0.1:{base}"]
+        assert run("var", "get", "x", "-s", "sealed:ada", *node)[0]["value"] == "secret"
+        count = run("var", "get", "count", "-s", "load", *node)[0]["value"]
+        assert acknowledged[-1] - acknowledged[min(count, len(acknowledged) - 1)] <= 2 * interval_s
+        run("log", "verify", *node)
+
+
+def test_large_files_and_long_listings(server: Server, cluster: LocalCluster) -> None:
+    url = f"s3://{BUCKET}/large?{server.parameters}&checksum=sha256"
+    # These fill the first page of a listing.
+    for number in range(1000):
+        assert server.request("filer.port", "PUT", f"/buckets/{BUCKET}/large/0-{number}") == 201
+    with cluster.connect() as client:
+        session = client.create_session("large")
+        for seed in range(3):
+            session["x"] = random.Random(seed).randbytes(3_000_000)
+    copied, _ = run("backup", url, cluster=cluster)
+    assert copied["bytes"] > 8 << 20, "one request would be enough"
+    assert [backup["last"] for backup in run("backup", url, "--list")[0]] == [copied["last"]]
+    assert run("log", "verify", "--dir", copied["manifest"])[0][0]["events"] == copied["last"]
+
+
+def test_writes_continue_with_a_wrong_key_and_a_frozen_server(server: Server, tmp_path: Path) -> None:
+    file = tmp_path / "credentials"
+    file.write_text(f"aws_access_key_id = {KEY_ID}\naws_secret_access_key = wrong-secret\n")
+    environment = {
+        "SNAKEPIT_ARCHIVE__URL": f"s3://{BUCKET}/faults?{server.parameters}",
+        "SNAKEPIT_ARCHIVE__INTERVAL_S": "1",
+        "SNAKEPIT_S3_CREDENTIALS_FILE": str(file),
+    }
+    with local_cluster(environment=environment, dir=tmp_path / "c") as cluster, cluster.connect() as client:
+        session = client.create_session("s")
+        wait_until(lambda: "SignatureDoesNotMatch" in archive(cluster)["problem"])
+        session["x"] = 1
+        _, notes = run("cluster", "status", cluster=cluster)
+        assert "uploads are failing" in notes
+        file.write_text(file.read_text().replace("wrong-secret", SECRET))
+        wait_until(lambda: is_uploaded(cluster))
+
+        server.process.send_signal(signal.SIGSTOP)
+        try:
+            session["x"] = 2
+            wait_until(lambda: "is not uploaded" in run("cluster", "status", cluster=cluster)[1])
+            wait_until(lambda: metric(cluster, "snakepit_archive_lag_seconds") > 2)
+            session["x"] = 3
+            cluster.stop()
+        finally:
+            server.process.send_signal(signal.SIGCONT)
+    log = (tmp_path / "c/node-1/log").read_text()
+    assert "the node has stopped" in log
+    assert not [secret for secret in (KEY_ID, SECRET, "wrong-secret") if secret in log + notes]
